@@ -1,0 +1,145 @@
+"""`quorate.transaction()` and `quorate.commit()`: the transactions that a program begins or commits itself."""
+
+from asyncio import current_task
+from collections.abc import AsyncGenerator, Generator
+from contextlib import asynccontextmanager, contextmanager
+
+from quorate.core import CallRejected, Exit, Pid, timeout
+from quorate.core.scheduling.call_context import CALL_CONTEXT, CallContext, check_cycle, current_call_chain
+from quorate.core.servers.reentrancy import ReentrantCall
+
+from .journal import EXCLUSIVE, RUNNING, Journal, running_journal
+from .messages import prepare
+from .transaction_machine import Transaction
+
+WARN_S, PARENT_S = 2.0, 30.0  # for a task that waits for the end of the transaction that has started it
+
+
+@asynccontextmanager
+async def transaction() -> AsyncGenerator[None, None]:
+    """Change the state of a `Durable[Model]` in `run`, a job, a task or a `@reentrant` method.
+
+        async with quorate.transaction():
+            self.state.offset = offset
+
+    The block is handled like a message. It waits for its turn, other messages wait for it, and an error undoes it. When it has
+    ended, its changes are durable. Read `self.state` inside the block: what was read before is a copy, which must not be changed.
+
+    Inside a message or another block of the same task, an error undoes the block alone, and the outer one commits. In another task that a message has
+    started, it waits for the end of that message, for at most 30 s.
+
+    Raises `RuntimeError` outside of a `Durable` with a model, and what `commit` raises.
+    """
+    journal = _journal_for("transaction()")
+    if not journal.typed:
+        raise RuntimeError(
+            f"quorate.transaction() needs a class with a model, as in Durable[Model], and {journal.host} has none. Without "
+            "one, make the changes with no await in between, and then await self.state.save()"
+        )
+    outer, running = journal.current(), RUNNING.get()
+    if outer is not None and outer.task is current_task() and outer is journal.writer():
+        savepoint = journal.savepoint(outer)
+        try:
+            yield
+        except BaseException as error:
+            if not isinstance(error, Exit):
+                journal.undo(outer, savepoint)
+            raise
+        return
+    journal.view.changes(None)
+    call = outer if outer is not None and outer.kind is not EXCLUSIVE else None
+    if call is not None:
+        check_cycle(current_call_chain(), journal.host.pid)
+    one = journal.begin(EXCLUSIVE, () if call is None else (call, *call.serves))
+    one.task, end = current_task(), None
+    try:
+        await (journal.turn(one) if outer is call else _turn_after_parent(journal, one))
+        with _occupying(journal.host.pid):
+            try:
+                yield
+            except Exit as raised:
+                end = raised
+            journal.view.changes(None)
+            await prepare(journal, one)
+    except BaseException:
+        journal.abort(one)
+        raise
+    else:
+        journal.write(one)
+    finally:
+        journal.end(one)
+        if RUNNING.get()[1] is one:  # the garbage collector closes a coroutine in any context
+            RUNNING.set(running)
+    await _durable(journal, one)
+    if end is not None:
+        raise end
+
+
+async def commit() -> None:
+    """Commit what the running message of a `Durable` has done so far, and wait until that is durable.
+
+    A later error undoes only what follows. In code that has no transaction, it waits until what was read is durable.
+
+    Raises `EncodeError` for a state that cannot be stored, and `RuntimeError` outside of a `Durable`. After `TooLarge`,
+    `StaleFence` and `ClaimLost`, the object stops.
+    """
+    journal = _journal_for("commit()")
+    if (one := journal.writer()) is None:
+        await journal.save()
+        return
+    await prepare(journal, one)
+    journal.write(one)
+    await _durable(journal, one)
+
+
+async def _durable(journal: Journal, one: Transaction) -> None:
+    await journal.written()
+    try:
+        await journal.require_kept(one)
+    except CallRejected:
+        if one.serves or journal.retired is None:
+            raise
+        raise journal.retired from None
+
+
+def _journal_for(what: str) -> Journal:
+    if (journal := running_journal()) is None:
+        raise RuntimeError(
+            f"quorate.{what} is for the code of a running Durable: its methods, run, its jobs, and the tasks that they start"
+        )
+    return journal
+
+
+async def _turn_after_parent(journal: Journal, one: Transaction) -> None:
+    text = (
+        "has a task whose quorate.transaction() waits for the end of the message that has started it. If the message awaits that "
+        "task, as gather and wait_for do, neither can go on: leave the block out, because the task is a part of the message"
+    )
+    warning = journal.clock.call_later(WARN_S, journal.host.warn, text)
+    try:
+        async with timeout(journal.clock, PARENT_S):
+            await journal.turn(one)
+    except TimeoutError:
+        raise RuntimeError(f"{journal.host} {text}") from None
+    finally:
+        warning.cancel()
+
+
+@contextmanager
+def _occupying(pid: Pid) -> Generator[None, None, None]:
+    """The object waits for the calls that the block makes, so they carry it in their chain."""
+    outer, chain = CALL_CONTEXT.get(), current_call_chain()
+    if type(outer) is ReentrantCall and not outer.done:
+        outer.chain = (*chain, pid)
+        try:
+            yield
+        finally:
+            outer.chain = chain
+        return
+    CALL_CONTEXT.set(inner := CallContext(chain if pid in chain else (pid, *chain)))
+    try:
+        yield
+    finally:
+        inner.done = True
+        if CALL_CONTEXT.get() is inner:
+            CALL_CONTEXT.set(outer)

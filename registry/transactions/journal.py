@@ -1,0 +1,420 @@
+"""The state of one running `Durable`, and the way of its changes to the store. The shell of `transaction_machine.py`.
+
+Methods that take no transaction act on that of the running code. Tasks that a message starts share its transaction while it lasts.
+"""
+
+from asyncio import Event, Future, current_task, get_running_loop
+from collections.abc import Awaitable, Callable, Generator, Mapping
+from contextlib import contextmanager
+from contextvars import Context, ContextVar
+from functools import partial
+from typing import Any, Protocol
+from weakref import ref
+
+from quorate.core import CalleeExited, CallRejected, Clock, Codec, Pid, Timer, slices
+from quorate.core.scheduling.call_context import CURRENT_PID
+from quorate.core.servers.generators import DELETED
+from quorate.registry.errors import ClaimLost
+from quorate.registry.states.owned import Loaded, Owned, Save
+
+from .parts import AT_ONCE, Changes, EarlierParts, Parts
+from .transaction_machine import (
+    Effect,
+    Kind,
+    Life,
+    Phase,
+    Savepoint,
+    Transaction,
+    TransactionMachine,
+    Waiter,
+    Write,
+)
+
+SAVE_S = 1.0  # after which a change is saved if no reply has needed it
+
+# A task of another library may keep its context for ever, so the reference to the state is weak.
+RUNNING: ContextVar[tuple["ref[Journal] | None", Transaction | None]] = ContextVar(
+    "quorate_transaction", default=(None, None)
+)
+OPEN, OVER, STALLED, EXCLUSIVE = Phase.OPEN, Phase.OVER, Phase.STALLED, Kind.EXCLUSIVE
+
+
+class Host(Protocol):
+    """The process of a `Durable`. Its `str` names the object."""
+
+    pid: Pid
+
+    def alive(self) -> bool: ...
+
+    def has_background(self) -> bool:
+        """Whether any of its code runs beside its messages."""
+        ...
+
+    def warn(self, text: str) -> None: ...
+
+    def refused(self, error: Exception) -> None:
+        """The store will never have what is in memory."""
+
+    def failed(self, error: BaseException) -> None:
+        """A message has raised an error that it does not declare, and the object goes on."""
+
+    async def retire(self) -> None: ...
+
+    async def not_retiring(self) -> None: ...
+
+
+class View(Protocol):
+    """What stands between the user's code and the parts."""
+
+    def began(self) -> None:
+        """A transaction has got the turn."""
+
+    def changes(self, one: Transaction | None) -> Changes:
+        """What the running code has changed in place since the last call. Raises if that cannot be stored, or is not allowed."""
+        ...
+
+    def changed(self) -> bool:
+        """Whether the transaction that has the turn has changed anything in place since `changes`."""
+        ...
+
+    def undone(self, one: Transaction) -> None: ...
+
+    def ended(self, one: Transaction) -> None: ...
+
+    def writing(self) -> None: ...
+
+    def detached(self, value: Any) -> Any:
+        """A reply or an argument, without its connection to the state."""
+
+
+class Journal:
+    """Call `load`, and set `view`, before anything else."""
+
+    __slots__ = (
+        "__weakref__",
+        "_awaited_turns",
+        "_next_write",
+        "_timer",
+        "_token",
+        "clock",
+        "closed",
+        "codec",
+        "host",
+        "key",
+        "machine",
+        "owned",
+        "parts",
+        "retired",
+        "saved_at",
+        "typed",
+        "view",
+    )
+
+    def __init__(
+        self, owned: Owned, key: bytes, codec: Codec, clock: Clock, host: Host, *, typed: bool
+    ) -> None:
+        self.owned = owned
+        self.key = key
+        self.codec = codec
+        self.clock = clock
+        self.host = host
+        self.typed = typed
+        self.parts = Parts()
+        self.machine = TransactionMachine(self.parts, isolated=typed)
+        self.view: View
+        self.closed = False
+        self.retired: ClaimLost | None = None  # nothing is saved any more
+        self.saved_at: float | None = None
+        self._token: Loaded
+        self._timer: Timer | None = None
+        self._next_write: Event | None = None  # if somebody waits for it
+        self._awaited_turns: dict[Transaction, Event] = {}
+
+    async def load(self) -> None:
+        self._token, loaded = await self.owned.load(self.key).result()
+        async for some in slices(loaded.items(), AT_ONCE):
+            for part, data in some:
+                self.parts.set(part, data)
+
+    @property
+    def committed(self) -> EarlierParts:
+        """The parts without the changes of open transactions."""
+        return EarlierParts(self.parts, self.machine.uncommitted)
+
+    # The transaction of the running code
+
+    def current(self) -> Transaction | None:
+        journal, one = RUNNING.get()
+        return None if one is None or one.phase is OVER or journal is not ref(self) else one
+
+    def writer(self) -> Transaction | None:
+        """The current transaction, if it has the turn of a class with a model."""
+        one, turns = RUNNING.get()[1], self.machine.turns
+        return one if turns and turns[0] is one else None
+
+    def require_writer(self, what: str) -> None:
+        """Raise `RuntimeError` if the running code may only read."""
+        if self.typed and self.writer() is None:
+            raise RuntimeError(
+                f"{self.host} cannot use {what} here, so nothing happened. In run, jobs, tasks and @reentrant methods, "
+                "put it inside `async with quorate.transaction():`"
+            )
+
+    def read(self, name: bytes | None) -> None:
+        """See `TransactionMachine.read`."""
+        machine = self.machine
+        if len(machine.unsaved) > (RUNNING.get()[1] in machine.unsaved):
+            machine.read(self.current() or machine.background, name)
+
+    def change(self, part: bytes, data: bytes | None) -> Transaction | None:
+        """Change a part. Returns the current transaction."""
+        if self.closed:
+            raise RuntimeError("the state cannot be changed any more, because it was handed over")
+        one = self.current()
+        self.machine.change(one or self.machine.background, part, data)
+        if one is None or one.kind is Kind.ENDLESS:
+            self.save_later()
+        return one
+
+    def after_commit(self, effect: Effect) -> None:
+        """Call `effect` when the changes so far are durable, and not after an undo. It runs outside of any process, and must not raise."""
+        one = self.current() or self.machine.background
+        self.machine.work_of(one).effects.append(effect)
+        if one.kind is Kind.ENDLESS:
+            self.save_later()
+
+    def on_undo(self, effect: Effect) -> None:
+        """Call `effect` if the changes so far are undone, when the parts are as they were."""
+        if (one := self.current()) is not None:
+            self.machine.work_of(one).undos.append(effect)
+
+    async def save(self) -> None:
+        """Commit midway, and wait until that is durable. Without a model, all unsaved changes go along. See `StoredState.save`."""
+        one, retires = self.current() or self.machine.background, self.machine.life is not Life.LIVING
+        if self.typed:
+            self.collect(one)
+        one.depends = not self.typed
+        self.write(one)
+        await self.written()
+        if retires:
+            await self.host.not_retiring()
+        if self.retired is not None:
+            raise self.retired
+
+    # Changes that belong to no message
+
+    def change_apart(self, part: bytes, data: bytes | None) -> None:
+        """The change is saved with the next write."""
+        self.machine.change_apart(part, data)
+
+    async def save_apart(self, changes: Mapping[bytes, bytes | None]) -> None:
+        """Save these now, without the changes of a message in progress."""
+        for part, data in changes.items():
+            self.machine.change_apart(part, data)
+        if not self.host.alive():
+            self.machine.abandon()
+        self._carry_out(self.machine.commit(None, []))
+        await self.written()
+
+    def save_later(self) -> None:
+        """Write within `SAVE_S`, or after a message that is midway then."""
+        if self._timer is None:
+            self._timer = self.clock.call_later(SAVE_S, self._save_unasked)
+
+    def _save_unasked(self) -> None:
+        self._timer = None
+        midway = not self.typed and self.machine.is_midway(EXCLUSIVE, Kind.REENTRANT)
+        if midway and self.host.alive():  # the changes of a message belong together
+            self.save_later()
+        else:
+            self.write(self.machine.background)
+
+    # The steps of a transaction, for `messages.py`
+
+    def begin(self, kind: Kind, serves: tuple[Transaction, ...] = ()) -> Transaction:
+        """Begin the transaction of the running code. If it is `WAITING`, await `turn`. Call `end` in any case."""
+        one = Transaction(kind, serves)
+        RUNNING.set((ref(self), one))
+        if self.typed and kind is EXCLUSIVE:
+            one.sender = CURRENT_PID.get()
+            self.machine.ask_turn(one)
+            if one.phase is OPEN:
+                self.view.began()
+        return one
+
+    async def turn(self, one: Transaction) -> None:
+        if one.phase is Phase.WAITING:
+            self._awaited_turns[one] = granted = Event()
+            try:
+                await granted.wait()
+            finally:
+                del self._awaited_turns[one]
+            self.view.began()
+
+    def collect(self, one: Transaction) -> None:
+        """Take in what it has changed in place. Raises what `View.changes` raises."""
+        changes = self.view.changes(one)
+        for part, data in changes.items():
+            self.machine.change(one, part, data)
+        if changes and self.closed:
+            raise RuntimeError("the state cannot be changed any more, because it was handed over")
+
+    def has_changes(self, one: Transaction) -> bool:
+        """Whether an exclusive transaction has changed anything since its last commit."""
+        return bool(one.edits) or one.retires or self.view.changed()
+
+    def savepoint(self, one: Transaction) -> Savepoint:
+        self.collect(one)
+        return self.machine.savepoint(one)
+
+    def write(self, one: Transaction) -> None:
+        """Commit what was collected."""
+        machine = self.machine
+        saved = machine.saved_with(one)
+        for each in saved:
+            for call in (each, *each.serves):
+                if call.before_write is not None:
+                    call.before_write()
+            if each.phase is STALLED:
+                machine.abandon()
+        if self.host.alive():
+            self.view.writing()
+        else:  # the next process of an entity may have loaded the state
+            machine.abandon()
+        write = machine.commit(one, saved)
+        if self._timer is not None and not machine.unsaved:
+            self._timer.cancel()
+            self._timer = None
+        if self._next_write is not None and not machine.unsaved:
+            self._next_write.set()
+            self._next_write = None
+        self._carry_out(write)
+
+    def undo(self, one: Transaction, since: Savepoint | None = None) -> None:
+        """Take its work back. It stays open."""
+        self._undone(one, self.machine.undo(one, since))
+
+    def abort(self, one: Transaction) -> None:
+        """See `TransactionMachine.abort`."""
+        self._undone(one, self.machine.abort(one))
+
+    def _undone(self, one: Transaction, undos: list[Effect]) -> None:
+        self.view.undone(one)
+        for undo in undos:
+            undo()
+
+    def end(self, one: Transaction) -> None:
+        self.view.ended(one)
+        if (following := self.machine.end(one)) is not None and following in self._awaited_turns:
+            self._awaited_turns[following].set()
+
+    @contextmanager
+    def last_transaction(self) -> Generator[None, None, None]:
+        """For `hand_over`, when no other code runs. Afterwards, the last changes are being saved, and further ones are refused."""
+        for unbegun in self.machine.turns[::-1]:
+            self.abort(unbegun)
+            self.end(unbegun)
+        one = self.begin(EXCLUSIVE)
+        one.task = current_task()
+        try:
+            yield
+            self.collect(one)
+        except BaseException:
+            if self.typed:
+                self.undo(one)
+            raise
+        finally:
+            self.machine.settle(one)
+            self.end(one)
+        self.write(self.machine.background)
+        self.closed = True
+
+    # Writes
+
+    def _carry_out(self, write: Write) -> None:
+        if write.changes:
+            self.owned.save(Save(self.key, self._token, write.changes, self._write_ended))
+        else:
+            for effect in write.effects:
+                Context().run(effect)
+
+    def _write_ended(self, save: Save, error: Exception | None) -> None:
+        refusal, failed = self._token.refusal, self.machine.failure is not None
+        write = self.machine.written(error or refusal)
+        if error is None and refusal is None:
+            self.saved_at = self.clock.monotonic()
+        elif (
+            error is not None and not failed and self.owned.lasts() and self.host.alive() and not self.closed
+        ):
+            self.host.refused(error)
+        for effect in write.effects:
+            Context().run(effect)
+        for waiter in write.waiters:
+            waiter(self.machine.failure)
+
+    def when_written(self, waiter: Waiter) -> None:
+        """Call `waiter` at the end of the last write, or now if none is under way."""
+        if self.machine.writes:
+            self.machine.writes[-1].waiters.append(waiter)
+        else:
+            waiter(self.machine.failure)
+
+    async def written(self) -> None:
+        """Wait until all commits so far are durable. Raises why they never will be."""
+        error = self.machine.failure
+        if self.machine.writes:
+            ended: Future[Exception | None] = get_running_loop().create_future()
+            self.when_written(partial(_resolve, ended))
+            error = await ended
+        if error is not None:
+            raise error
+
+    async def write_when_whole(self, one: Transaction) -> None:
+        """Like `write`, but without a model, a message that is midway decides when."""
+        machine = self.machine
+        if self.typed or not machine.is_midway(EXCLUSIVE):
+            self.write(one)
+            return
+        for each in machine.unsaved:
+            each.depends = True
+        self.save_later()
+        self._next_write = self._next_write or Event()
+        await self._next_write.wait()
+
+    # Retirement
+
+    async def retire(self, delete: Callable[[], Awaitable[None]]) -> None:
+        """Await `delete()`, which calls `mark_retired` as soon as there is no way back."""
+        self.machine.begin_retirement(self.current())
+        try:
+            await delete()
+        except Exception:
+            self.machine.call_off_retirement()
+            self.save_later()
+            raise
+
+    def mark_retired(self, error: ClaimLost) -> None:
+        self.retired = error
+        self.machine.retired()
+
+    async def require_kept(self, one: Transaction) -> None:
+        """Fail a message whose reply may depend on changes that `retire` drops. The process goes on, for the one that retires."""
+        if self.machine.may_lose(one):
+            await self.host.not_retiring()
+            if self.retired is not None:
+                text = (
+                    f"{self.retired.name!r} was retired or deleted while it handled the call, so the changes of its state "
+                    "are dropped. Other effects of the call may have happened. If it is an entity, call again to start a new one"
+                )
+                raise CallRejected(CalleeExited(text, DELETED))
+
+
+def running_journal() -> Journal | None:
+    """That of the `Durable` to which the running code belongs."""
+    journal = RUNNING.get()[0]
+    return None if journal is None else journal()
+
+
+def _resolve(ended: Future[Exception | None], error: Exception | None) -> None:
+    if not ended.done():  # or its waiter was cancelled
+        ended.set_result(error)

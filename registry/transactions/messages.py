@@ -1,0 +1,270 @@
+"""Runs a message of a `Durable` as one transaction, and holds its reply back until that is durable.
+
+| the method                 | with a model                | without                       |
+|----------------------------|-----------------------------|-------------------------------|
+| returns, or raises `Exit`  | commit                      | commit                        |
+| raises a declared error    | undo                        | commit                        |
+| raises any other exception | undo; the object goes on    | abort; the object restarts    |
+| is cancelled               | undo                        | abort                         |
+"""
+
+from asyncio import current_task
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from types import CoroutineType
+from typing import Any
+
+from quorate.core import CallRejected, Exit, RemoteError, call_method
+from quorate.core.scheduling.withheld import Withheld
+from quorate.core.servers.generators import Producer
+from quorate.core.servers.replies import expected_in
+from quorate.core.values.text import exception_parts
+
+from .journal import EXCLUSIVE, OPEN, SAVE_S, STALLED, Journal
+from .parts import LIFE
+from .transaction_machine import Kind, Life, Phase, Transaction
+
+Method = Callable[..., Any]
+Told = tuple[type[Exception], ...]  # what a method raises for its caller
+
+
+class Unsaved(Exit):
+    """Ends a process that could not save the changes of its message. So that message does not count as handled."""
+
+
+def kind_of(method: Method) -> Kind:
+    if not hasattr(method, "_quorate_reentrant"):
+        return EXCLUSIVE
+    return Kind.ENDLESS if hasattr(method, "_quorate_streams") else Kind.REENTRANT
+
+
+async def handle(
+    journal: Journal,
+    work: Callable[[], Awaitable[Any]],
+    told: Told = (),
+    *,
+    contained: bool = True,
+    begun: Transaction | None = None,
+) -> Any:
+    """Await `work()` as one transaction, and return when that is durable. It is exclusive, unless another one was `begun` for it.
+
+    Unless errors are `contained`, an undeclared one is raised as it is, also in a class with a model.
+    """
+    one, replies = begun or journal.begin(EXCLUSIVE), True
+    try:
+        if one.phase is STALLED:
+            one.phase = OPEN
+        if not journal.typed:
+            return await work()
+        one.task = current_task()
+        await journal.turn(one)
+        try:
+            result = await work()
+        except Exit:
+            await prepare(journal, one)
+            raise
+        await prepare(journal, one)
+        return result
+    except BaseException as error:
+        answer = _after_error(journal, one, error, told, contained=contained)
+        replies = answer is not None
+        if answer is None or answer is error:
+            raise
+        raise answer from None
+    finally:
+        retires, beside = journal.machine.life is not Life.LIVING, one.kind is Kind.ENDLESS
+        if replies and not beside:
+            journal.write(one)
+        journal.end(one)
+        try:
+            if replies and beside:
+                await journal.write_when_whole(one)
+            if replies:
+                await journal.written()
+        except told as error:
+            raise _unsaved(error, told) from error
+        if replies and retires:
+            await journal.require_kept(one)
+
+
+def handle_plainly(
+    journal: Journal,
+    method: Method,
+    server: object,
+    args: Sequence[Any],
+    kwargs: Mapping[str, Any],
+    told: Told,
+) -> Any:
+    """`handle` for a `def` method, which needs no task. Only its reply waits. Nothing else may have the turn."""
+    one, machine = journal.begin(EXCLUSIVE), journal.machine
+    try:
+        result = call_method(method, server, args, kwargs)
+        if type(result) is CoroutineType:
+            one.phase = STALLED
+            return handle(journal, partial(_rest, journal, result), told, begun=one)
+        result = journal.view.detached(result)
+        if journal.typed:
+            journal.collect(one)
+    except BaseException as error:
+        if (answer := _after_error(journal, one, error, told, contained=True)) is not None:
+            journal.write(one)
+        journal.end(one)
+        if answer is None:
+            raise
+        return _raise_when_written(journal, answer, told)
+    journal.write(one)
+    journal.end(one)
+    if not machine.writes:
+        if machine.failure is not None:
+            raise _unsaved(machine.failure, told)
+        return result
+    reply = Withheld(result)
+    journal.when_written(partial(_release, reply, told) if told else reply.release)
+    return reply
+
+
+async def invoke(
+    journal: Journal, method: Method, server: object, args: Sequence[Any], kwargs: Mapping[str, Any]
+) -> Any:
+    """Call a user's method inside `handle`. With a model, its changes are in the parts when this returns, and undone if it raises."""
+    if not journal.typed or (one := journal.current()) is None:
+        return await result_of(journal, method, server, args, kwargs)
+    one.edits = 0
+    try:
+        try:
+            result = await result_of(journal, method, server, args, kwargs)
+        except Exit:
+            journal.collect(one)
+            raise
+        journal.collect(one)
+    except BaseException as error:
+        if not isinstance(error, Exit):
+            journal.view.detached(error)
+            journal.undo(one)
+        raise
+    return result
+
+
+async def result_of(
+    journal: Journal, method: Method, server: object, args: Sequence[Any], kwargs: Mapping[str, Any]
+) -> Any:
+    """Call a `def` or `async def` method."""
+    result = call_method(method, server, args, kwargs)
+    return journal.view.detached(await result if type(result) is CoroutineType else result)
+
+
+def detached_arguments(
+    journal: Journal, args: Sequence[Any], kwargs: Mapping[str, Any]
+) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    """Calls on one node pass references. Neither side may change the state of the other through them."""
+    detached = journal.view.detached
+    return tuple(map(detached, args)), {name: detached(value) for name, value in kwargs.items()}
+
+
+async def prepare(journal: Journal, one: Transaction) -> None:
+    """Do all that can still fail a transaction of a class with a model. Its commit has to follow without an `await`."""
+    journal.collect(one)
+    if one.retires:
+        one.retires = False
+        await journal.host.retire()
+
+
+def _after_error(
+    journal: Journal, one: Transaction, error: BaseException, told: Told, *, contained: bool
+) -> BaseException | None:
+    """Apply the table. Returns what to raise after the commit, or None if the transaction is aborted."""
+    declared = isinstance(error, CallRejected) or expected_in(error, told) is not None
+    if isinstance(error, Exit) and journal.typed:
+        try:
+            error.reply = journal.view.detached(error.reply)
+            journal.collect(one)
+        except Exception as unstorable:  # noqa: BLE001 -- the user's validators run
+            return _after_error(journal, one, unstorable, told, contained=contained)
+    if isinstance(error, Exit) or (declared and not journal.typed):
+        return error
+    journal.view.detached(error)
+    journal.abort(one)
+    if declared:
+        return error
+    goes_on = (
+        journal.typed and contained and journal.machine.failure is None and one.phase is not Phase.WAITING
+    )
+    if not (goes_on and isinstance(error, Exception)):
+        return None
+    journal.host.failed(error)
+    answer = RemoteError(*exception_parts(error))
+    answer.__cause__ = error
+    return CallRejected(answer)
+
+
+async def _rest(journal: Journal, steps: Awaitable[Any]) -> Any:
+    return journal.view.detached(await steps)
+
+
+async def _raise_when_written(journal: Journal, error: BaseException, told: Told) -> None:
+    try:
+        await journal.written()
+    except told as failure:
+        raise _unsaved(failure, told) from failure
+    raise error
+
+
+def _release(reply: Withheld, told: Told, error: Exception | None) -> None:
+    reply.release(None if error is None else _unsaved(error, told))
+
+
+def _unsaved(error: Exception, told: Told) -> BaseException:
+    """The process cannot go on, because its state is not that of the store. So the error must not count as a reply."""
+    if not isinstance(error, told):
+        return error
+    unsaved = Unsaved(error)
+    unsaved.__cause__ = error
+    return unsaved
+
+
+class StreamCommits:
+    """Commits the transaction of a generator method at each `yield`. If it `saves`, each item waits until that is durable."""
+
+    def __init__(self, journal: Journal, producer: Producer, fence: int, *, saves: bool) -> None:
+        message = journal.current()
+        assert message is not None
+        self._journal = journal
+        self._message = message
+        self._life = b"%d" % fence if producer.outlet.resumes else None
+        self._saves = self._waits = saves
+        self._save_at = journal.clock.monotonic() + SAVE_S
+
+    async def prepare(self, item: object) -> object:
+        """See `Producer`."""
+        journal = self._journal
+        machine, parts, one = journal.machine, journal.parts, journal.writer() or self._message
+        copy = journal.view.detached(item)
+        if journal.typed:
+            await prepare(journal, one)
+        changed = one in machine.unsaved
+        machine.settle(one)
+        if machine.life is not Life.LIVING:
+            await journal.require_kept(one)
+        if self._life and parts.get(LIFE) is None and self._has_content():
+            journal.change_apart(LIFE, self._life)
+            self._waits = one.depends = True  # a life that a crash has lost would look like a deletion
+        if self._waits:
+            await journal.write_when_whole(one)
+            await journal.written()
+            self._waits = self._saves
+        elif (now := journal.clock.monotonic()) >= self._save_at and not machine.is_midway(
+            EXCLUSIVE, Kind.REENTRANT
+        ):
+            self._save_at = now + SAVE_S  # a timer may never find the state whole
+            journal.write(one)
+        elif changed:
+            journal.save_later()
+        return copy
+
+    def is_midway(self) -> bool:
+        """See `Producer`."""
+        return self._message in self._journal.machine.unsaved or self._journal.has_changes(self._message)
+
+    def _has_content(self) -> bool:
+        journal = self._journal
+        return bool(journal.committed.names()) if journal.typed else journal.parts.has_content()

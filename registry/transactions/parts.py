@@ -1,0 +1,202 @@
+"""The state of one object in memory, as the encoded parts that its store has.
+
+<name>                    a value
+<name>\\0<encoded key>     a row of a table
+\\0<name>\\0<key>           a row of the library's table `\\0<name>`
+\\0<key>                   a mark or a kept reply: a row of the library's table without a name
+"""
+
+from bisect import bisect_left, insort
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from datetime import datetime
+from types import MappingProxyType
+from typing import Any, Protocol
+
+from quorate.registry.records.keys import decode_name, encode_name
+from quorate.registry.states.buckets import REPLY
+
+AT_ONCE = 2000  # parts that are handled in one turn of the loop
+VERSION = b"\0version"
+LIFE = b"\0life"  # the identity of a state, for streams that go on. It lasts until the state is deleted, or saved empty
+NO_ROWS: Mapping[bytes, bytes] = MappingProxyType({})
+
+Changes = dict[bytes, bytes | None]  # None: the part does not exist
+
+
+class Readable(Protocol):
+    """Parts that can be read. A result is valid until the next change."""
+
+    def get(self, part: bytes) -> bytes | None: ...
+
+    def rows(self, name: bytes) -> Mapping[bytes, bytes]:
+        """The rows of a table, by their encoded keys."""
+        ...
+
+    def in_order(self, name: bytes) -> Sequence[bytes]:
+        """The encoded keys of a table: numbers, then strings, then tuples, then other types. The library's are sorted as bytes."""
+        ...
+
+    def names(self) -> list[bytes]:
+        """The user's names that have a value or rows, sorted."""
+        ...
+
+
+class Parts:
+    """See `Readable`. `values` and `tables` are the user's. No table is empty."""
+
+    __slots__ = ("_orders", "own_tables", "tables", "values")
+
+    def __init__(self) -> None:
+        self.values: dict[bytes, bytes] = {}
+        self.tables: dict[bytes, dict[bytes, bytes]] = {}
+        self.own_tables: dict[bytes, dict[bytes, bytes]] = {}
+        self._orders: dict[bytes, list[bytes]] = {}  # of the tables that were iterated
+
+    def get(self, part: bytes) -> bytes | None:
+        if 0 not in part:
+            return self.values.get(part)
+        name, key = table_and_key(part)
+        return self.rows(name).get(key)
+
+    def rows(self, name: bytes) -> Mapping[bytes, bytes]:
+        return self.tables.get(name) or self.own_tables.get(name, NO_ROWS)
+
+    def in_order(self, name: bytes) -> Sequence[bytes]:
+        if name not in self._orders and (rows := self.rows(name)):
+            self._orders[name] = sorted(rows, key=_order_of(name))
+        return self._orders.get(name, ())
+
+    def names(self) -> list[bytes]:
+        return sorted({*self.values, *self.tables})
+
+    def all(self) -> list[bytes]:
+        """The names of all parts, also the library's."""
+        tables = (self.tables | self.own_tables).items()
+        return [*self.values, *(b"%s\0%s" % (name, key) for name, rows in tables for key in rows)]
+
+    def has_content(self) -> bool:
+        """Whether the user has stored anything."""
+        return bool(self.values or self.tables)
+
+    def version(self) -> int | None:
+        """The `state_version` that has written the state. None if nothing is stored."""
+        data = self.get(VERSION)
+        return int(data) if data is not None else 0 if self.has_content() or self.own_tables else None
+
+    def forget_order(self, name: bytes) -> None:
+        """Makes it faster to delete many rows."""
+        self._orders.pop(name, None)
+
+    def set(self, part: bytes, data: bytes | None) -> bytes | None:
+        """Change a part, and return what it was."""
+        if 0 not in part:
+            before = self.values.pop(part, None)
+            if data is not None:
+                self.values[part] = data
+            return before
+        name, key = table_and_key(part)
+        tables = self.tables if part[0] else self.own_tables
+        rows = tables.setdefault(name, {})
+        before = rows.get(key)
+        if data is None:
+            rows.pop(key, None)
+        else:
+            rows[key] = data
+        if not rows:
+            del tables[name]
+            self._orders.pop(name, None)
+        elif (order := self._orders.get(name)) is not None and (before is None) != (data is None):
+            _reorder(order, name, key, added=before is None)
+        return before
+
+
+class EarlierParts:
+    """Parts as they were before some changes. `before()` returns what the changed ones were. See `Readable`."""
+
+    __slots__ = ("_before", "_parts")
+
+    def __init__(self, parts: Parts, before: Callable[[], Changes]) -> None:
+        self._parts = parts
+        self._before = before
+
+    def get(self, part: bytes) -> bytes | None:
+        before = self._before()
+        return before[part] if part in before else self._parts.get(part)
+
+    def rows(self, name: bytes) -> Mapping[bytes, bytes]:
+        rows, before = self._parts.rows(name), self._rows_before(name)
+        return _EarlierRows(rows, before) if before else rows
+
+    def in_order(self, name: bytes) -> Sequence[bytes]:
+        if not (before := self._rows_before(name)):
+            return self._parts.in_order(name)
+        rows, order = self._parts.rows(name), list(self._parts.in_order(name))
+        for key, data in before.items():
+            if (key in rows) == (data is None):
+                _reorder(order, name, key, added=data is not None)
+        return order
+
+    def names(self) -> list[bytes]:
+        names = {*self._parts.names(), *(part.partition(b"\0")[0] for part in self._before() if part[0])}
+        return sorted(name for name in names if self.get(name) is not None or self.rows(name))
+
+    def _rows_before(self, name: bytes) -> Changes:
+        rows = ((table_and_key(part), data) for part, data in self._before().items() if 0 in part)
+        return {key: data for (table, key), data in rows if table == name}
+
+
+class _EarlierRows(Mapping[bytes, bytes]):
+    __slots__ = ("_before", "_rows")
+
+    def __init__(self, rows: Mapping[bytes, bytes], before: Changes) -> None:
+        self._rows = rows
+        self._before = before
+
+    def __getitem__(self, key: bytes) -> bytes:
+        data = self._before[key] if key in self._before else self._rows[key]
+        if data is None:
+            raise KeyError(key)
+        return data
+
+    def __iter__(self) -> Iterator[bytes]:
+        yield from (key for key in self._rows if key not in self._before)
+        yield from (key for key, data in self._before.items() if data is not None)
+
+    def __len__(self) -> int:
+        rows = self._rows
+        return len(rows) + sum((data is not None) - (key in rows) for key, data in self._before.items())
+
+
+def table_and_key(row: bytes) -> tuple[bytes, bytes]:
+    """Split the name of a part that is a row. The digest in that of a kept reply may contain any byte."""
+    end = 0 if row.startswith(REPLY) else max(row.find(0, 1), 0)
+    return row[:end], row[end + 1 :]
+
+
+def position(encoded: bytes) -> tuple[Any, ...]:
+    """What sorts the encoded keys of a user's table."""
+    return *_rank(decode_name(encoded)), encoded
+
+
+def _rank(key: object) -> tuple[Any, ...]:
+    if isinstance(key, int | float):
+        return 0, key
+    if isinstance(key, str):
+        return 1, key
+    if isinstance(key, tuple):
+        return 2, tuple(map(_rank, key))
+    if isinstance(key, datetime):
+        return 4, key.utcoffset() is None, key
+    return 3, key if isinstance(key, bytes) else encode_name(key)
+
+
+def _order_of(name: bytes) -> Callable[[bytes], Any]:
+    return position if name and name[0] else bytes
+
+
+def _reorder(order: list[bytes], name: bytes, key: bytes, *, added: bool) -> None:
+    rank = _order_of(name)
+    if added:
+        insort(order, key, key=rank)
+    else:
+        del order[bisect_left(order, rank(key), key=rank)]

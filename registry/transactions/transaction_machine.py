@@ -1,0 +1,322 @@
+"""Decides what the transactions of one object write and undo, and when their effects leave. `journal.py` is its shell.
+
+All transactions change the same parts in memory, and each remembers what its parts were. A commit turns those parts into a `Write`.
+Writes end in order, and several may be under way. An effect or a reply waits for the last write before it.
+
+In a class with a model, transactions are *isolated*: only the one that has the *turn* changes the user's state, and others read
+what is committed. In a class without, all code sees all changes. A transaction that has used an unsaved change of another
+*depends* on it, so its commit saves everything.
+
+* No effect leaves before the store has the changes that precede it, and none leaves after an undo.
+* A commit that depends on nothing has no change of another message.
+* After a failed write, nothing more is written, and all later replies fail.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from enum import Enum, auto
+
+from quorate.core.goals import reachable
+
+from .parts import LIFE, VERSION, Changes, Parts, table_and_key
+
+Effect = Callable[[], object]
+Waiter = Callable[[Exception | None], object]  # gets the reason why the store lacks the state, if any
+
+
+class Kind(Enum):
+    EXCLUSIVE = auto()  # a message that is handled in turn, or a block of `quorate.transaction()`
+    REENTRANT = auto()  # a `@reentrant` call
+    ENDLESS = auto()  # a `@reentrant` stream, or the code outside of messages. No save can wait for its end
+
+
+class Phase(Enum):
+    WAITING = auto()  # for the turn
+    OPEN = auto()
+    STALLED = auto()  # its `def` method has returned a coroutine, which has not begun, and may never
+    OVER = auto()
+
+
+@dataclass(eq=False, slots=True)
+class Work:
+    """What a transaction has done since its last commit."""
+
+    before: Changes = field(default_factory=dict)  # what its parts were
+    names: set[bytes] = field(default_factory=set)  # of their values and tables
+    effects: list[Effect] = field(default_factory=list)
+    undos: list[Effect] = field(default_factory=list)
+
+
+@dataclass(eq=False, slots=True)
+class Transaction:
+    """One message while it is handled. It may commit more than once."""
+
+    kind: Kind
+    serves: tuple["Transaction", ...] = ()  # reentrant calls whose work it does
+    phase: Phase = Phase.OPEN
+    depends: bool = False
+    undoable: bool = True  # no other transaction has overwritten or saved its changes
+    edits: int = 0  # since its last commit, other than marks
+    before_write: Effect | None = None  # called if changes for it are saved before it is over
+    retires: bool = False  # its commit deletes the object
+    task: object = None  # that runs it
+    sender: object = None  # the process of that task
+
+
+@dataclass(eq=False, slots=True)
+class Write:
+    """Changes for the store. If it stores them, run the `effects`. Then call the `waiters` in any case."""
+
+    changes: Changes
+    effects: list[Effect]
+    waiters: list[Waiter] = field(default_factory=list)
+
+
+@dataclass(frozen=True, slots=True)
+class Savepoint:
+    """How far a `Work` had come."""
+
+    work: Work
+    values: Changes
+    effects: int = 0
+    undos: int = 0
+    edits: int = 0
+    retires: bool = False
+
+
+class Life(Enum):
+    LIVING = auto()
+    RETIRING = auto()
+    RETIRED = auto()
+
+
+class TransactionMachine:
+    """The transactions of one start of an object."""
+
+    __slots__ = (
+        "_apart",
+        "_doubtful",
+        "_drops",
+        "_retirers",
+        "background",
+        "failure",
+        "first",
+        "isolated",
+        "life",
+        "parts",
+        "turns",
+        "unsaved",
+        "writes",
+    )
+
+    def __init__(self, parts: Parts, *, isolated: bool) -> None:
+        self.parts = parts
+        self.isolated = isolated
+        self.background = Transaction(Kind.ENDLESS)  # has the changes that no message is midway through
+        self.turns: tuple[Transaction, ...] = ()  # the first has the turn, and the others wait for it
+        self.unsaved: dict[Transaction, Work] = {}
+        self.writes: tuple[Write, ...] = ()  # under way
+        self.failure: Exception | None = None  # why the store will never have what is in memory
+        self.life = Life.LIVING
+        self.first: dict[bytes, bytes] = {}  # see `change_with_next`
+        self._apart: Changes = {}
+        self._retirers: tuple[Transaction, ...] = ()  # they know that their changes are dropped
+        self._drops = False  # the retirement drops changes of other code
+        self._doubtful: tuple[Effect, ...] = ()  # they leave only if the retirement fails
+
+    # The turn
+
+    def ask_turn(self, one: Transaction) -> None:
+        one.phase = Phase.WAITING if self.turns else Phase.OPEN
+        self.turns += (one,)
+
+    def end(self, one: Transaction) -> Transaction | None:
+        """A transaction is over, after its commit or its abort. Returns the one that gets the turn by this."""
+        one.phase, one.task = Phase.OVER, None
+        if one in self.turns:
+            at = self.turns.index(one)
+            self.turns = self.turns[:at] + self.turns[at + 1 :]
+            if self.turns and not at:
+                self.turns[0].phase = Phase.OPEN
+                return self.turns[0]
+        return None
+
+    # Changes
+
+    def read(self, one: Transaction, name: bytes | None) -> None:
+        """It reads a value or a table without isolation. None: it lists the names."""
+        for other, work in self.unsaved.items():
+            if other is not one and (name is None or name in work.names):
+                one.depends = True
+
+    def change(self, one: Transaction, part: bytes, data: bytes | None) -> None:
+        if self.life is not Life.LIVING and one not in self._retirers:
+            self._drops = True
+        before, name = self.parts.set(part, data), table_and_key(part)[0] if 0 in part else part
+        for other, theirs in self.unsaved.items():
+            if other is not one and (name in theirs.names or part in theirs.before):
+                one.depends = True
+                if part in theirs.before:
+                    other.depends, other.undoable = True, False
+        if before != data:
+            work = self.unsaved.get(one) or self.unsaved.setdefault(one, Work())
+            work.before.setdefault(part, before)
+            if name:
+                work.names.add(name)
+                one.edits += 1
+
+    def change_apart(self, part: bytes, data: bytes | None) -> None:
+        """Make a change that belongs to no transaction. It goes with the next write, and no undo takes it back."""
+        self.parts.set(part, data)
+        self._apart[part] = data
+        self.first.pop(part, None)
+        for work in self.unsaved.values():
+            work.before.pop(part, None)
+
+    def change_with_next(self, part: bytes, data: bytes) -> None:
+        """Make a change when anything else is next stored. So an object that is only read stores nothing."""
+        self.first[part] = data
+
+    def work_of(self, one: Transaction) -> Work:
+        return self.unsaved.get(one) or self.unsaved.setdefault(one, Work())
+
+    def uncommitted(self) -> Changes:
+        """What the parts were that open transactions have changed."""
+        if self.isolated:
+            work = self.unsaved.get(self.turns[0]) if self.turns else None
+            return {} if work is None else work.before
+        return {part: data for work in reversed(self.unsaved.values()) for part, data in work.before.items()}
+
+    def is_midway(self, *kinds: Kind) -> bool:
+        """Whether a transaction of one of these kinds has unsaved work."""
+        return any(one.kind in kinds for one in self.unsaved)
+
+    # Commit and undo
+
+    def settle(self, one: Transaction) -> None:
+        """Commit without a write: the work is whole, and goes with a later write."""
+        one.edits, one.undoable = 0, True
+        if (work := self.unsaved.pop(one, None)) is None:
+            return
+        later = self.work_of(self.background)
+        later.effects += work.effects
+        if self.isolated:
+            self._apart.update({part: self.parts.get(part) for part in work.before})
+        else:
+            for part, before in work.before.items():
+                later.before.setdefault(part, before)
+            later.names |= work.names
+            one.depends = True
+
+    def saved_with(self, one: Transaction) -> list[Transaction]:
+        """The transactions whose work a commit of this one saves."""
+        unsaved, background = self.unsaved, self.background
+        alone = len(unsaved) == (one in unsaved) + (one is not background and background in unsaved)
+        if not self.isolated and (alone or one.depends or one is background):
+            return list(unsaved)
+        own = [one] if one in unsaved else []
+        return (
+            [background, *own] if self.isolated and one is not background and background in unsaved else own
+        )
+
+    def commit(self, one: Transaction | None, saved: list[Transaction]) -> Write:
+        """Commit the result of `saved_with`. If the result has no changes, its effects may leave now."""
+        changes, self._apart, parts = self._apart, {}, self.parts
+        effects: list[Effect] = []
+        for each in saved:
+            work = self.unsaved.pop(each)
+            each.edits, each.undoable = 0, not work.before and each.undoable
+            for part in work.before:
+                changes[part] = parts.get(part)
+            if self._drops and each not in self._retirers:
+                self._doubtful += tuple(work.effects)
+            else:
+                effects += work.effects
+        if one is not None:
+            one.depends, one.undoable = False, True
+        if self.failure is not None:
+            return Write({}, [])
+        if changes and self.life is not Life.RETIRED:
+            if self.first or not parts.values:
+                self._mark(changes)
+            write = Write(changes, effects)
+            self.writes += (write,)
+            return write
+        if self.writes:
+            self.writes[-1].effects += effects
+        return Write({}, [] if self.writes else effects)
+
+    def _mark(self, changes: Changes) -> None:
+        """Add the marks that wait for a change. A state that was emptied loses its own, so that nothing is left of it."""
+        parts, marks = self.parts, Changes()
+        if any(data is not None for data in changes.values()):
+            marks.update(self.first)
+            self.first = {}
+        for part, data in marks.items():
+            parts.set(part, data)
+        if not parts.has_content() and not self.unsaved:
+            if parts.set(LIFE, None) is not None:
+                marks[LIFE] = None
+            if len(parts.own_tables) == 1 == len(parts.rows(b"")) and (version := parts.set(VERSION, None)):
+                self.first[VERSION], marks[VERSION] = version, None
+        changes.update(marks)
+
+    def savepoint(self, one: Transaction) -> Savepoint:
+        work = self.work_of(one)
+        values = {part: self.parts.get(part) for part in work.before}
+        return Savepoint(work, values, len(work.effects), len(work.undos), one.edits, one.retires)
+
+    def undo(self, one: Transaction, since: Savepoint | None = None) -> list[Effect]:
+        """Take its work back, to its last commit or to a later savepoint. It stays open. Returns what has to be called."""
+        work = self.work_of(one)
+        if since is None or since.work is not work:
+            since = Savepoint(self.unsaved.pop(one), {})
+        for part in list(work.before):
+            self.parts.set(part, since.values[part] if part in since.values else work.before.pop(part))
+        undos = work.undos[since.undos :]
+        del work.effects[since.effects :], work.undos[since.undos :]
+        one.edits, one.retires = since.edits, since.retires
+        return undos[::-1]
+
+    def abort(self, one: Transaction) -> list[Effect]:
+        """It has crashed, or was cancelled. Without isolation, other code may have used its changes, so the object cannot go on."""
+        if not self.isolated and one in self.unsaved and self.unsaved[one].before:
+            self.abandon()
+        return self.undo(one)
+
+    def abandon(self) -> None:
+        """Nothing that is unsaved may be saved."""
+        if (self.unsaved or self._apart) and self.life is not Life.RETIRED:
+            reachable("states: the changes of an aborted message are dropped")
+            text = "the state has unsaved changes of a message that was aborted"
+            self.failure = self.failure or RuntimeError(text)
+
+    def written(self, error: Exception | None) -> Write:
+        """The oldest write has ended. Its waiters get `failure`."""
+        write, self.writes = self.writes[0], self.writes[1:]
+        self.failure = self.failure or error
+        if self.failure is not None:
+            write.effects = []
+        return write
+
+    # Retirement
+
+    def begin_retirement(self, one: Transaction | None) -> None:
+        if self.life is Life.LIVING:
+            self.life = Life.RETIRING
+        if one is not None:
+            self._retirers += (one, *one.serves) if self.isolated else (one,)
+        self._drops |= any(other not in (self.background, *self._retirers) for other in self.unsaved)
+
+    def call_off_retirement(self) -> None:
+        if self.life is Life.RETIRING:
+            if self._doubtful:
+                self.work_of(self.background).effects += self._doubtful
+            self.life, self._retirers, self._drops, self._doubtful = Life.LIVING, (), False, ()
+
+    def retired(self) -> None:
+        self.life = Life.RETIRED
+
+    def may_lose(self, one: Transaction) -> bool:
+        """Whether its reply may depend on changes that a retirement drops."""
+        return self._drops and one not in self._retirers
