@@ -18,7 +18,6 @@ from quorate.core import RemoteError, Request, exception_parts, slices, timeout,
 from quorate.registry.errors import SingletonError, StateUnavailable
 from quorate.registry.objects.durable import Durable
 from quorate.registry.objects.reminders import OWED, Reminder
-from quorate.registry.objects.stored_state import VERSION
 from quorate.registry.records.keys import (
     OWNERS,
     PARTITIONS,
@@ -36,6 +35,7 @@ from quorate.registry.shards.shard import Shard
 from quorate.registry.shards.site import Site
 from quorate.registry.states.owned import LOAD_S, reminders_of
 from quorate.registry.states.records import Stored
+from quorate.registry.transactions.parts import VERSION
 
 SERVICE = "quorate.entities"
 ANSWER_S = 60.0  # after which a node stops working on the question of another one
