@@ -1,0 +1,245 @@
+"""What a model declares at any depth, read from pydantic's core schema, and the refusal of types that cannot be stored."""
+
+from collections import Counter, OrderedDict, defaultdict, deque
+from collections.abc import Container, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, fields, is_dataclass
+from enum import Enum
+from typing import Annotated, Any, get_args, get_origin, get_type_hints
+
+from quorate.core import Ref
+
+from .records import ATOMS
+from .table import MARK, Table
+
+Node = dict[str, Any]  # of a core schema
+
+_EMPTY = (list, dict, set, frozenset, tuple, deque, defaultdict, OrderedDict, Counter, str, int, float, Table)
+_INNER = (
+    *(
+        "schema",
+        "lax_schema",
+        "python_schema",
+        "items_schema",
+        "keys_schema",
+        "values_schema",
+        "extras_schema",
+    ),
+    *("arguments_schema", "choices", "steps", "fields"),
+)
+_NO_DATA = {
+    "callable": "a function is not data. Store a name or an enum that selects it",
+    "is-subclass": "a class is not data. Store a name or an enum that selects it",
+    "generator": "an Iterable can be read only once. Declare a list",
+    "json": "Json[...] accepts only text. Declare the type inside it",
+}
+_KEYS = "Use str, int, UUID, date, an enum, a tuple or a NamedTuple"
+
+
+@dataclass(frozen=True, slots=True)
+class Declared:
+    """One field of a record."""
+
+    name: str
+    node: Node
+    paths: list[list[Any]]  # its aliases, then its name
+    has_factory: bool  # so its default may be different each time
+    required: bool
+
+    def found_as(self, stored: Container[str]) -> str | None:
+        """The stored name from which it is loaded."""
+        return next((path[0] for path in self.paths if len(path) == 1 and path[0] in stored), None)
+
+
+class Types:
+    """The classes that occur in a model. Raises `TypeError` with the path of the first one that cannot be stored."""
+
+    def __init__(self, model: type) -> None:
+        self.records: dict[type, dict[str, Declared]] = {}
+        self.enums: list[type[Enum]] = []
+        self.tables: dict[str, Node] = {}  # the schema of each as a dict
+        self.reads_other_fields = False  # a validator may
+        self._annotated: dict[Any, list[Any]] = {}
+        self._adapters: dict[type, list[Any]] = {}
+        node = _adapter_of_list(model).core_schema
+        self.definitions: list[Node] = node.get("definitions", [])
+        self._by_ref = {one["ref"]: one for one in self.definitions}
+        self._visited: set[str] = set()
+        self.root = self._resolved(node.get("schema", node)["items_schema"])
+        self.record = self._below(self.root, "model", "dataclass")
+        self._visit_record(self.record, model.__qualname__, is_root=True)
+
+    def serialized(self, value: object) -> Any:
+        """The plain form of another library's type, by its own schema or by its annotation. Raises `TypeError`."""
+        kind = type(value)
+        if kind not in self._adapters:
+            hints = [kind, *(hint for base in kind.__mro__ for hint in self._annotated.get(base, ()))]
+            self._adapters[kind] = [
+                _adapter_of_list(hint) for hint in hints if hint is not kind or _is_known(kind)
+            ]
+        for adapter in self._adapters[kind]:
+            with suppress(ValueError):
+                return adapter.dump_python([value], mode="json", warnings="error")[0]
+        raise TypeError(f"no serializer for {kind}")
+
+    def _resolved(self, node: Node) -> Node:
+        return self._by_ref[node["schema_ref"]] if node["type"] == "definition-ref" else node
+
+    def _below(self, node: Node, *kinds: str) -> Node:
+        """Skip the defaults and validators around a schema."""
+        while (node := self._resolved(node))["type"] not in kinds and not _is_table(node):
+            if node["type"] not in ("default", "function-before", "function-after", "function-wrap"):
+                break
+            self.reads_other_fields |= node.get("function", {}).get("type") == "with-info"
+            node = node["schema"]
+        return node
+
+    def _visit_record(self, node: Node, path: str, *, is_root: bool = False) -> None:
+        kind = node["cls"]
+        if private := getattr(kind, "__private_attributes__", None):
+            raise _refusal(
+                f"{path}.{next(iter(private))}",
+                "a private attribute would be lost. Make it a field, or a cached_property",
+            )
+        for hint in _hints(kind):
+            self._note_annotations(hint)
+        if node.get("root_model"):
+            self._visit(node["schema"], path)
+            return
+        listed = self._below(node["schema"])["fields"]
+        declared = self.records[kind] = {}
+        for name, field in (
+            listed.items() if isinstance(listed, dict) else [(one["name"], one) for one in listed]
+        ):
+            inner, where = field["schema"], f"{path}.{name}"
+            if field.get("init_only"):
+                if inner["type"] != "default":
+                    raise _refusal(where, "an InitVar is missing at each load. Make it a field")
+                continue
+            if field.get("init") is False and not node.get("post_init"):
+                raise _refusal(where, "a field with init=False cannot be loaded. Remove init=False")
+            factory = inner.get("default_factory", list)
+            declared[name] = Declared(
+                name,
+                inner,
+                [*_aliases(field), [name]],
+                (get_origin(factory) or factory) not in _EMPTY,
+                inner["type"] != "default" and field.get("init") is not False,
+            )
+            if is_root and _is_table(table := self._below(inner)):
+                inner = self.tables[name] = table["schema"]
+                if self._below(inner["keys_schema"])["type"] in (
+                    "decimal",
+                    "time",
+                    "list",
+                    "dict",
+                    "set",
+                    "url",
+                ):
+                    raise _refusal(where, f"a Table cannot have keys of this type. {_KEYS}")
+            self._visit(inner, where)
+
+    def _visit(self, node: Node, path: str, *, converted: bool = False) -> None:
+        """If the value is `converted`, a validator or a serializer may give any class a plain form."""
+        kind, cls = node.get("type", ""), node.get("cls")
+        self.reads_other_fields |= kind.startswith("function-") and node["function"]["type"] == "with-info"
+        if kind == "definition-ref":
+            if node["schema_ref"] not in self._visited:
+                self._visited.add(node["schema_ref"])
+                self._visit(self._resolved(node), path)
+        elif cls in ATOMS:
+            return
+        elif kind in ("model", "dataclass"):
+            self._visit_record(node, path)
+        elif kind == "enum":
+            self.enums.append(node["cls"])
+        elif (why := self._why_not(node, converted)) is not None:
+            raise _refusal(path, why)
+        else:
+            converted |= (
+                kind in ("function-before", "function-wrap", "json-or-python") or "serialization" in node
+            )
+            for inner in _inner(node):
+                self._visit(inner, path, converted=converted)
+
+    def _why_not(self, node: Node, converted: bool) -> str | None:
+        if _is_table(node):
+            return "a Table must be a field of the state's model itself, and cannot be optional. Move it there, with a tuple as its key, or use a dict"
+        for one in node.get("expected", ()):
+            if isinstance(one, Enum) and one != one.value:
+                return f"Literal[{one}] does not accept the member's stored value. Make the enum a StrEnum or an IntEnum"
+        if "keys_schema" in node:
+            key = self._below(node["keys_schema"])
+            if (
+                key["type"] in ("model", "dataclass")
+                and key["cls"] not in ATOMS
+                and not key.get("root_model")
+            ):
+                return f"a key cannot be a dataclass or a model. {_KEYS}"
+        if node.get("type") == "is-instance" and not converted:
+            cls = node["cls"]
+            if isinstance(cls, type) and not issubclass(cls, Ref) and cls.__module__ != "collections.abc":
+                return (
+                    f"a {cls.__qualname__} has no stored form. If it is not data, keep it in an attribute of the object. Otherwise "
+                    "make it a dataclass, or annotate it with pydantic's PlainValidator and PlainSerializer"
+                )
+        return _NO_DATA.get(node.get("type", ""))
+
+    def _note_annotations(self, hint: Any) -> None:
+        arguments = get_args(hint)
+        if get_origin(hint) is Annotated and isinstance(arguments[0], type):
+            self._annotated.setdefault(arguments[0], []).append(hint)
+        for argument in arguments:
+            self._note_annotations(argument)
+
+
+def _adapter_of_list(hint: Any) -> Any:
+    """Pydantic takes no configuration for a dataclass, but passes that of a list on to it."""
+    from pydantic import PydanticUndefinedAnnotation, TypeAdapter  # only programs with a model load pydantic
+
+    adapter = TypeAdapter(list[hint], config={"arbitrary_types_allowed": True})
+    try:
+        adapter.rebuild()
+    except PydanticUndefinedAnnotation as error:
+        why = f"its annotations use {error.name}, which is not defined. Define or import that in the model's module, before the Durable class"
+        raise _refusal(hint.__qualname__, why) from None
+    return adapter
+
+
+def _is_known(kind: type) -> bool:
+    return bool(
+        _adapter_of_list(kind).core_schema.get("items_schema", {}).get("type") not in ("is-instance", "any")
+    )
+
+
+def _hints(kind: Any) -> list[Any]:
+    if not is_dataclass(kind):
+        return [field.rebuild_annotation() for field in kind.model_fields.values()]
+    try:
+        return list(get_type_hints(kind, include_extras=True).values())
+    except NameError:  # a class in a function that refers to itself
+        return [field.type for field in fields(kind)]
+
+
+def _aliases(field: Node) -> list[list[Any]]:
+    alias = field.get("validation_alias")
+    if not alias:
+        return []
+    return [[alias]] if isinstance(alias, str) else alias if isinstance(alias[0], list) else [alias]
+
+
+def _inner(node: Node) -> Iterator[Node]:
+    for name in _INNER:
+        found = node.get(name, ())
+        if isinstance(found, dict):
+            found = found.values() if name in ("choices", "fields") else [found]
+        for one in found:
+            yield one[0] if isinstance(one, tuple) else one
+
+
+def _is_table(node: Node) -> bool:
+    return MARK in node.get("metadata", ())
+
+
+def _refusal(path: str, why: str) -> TypeError:
+    return TypeError(f"{path} cannot be stored: {why}")

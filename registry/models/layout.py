@@ -1,0 +1,126 @@
+"""How plain data lies in the parts of a state. A class without a model has the same layout, so each reads the other's.
+
+A field is the part `<name>`. A `Table` or a dict is the rows `<name>\\0<key>`. A dict also has `\\0order\\0<name>`, the list of its
+encoded keys, which keeps their order and tells an empty dict from a missing one.
+"""
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from enum import Enum
+from typing import Any
+
+from msgpack import ExtType, packb, unpackb
+
+from quorate.core import Codec, DecodeError, EncodeError, TooLarge
+from quorate.core.values.codec import Code
+from quorate.registry.records.keys import decode_name, encode_name
+from quorate.registry.transactions.parts import Changes, Readable, position
+
+ORDERS = b"\0order"
+
+_FAILED = "cannot be stored, so nothing was changed"
+_COLLECTIONS: dict[int, Any] = {Code.TUPLE: tuple, Code.SET: set, Code.FROZENSET: frozenset}
+
+
+def row_part(name: bytes, key: bytes) -> bytes:
+    return b"%s\0%s" % (name, key)
+
+
+def has_field(parts: Readable, name: bytes) -> bool:
+    return parts.get(name) is not None or bool(parts.rows(name)) or name in parts.rows(ORDERS)
+
+
+def parts_of(parts: Readable, name: bytes) -> dict[bytes, bytes]:
+    """Everything that is stored for a field."""
+    found = {row_part(name, key): data for key, data in parts.rows(name).items()}
+    for part in (name, row_part(ORDERS, name)):
+        if (data := parts.get(part)) is not None:
+            found[part] = data
+    return found
+
+
+def difference(before: Mapping[bytes, bytes], after: Mapping[bytes, bytes]) -> Changes:
+    changes: Changes = {part: None for part in before if part not in after}
+    for part, data in after.items():
+        if before.get(part) != data:
+            changes[part] = data
+    return changes
+
+
+def keys_of(parts: Readable, name: bytes) -> Sequence[bytes]:
+    """The encoded keys of a dict or a table, in order. A class without a model changes rows, but not their list."""
+    rows, order = parts.rows(name), parts.rows(ORDERS).get(name)
+    if order is None:
+        return parts.in_order(name)
+    listed = [key for key in unpackb(order) if key in rows]
+    return listed + sorted(rows.keys() - listed, key=position)
+
+
+class Layout:
+    """Encodes and decodes plain data. `enums` are those of the model."""
+
+    __slots__ = ("_codec", "_enums")
+
+    def __init__(self, codec: Codec, enums: Sequence[type[Enum]]) -> None:
+        self._codec = codec
+        self._enums = enums
+
+    def encode(self, plain: object, path: str) -> bytes:
+        """Raises `EncodeError`, `TooLarge`."""
+        return self._codec.encode(plain, path, failed=_FAILED)
+
+    def encode_field(self, name: bytes, plain: Any, path: str, *, as_rows: bool) -> dict[bytes, bytes]:
+        if as_rows and type(plain) is dict:
+            # If a key cannot be a name, the dict is one value. If a row is refused, so is that value, with the whole path.
+            with suppress(EncodeError, TooLarge):
+                keys = [encode_name(key) for key in plain]
+                if all(
+                    type(key) in (str, int) or repr(decode_name(encode_name(key))) == repr(key)
+                    for key in plain
+                ):
+                    rows = zip(keys, map(self._codec.encode, plain.values()), strict=True)
+                    return {row_part(name, key): data for key, data in rows} | {
+                        row_part(ORDERS, name): packb(keys)
+                    }
+        return {name: self._codec.encode(plain, path, failed=_FAILED)}
+
+    def decode_field(self, parts: Readable, name: bytes) -> Any:
+        if (data := parts.get(name)) is not None:
+            return self.decode(data)
+        rows = parts.rows(name)
+        plain = {decode_name(key): self.decode(rows[key]) for key in keys_of(parts, name)}
+        if len(plain) < len(rows):
+            raise DecodeError(
+                "it has keys that are equal in a dict, such as 1 and True, so it must be a Table"
+            )
+        return plain
+
+    def decode(self, data: bytes) -> Any:
+        """Also reads the exported types that a class without a model has stored, whether or not they still exist."""
+        return unpackb(data, ext_hook=self._extension, strict_map_key=False)
+
+    def _extension(self, code: int, data: bytes) -> Any:
+        if code in _COLLECTIONS:
+            members = self.decode(data)
+            try:
+                return _COLLECTIONS[code](members)
+            except TypeError:  # a set of records
+                return members
+        if code == Code.MESSAGE:
+            return self.decode(data)[1]
+        try:
+            value = self._codec.decode(packb(ExtType(code, data)), limited=False)
+        except DecodeError:
+            if code not in (Code.ENUM, Code.REGISTERED):
+                raise
+            name, value = self.decode(data)[:2]
+            if code == Code.ENUM:
+                value = self._member(name, value)
+        return value.value if isinstance(value, Enum) else value
+
+    def _member(self, kind: str, name: str | int) -> object:
+        """An exported enum was stored by the name of its member, or by its bits."""
+        for enum in self._enums:
+            if enum.__name__ == kind.replace(":", ".").rpartition(".")[2] and name in enum.__members__:
+                return enum[str(name)]
+        return name

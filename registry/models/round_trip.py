@@ -1,0 +1,133 @@
+"""Compares a changed value with what a later load would return, so that a restart never changes what the program sees.
+
+Two differences are harmless, and are removed from memory: an equal value of the declared type (0 in a `Decimal` field), and one
+object at two places, which becomes two objects. Any other difference fails the message.
+"""
+
+from collections import deque
+from collections.abc import Callable
+from datetime import datetime, time
+from decimal import Decimal
+from enum import Enum
+from operator import is_
+from typing import Any
+
+from .flattener import Unstorable
+from .records import ATOMS, Shape, assign, attributes, shape_of
+from .snapshot import Snapshot
+
+_CONTAINERS = (list, dict, tuple, set, frozenset, deque)
+
+
+class RoundTrip:
+    """The comparisons of one commit. The objects of the `unchanged` fields and rows keep their places."""
+
+    __slots__ = ("_plain", "_seen", "_unchanged", "replacements")
+
+    def __init__(self, unchanged: list[Snapshot], plain: Callable[[Any], Any]) -> None:
+        self._unchanged = unchanged
+        self._seen: set[int] = set()
+        self._plain = plain
+        self.replacements = 0
+
+    def settled(self, value: Any, loaded: Any) -> Any:
+        """The object to keep: `value`, mended in place, or else `loaded`. Raises `Unstorable`."""
+        kind = type(value)
+        shape = shape_of(kind)
+        if shape is None and (not isinstance(value, _CONTAINERS) or isinstance(value, Enum)):
+            return self._leaf(value, loaded)
+        if kind is not type(loaded) and _origin(kind) is not _origin(type(loaded)):
+            raise _other_type(value, loaded)
+        while self._unchanged:
+            self._seen.update(map(id, self._unchanged.pop().objects()))
+        fixed = shape.frozen if shape else isinstance(value, tuple | frozenset)
+        shared = not fixed and id(value) in self._seen
+        self._seen.add(id(value))
+        mend = self._fields(value, loaded, shape) if shape else self._members(value, loaded)
+        if shared or (mend and fixed):
+            self.replacements += 1
+            return loaded
+        for at, one in mend:
+            if shape:
+                assign(value, shape, at, one)
+            else:
+                value[at] = one
+        return value
+
+    def _fields(self, value: Any, loaded: Any, shape: Shape) -> list[tuple[Any, Any]]:
+        if shape.in_dict and tuple(mine := vars(value)) == shape.names == tuple(theirs := vars(loaded)):
+            if all(map(is_, mine.values(), theirs.values())):
+                return []
+        else:
+            mine, theirs = attributes(value, shape), attributes(loaded, shape)
+        return self._entries(mine, theirs, ".{}")
+
+    def _members(self, value: Any, loaded: Any) -> list[tuple[Any, Any]]:
+        if isinstance(value, dict):
+            return self._entries(value, loaded, "[{!r:.100}]")
+        if len(value) != len(loaded) or (isinstance(value, set | frozenset) and value != loaded):
+            raise _other_value(value, loaded)
+        if isinstance(value, deque) and value.maxlen != loaded.maxlen:
+            raise Unstorable(
+                "a deque would be loaded without its maxlen. Leave that out, and remove old members with popleft()"
+            )
+        if isinstance(value, set | frozenset) or all(map(is_, value, loaded)):
+            return []
+        return self._entries(dict(enumerate(value)), dict(enumerate(loaded)), "[{}]")
+
+    def _entries(self, mine: dict[Any, Any], theirs: dict[Any, Any], step: str) -> list[tuple[Any, Any]]:
+        """The entries to replace."""
+        mend = []
+        for at, one in mine.items():
+            if at not in theirs:
+                raise Unstorable(
+                    "it would be missing after a load. Use a key that its annotation allows", step.format(at)
+                )
+            try:
+                if one is not theirs[at] and (kept := self.settled(one, theirs[at])) is not one:
+                    mend.append((at, kept))
+            except Unstorable as error:
+                error.within(step.format(at))
+                raise
+        if len(mine) != len(theirs):
+            raise _other_value(mine, theirs)
+        return mend
+
+    def _leaf(self, value: Any, loaded: Any) -> Any:
+        kind = type(value)
+        if kind is not type(loaded):
+            if value != loaded:
+                raise _other_type(value, loaded)
+        elif not self._equal(value, loaded):
+            raise _other_value(value, loaded)
+        elif value is loaded or kind not in (Decimal, datetime, time) or str(value) == str(loaded):
+            return value
+        self.replacements += 1
+        return loaded
+
+    def _equal(self, value: Any, loaded: Any) -> bool:
+        kind = type(value)
+        if kind in ATOMS:
+            return value is loaded or value == loaded or repr(value) == repr(loaded)  # NaN
+        if kind.__eq__ is not object.__eq__ and isinstance(equal := value == loaded, bool):
+            return equal
+        return bool(self._plain(value) == self._plain(loaded))
+
+
+def _origin(kind: type) -> Any:
+    return getattr(kind, "__pydantic_generic_metadata__", {}).get("origin") or kind
+
+
+def _other_type(value: object, loaded: object) -> Unstorable:
+    mine, theirs = type(value).__qualname__, type(loaded).__qualname__
+    cure = f"Assign a value of the declared type, or declare {mine} in the annotation"
+    if shape_of(type(value)) and shape_of(type(loaded)):
+        cure = 'Declare a union of the classes, and give each a field that tells them apart, such as kind: Literal["a"] = "a"'
+    return Unstorable(f"its type is {mine}, but it would be loaded as {theirs}. {cure}")
+
+
+def _other_value(value: object, loaded: object) -> Unstorable:
+    return Unstorable(
+        f"it is {value!r:.100}, but would be loaded as {loaded!r:.100}. Validators and __post_init__ run at each load, so "
+        "assign a value that they leave as it is. A validator that renames a field must pop the old name from the dict that it gets"
+    )

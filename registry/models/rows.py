@@ -1,0 +1,142 @@
+"""The rows of a `Table`: those in memory, laid over those that are stored. It only reads the stored ones."""
+
+from bisect import bisect_left, bisect_right, insort
+from collections.abc import Collection, Iterator, Sequence
+from enum import Enum
+from heapq import merge
+from typing import Any, Protocol
+
+from quorate.registry.records.keys import encode_name
+from quorate.registry.transactions.parts import position
+
+
+def encode_key(key: object) -> bytes:
+    """Raises `EncodeError` and `TooLarge` for what cannot be a key."""
+    return encode_name(key if type(key) in (str, int) else _plain_key(key))
+
+
+def _plain_key(key: Any) -> object:
+    if isinstance(key, Enum):
+        return _plain_key(key.value)
+    return tuple(map(_plain_key, key)) if isinstance(key, tuple) else key
+
+
+class Source(Protocol):
+    """The stored rows of a table, by their encoded keys."""
+
+    def stored(self) -> Collection[bytes]: ...
+
+    def in_order(self) -> Sequence[bytes]: ...
+
+    def key(self, encoded: bytes) -> Any: ...
+
+    def row(self, encoded: bytes) -> Any: ...
+
+    def admit(self, key: object, encoded: bytes) -> Any:
+        """A new key as it will be loaded. Raises `EncodeError` if it has the wrong type."""
+
+
+class _NothingStored:
+    def stored(self) -> Sequence[bytes]:
+        return ()
+
+    in_order = stored
+
+    def key(self, encoded: bytes) -> Any:
+        raise KeyError(encoded)
+
+    row = key
+
+    def admit(self, key: object, encoded: bytes) -> Any:
+        return key
+
+
+class Rows:
+    """`touched` has the rows that were read or assigned, and `deleted` the stored ones that were removed."""
+
+    __slots__ = ("_added", "_added_order", "_skipped", "_source", "deleted", "touched")
+
+    def __init__(self, source: Source | None = None) -> None:
+        self._source: Source = source or _NothingStored()
+        self.start_from({})
+
+    def start_from(self, touched: dict[bytes, Any]) -> None:
+        """Drop all changes. These stored rows stay in memory."""
+        self.touched = touched
+        self.deleted: dict[bytes, None] = {}
+        self._added: dict[bytes, Any] = {}  # the keys that are not stored
+        self._added_order: list[bytes] | None = None  # from the first iteration on
+        self._skipped = [0, 0]  # stored rows at the front and at the back that are known to be deleted
+
+    def count(self) -> int:
+        return len(self._source.stored()) + len(self._added) - len(self.deleted)
+
+    def has(self, key: object) -> bool:
+        return self._has(encode_key(key))
+
+    def get(self, key: object) -> Any:
+        encoded = encode_key(key)
+        if encoded not in self.touched:
+            if not self._has(encoded):
+                raise KeyError(key)
+            self.touched[encoded] = self._source.row(encoded)
+        return self.touched[encoded]
+
+    def put(self, key: object, row: object) -> None:
+        encoded = encode_key(key)
+        if encoded in self.deleted:
+            del self.deleted[encoded]
+            self._skipped = [0, 0]
+        elif not self._has(encoded):
+            self._added[encoded] = self._source.admit(key, encoded)
+            if self._added_order is not None:
+                insort(self._added_order, encoded, key=position)
+        self.touched[encoded] = row
+
+    def delete(self, key: object) -> None:
+        encoded = encode_key(key)
+        if not self._has(encoded):
+            raise KeyError(key)
+        self.touched.pop(encoded, None)
+        if encoded not in self._added:
+            self.deleted[encoded] = None
+            return
+        del self._added[encoded]
+        if self._added_order is not None:
+            del self._added_order[bisect_left(self._added_order, position(encoded), key=position)]
+
+    def clear(self) -> None:
+        self.start_from({})
+        self.deleted = dict.fromkeys(self._source.stored())
+
+    def in_order(self, *, backwards: bool) -> Iterator[Any]:
+        """Yields each key once, even if rows are changed or committed meanwhile. Rows that are added may be left out."""
+        keys = self._stored_keys(backwards)
+        if self._added:
+            if self._added_order is None:
+                self._added_order = sorted(self._added, key=position)
+            keys = merge(keys, self._added_order[:: -1 if backwards else 1], key=position, reverse=backwards)
+        last = None
+        for encoded in keys:
+            if encoded != last and self._has(encoded):
+                yield self._added[encoded] if encoded in self._added else self._source.key(encoded)
+            last = encoded
+
+    def _has(self, encoded: bytes) -> bool:
+        return encoded in self.touched or (encoded in self._source.stored() and encoded not in self.deleted)
+
+    def _stored_keys(self, backwards: bool) -> Iterator[bytes]:
+        order, step = self._source.in_order(), -1 if backwards else 1
+        at = len(order) - 1 - self._skipped[1] if backwards else self._skipped[0]
+        while 0 <= at < len(order) and order[at] in self.deleted:
+            self._skipped[backwards] += 1
+            at += step
+        while 0 <= at < len(order):
+            yield (encoded := order[at])
+            order = self._source.in_order()
+            if at < len(order) and order[at] == encoded:
+                at += step
+            elif backwards:
+                at = bisect_left(order, position(encoded), key=position) - 1
+            else:
+                at = bisect_right(order, position(encoded), key=position)

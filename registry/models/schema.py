@@ -1,0 +1,97 @@
+"""`Schema`: what all states of one model share. It refuses a model that cannot be stored."""
+
+from typing import Any, get_origin
+
+from quorate.core import Codec, EncodeError
+
+from .declared import Types
+from .flattener import Unstorable, checked_fields, flatten
+from .records import Shape, shape_of
+from .round_trip import RoundTrip
+from .table import Table
+from .unknown import UnknownFields
+from .validator import Validator
+
+
+class Schema:
+    """Raises `TypeError` with the path of what cannot be stored, and the cure. It creates one instance from the defaults."""
+
+    def __init__(self, model: Any) -> None:
+        self.model: type = get_origin(model) or model
+        self.shape = _shape(self.model)
+        self.types = types = Types(model)
+        self.fields = types.records[self.model]
+        self.whole = Validator(types, types.root)
+        self.keys = {name: Validator(types, node["keys_schema"]) for name, node in types.tables.items()}
+        self.rows = {name: Validator(types, node["values_schema"]) for name, node in types.tables.items()}
+        self.values = {
+            name: Validator(types, one.node) for name, one in self.fields.items() if name not in self.rows
+        }
+        record = types.record
+        self.independent = not (
+            types.reads_other_fields
+            or types.root is not record
+            or record.get("post_init")
+            or record.get("custom_init")
+            or "fields" not in record["schema"]
+            or any(not _is_bare(self.fields[name].node, node) for name, node in types.tables.items())
+        )
+        """Whether each field and row can be validated without the others."""
+        self._require_defaults()
+        try:
+            self.defaults = self._checked_defaults()
+        except (Unstorable, EncodeError) as error:
+            raise TypeError(
+                f"the default of {self.model.__qualname__}{error.path} cannot be stored: {error}"
+            ) from error
+
+    def _require_defaults(self) -> None:
+        for name, field in self.fields.items():
+            where, node = f"{self.model.__qualname__}.{name}", field.node
+            if name in self.rows:
+                if node.get("default") or (field.has_factory and node["default_factory"]()):
+                    raise TypeError(
+                        f"{where} is a Table, which starts empty. Add its first rows in take_over"
+                    )
+            elif field.required:
+                raise TypeError(
+                    f"{where} needs a default, because a new object starts with an empty state. Give it one, "
+                    f"as in `{name}: ... | None = None`"
+                )
+
+    def _checked_defaults(self) -> dict[str, Any]:
+        """The defaults as plain data. Pydantic does not validate a default until it has been stored."""
+        unknown = UnknownFields(self.types, Codec(), lambda _: None)
+        tables: dict[str, Any] = {name: Table() for name in self.rows}
+        values = checked_fields(self.whole(dict(tables)), self.shape)
+        trip, defaults = RoundTrip([], lambda one: flatten(one, unknown)[0]), {}
+        for name in self.values:
+            with Unstorable.below(f".{name}"):
+                defaults[name] = flatten(values[name], unknown)[0]
+        loaded = self.whole(flatten(defaults, unknown)[0] | tables)
+        for name in self.values:
+            with Unstorable.below(f".{name}"):
+                trip.settled(values[name], getattr(loaded, name))
+        return defaults
+
+
+def _shape(model: Any) -> Shape:
+    shape = shape_of(model) if isinstance(model, type) else None
+    if shape is None or shape.is_wrapper:
+        raise TypeError(
+            f"the state of a Durable must be a dataclass or a pydantic model with named fields, not {model!r:.100}. "
+            "Add @dataclass to the class, or make the type a field of a dataclass"
+        )
+    if shape.is_open:
+        raise TypeError(
+            f'{model.__qualname__} cannot be a state with extra="allow". Remove that, and declare a dict field for '
+            "other names. Stored fields that the model lacks are kept in any case"
+        )
+    return shape
+
+
+def _is_bare(field: dict[str, Any], table: dict[str, Any]) -> bool:
+    """Whether a table's field has no validator of its own."""
+    while field["type"] == "default":
+        field = field["schema"]
+    return field.get("schema") is table

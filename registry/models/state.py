@@ -1,0 +1,425 @@
+"""`ModelState`: the instance of a model that a `Durable` changes in place, and the parts that follow from its changes.
+
+It only reads the parts. Its caller applies what `changes` returns, or calls `forget`.
+
+* After `changes`, the instance is what a load would return.
+* A field or a row that the program has not changed is never written again, unless a default factory has added to it.
+* The first change also stores the defaults of all other fields, so a later default applies only to new objects.
+* The instance and the objects in it keep their identity, also through `forget`. So a reference that the program keeps stays valid.
+  Where that is impossible, a change through such a reference fails its message.
+"""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from quorate.core import Codec, DecodeError, QuorateError
+from quorate.registry.transactions.parts import Changes, Readable
+
+from .flattener import Unstorable, checked_fields, flatten
+from .layout import Layout, difference, has_field, parts_of, row_part
+from .records import assign, reset
+from .round_trip import RoundTrip
+from .rows import Rows
+from .schema import Schema
+from .snapshot import Snapshot
+from .stored_table import Row, StoredTable
+from .table import Table
+from .unknown import UnknownFields
+from .validator import unreadable
+
+LARGE = 2000  # the `Snapshot.size` from which a field should be a `Table`: some 300 small records
+STATE = "self.state"
+
+
+@dataclass(slots=True)
+class _Field:
+    """A field that is not a table, as it was loaded or last saved."""
+
+    name: bytes  # in the store
+    snapshot: Snapshot
+    stored: dict[bytes, bytes]
+    encoded: dict[bytes, bytes]  # what this code would store for the same value
+    supplied: bool = False  # a default factory has added to it, so it has to be saved
+
+
+class _TableField(NamedTuple):
+    table: Table[Any, Any]
+    rows: Rows
+    source: StoredTable
+
+
+class ModelState:
+    """`warn` gets a sentence without its subject, which is the object."""
+
+    def __init__(self, schema: Schema, parts: Readable, codec: Codec, warn: Callable[[str], None]) -> None:
+        self._schema = schema
+        self._parts = parts
+        self._warn = warn
+        self._layout = Layout(codec, schema.types.enums)
+        self._unknown = UnknownFields(schema.types, codec, warn)
+        self._instance: Any = None
+        self._current = False  # the instance was compared with the parts since the last `forget`
+        self._fields: dict[str, _Field] = {}
+        self._tables: dict[str, _TableField] = {}
+        self._others: list[str] = []  # stored names that are no fields, but that validation may read
+        self._consumed: list[str] = []  # those that a validator has removed
+        self._outdated: list[tuple[str, Snapshot]] = []  # former values that the program may refer to
+        self._large: tuple[str, ...] = ()
+
+    def instance(self) -> Any:
+        """Raises `DecodeError` with the path of what does not validate."""
+        if not self._current:
+            self._load()
+        return self._instance
+
+    def replace(self, new: object) -> None:
+        """Give the instance the fields of another one."""
+        model, shape = self._schema.model, self._schema.shape
+        if type(new) is not model:
+            raise TypeError(f"{STATE} must be a {model.__qualname__}, not {new!r:.100}")
+        try:
+            reset(self.instance(), shape, checked_fields(new, shape))
+        except Unstorable as error:
+            raise error.at(STATE) from None
+
+    def changed(self) -> bool:
+        """Whether the program has changed anything since the last `changes` or `forget`."""
+        if self._instance is None:
+            return False
+        try:
+            values = checked_fields(self._instance, self._schema.shape)
+            return (
+                any(self._field_differs(name, values[name]) for name in self._fields)
+                or any(
+                    values[name] is not one.table or self._rows_differ(one)
+                    for name, one in self._tables.items()
+                )
+                or not all(snapshot.is_intact() for _, snapshot in self._outdated)
+            )
+        except (Unstorable, QuorateError):
+            return True
+
+    def changes(self) -> Changes:
+        """The parts to write; None deletes one. After `EncodeError` or `TooLarge`, call `forget`."""
+        if not self._current:
+            if not self.changed():
+                return {}
+            self._load()
+        try:
+            if self._outdated:
+                self._check_outdated()
+            changes = self._commit()
+        except Unstorable as error:
+            raise error.at(STATE) from error.__cause__
+        self._release()
+        return changes
+
+    def forget(self) -> None:
+        """Undo the changes since the last `changes`. What differs in the parts by then is read again by `instance`."""
+        self._current = False
+        if self._instance is None:
+            return
+        for snapshot in (*(one for _, one in self._outdated), *self._snapshots()):
+            snapshot.restore()
+        values = {name: field.snapshot.value for name, field in self._fields.items()}
+        reset(
+            self._instance,
+            self._schema.shape,
+            values | {name: one.table for name, one in self._tables.items()},
+        )
+        self._release()
+
+    # Loading
+
+    def _load(self) -> None:
+        names = {name: self._stored_name(name) for name in self._schema.fields}
+        for name in self._schema.rows:
+            self._load_table(name, names[name])
+        stored = {name: parts_of(self._parts, names[name]) for name in self._schema.values}
+        for name, field in self._fields.items():
+            if field.stored == stored[name] and not field.snapshot.opaque:
+                del stored[name]
+        if stored or self._instance is None:
+            try:
+                self._load_fields(names, stored)
+            except Unstorable as error:
+                raise unreadable(STATE + error.path, error) from error.__cause__
+        self._current = True
+
+    def _stored_name(self, name: str) -> bytes:
+        for first, *rest in self._schema.fields[name].paths:
+            if (
+                not rest
+                and (first == name or first not in self._schema.fields)
+                and has_field(self._parts, first.encode())
+            ):
+                return str(first).encode()
+        return name.encode()
+
+    def _load_table(self, name: str, stored_name: bytes) -> None:
+        if name not in self._tables or self._tables[name].source.name != stored_name:
+            source = StoredTable(self._schema, name, stored_name, self._parts, self._layout, self._unknown)
+            self._tables[name] = _TableField(Table(rows := Rows(source)), rows, source)
+            if self._instance is not None:
+                assign(self._instance, self._schema.shape, name, self._tables[name].table)
+        _, rows, source = self._tables[name]
+        source.check()
+        for key, row in list(source.known.items()):
+            if row.stored != source.stored().get(key) or row.snapshot.opaque:
+                self._outdated.append((source.path_of(key), source.known.pop(key).snapshot))
+                if key in rows.touched and rows.touched[key] is row.snapshot.value:
+                    del rows.touched[key]
+
+    def _load_fields(self, names: dict[str, bytes], stored: dict[str, dict[bytes, bytes]]) -> None:
+        """Validate the whole state, and take the fields in `stored` from it."""
+        schema, parts = self._schema, self._parts
+        paths = [
+            path[0].encode() for field in schema.fields.values() for path in field.paths if len(path) > 1
+        ]
+        values = [] if schema.independent else [name for name in parts.names() if parts.get(name) is not None]
+        others = [
+            name.decode()
+            for name in (*paths, *values)
+            if name not in names.values() and has_field(parts, name)
+        ]
+        data = self._input(
+            [*others, *(names[name].decode() for name in schema.values if has_field(parts, names[name]))]
+        )
+        loaded = schema.whole(data)
+        self._others = [name for name in others if name in data]
+        self._consumed = [name for name in others if name not in data]
+        fields = {}
+        for name, own in stored.items():
+            with Unstorable.below(f".{name}"):
+                fields[name] = self._loaded_field(name, names[name], getattr(loaded, name), data, own)
+        if self._instance is None:
+            self._instance = loaded
+        for name, field in fields.items():
+            if (former := self._fields.get(name)) is not None:
+                self._outdated.append((f"{STATE}.{name}", former.snapshot))
+                if getattr(self._instance, name, None) is former.snapshot.value:
+                    assign(self._instance, schema.shape, name, field.snapshot.value)
+        self._fields.update(fields)
+
+    def _loaded_field(
+        self, name: str, stored_name: bytes, value: object, data: dict[str, Any], stored: dict[bytes, bytes]
+    ) -> _Field:
+        found = stored_name.decode() in data
+        supplied = found and self._unknown.collect(data[stored_name.decode()], value)
+        plain, snapshot = flatten(value, self._unknown)
+        field = _Field(stored_name, snapshot, stored, {}, supplied)
+        field.encoded = self._encode(name, field, value, plain)
+        if not found and plain != (default := self._schema.defaults[name]):
+            field.supplied = field.encoded != self._encode(
+                name, field, value, default
+            )  # NaN equals only as bytes
+        return field
+
+    def _input(self, names: list[str]) -> dict[str, Any]:
+        """The tables, and the plain data of these stored names."""
+        data: dict[str, Any] = {one.source.name.decode(): one.table for one in self._tables.values()}
+        for name in names:
+            try:
+                data[name] = self._layout.decode_field(self._parts, name.encode())
+            except (DecodeError, TypeError) as error:
+                raise unreadable(f"{STATE}.{name}", error) from error
+        return data
+
+    # Noticing changes
+
+    def _snapshots(self) -> list[Snapshot]:
+        rows = [row.snapshot for one in self._tables.values() for row in one.source.known.values()]
+        return [field.snapshot for field in self._fields.values()] + rows
+
+    def _field_differs(self, name: str, value: object) -> bool:
+        field = self._fields[name]
+        return not field.snapshot.matches(value) and field.encoded != self._encode(
+            name, field, value, self._plain(value)
+        )
+
+    def _rows_differ(self, table: _TableField) -> bool:
+        for key, value in table.rows.touched.items():
+            row = table.source.known.get(key)
+            if (row is None or not row.snapshot.matches(value)) and self._layout.encode(
+                self._plain(value), STATE
+            ) != table.source.stored().get(key):
+                return True
+        return bool(table.rows.deleted)
+
+    def _check_outdated(self) -> None:
+        for path, snapshot in self._outdated:
+            if not snapshot.is_intact():
+                raise Unstorable(
+                    "it was changed through a reference from before the state was loaded again. Read it from self.state in "
+                    "each message, instead of keeping it"
+                ).at(path)
+
+    # Saving
+
+    def _commit(self) -> Changes:
+        """Nothing is remembered as saved until all checks have passed, so that `forget` can still undo everything."""
+        values = checked_fields(self._instance, self._schema.shape)
+        unchanged, names = [], []
+        for name, field in self._fields.items():
+            if field.snapshot.matches(values[name]) and not field.supplied:
+                unchanged.append(field.snapshot)
+            else:
+                names.append(name)
+        changes: Changes = {}
+        rows = self._changed_rows(values, changes, unchanged) if self._tables else []
+        if not (names or rows or changes):
+            return changes
+        trip = RoundTrip(unchanged, self._plain)
+        fields = self._checked_fields(names, values, trip)
+        checked = [(one, key, self._checked_row(one, key, trip)) for one, key in rows]
+        for one, key, row in checked:
+            one.source.known[key] = row
+            if row.stored != one.source.stored().get(key):
+                changes[row_part(one.source.name, key)] = row.stored
+        for one in self._tables.values():
+            for key in one.rows.deleted:
+                one.source.known.pop(key, None)
+        for name, snapshot, encoded in fields:
+            field = self._fields[name]
+            field.snapshot = snapshot
+            if encoded != field.encoded or field.supplied:
+                changes.update(difference(field.stored, encoded))
+                field.stored = field.encoded = encoded
+                field.supplied = False
+                if snapshot.size() > LARGE and name not in self._large:
+                    self._warn_of_size(name, field)
+        if changes:
+            self._complete(changes)
+        return changes
+
+    def _changed_rows(
+        self, values: dict[str, Any], changes: Changes, unchanged: list[Snapshot]
+    ) -> list[tuple[_TableField, bytes]]:
+        """The rows to check. Adds the deleted ones to `changes`, and the others to `unchanged`."""
+        if assigned := {
+            name: values[name] for name, one in self._tables.items() if values[name] is not one.table
+        }:
+            self._fill_tables(assigned)
+        changed = []
+        for one in self._tables.values():
+            for key in one.rows.deleted:
+                changes[row_part(one.source.name, key)] = None
+            for key, value in one.rows.touched.items():
+                row = one.source.known.get(key)
+                if row is not None and row.snapshot.matches(value) and not row.supplied:
+                    unchanged.append(row.snapshot)
+                else:
+                    changed.append((one, key))
+        return changed
+
+    def _fill_tables(self, assigned: dict[str, Any]) -> None:
+        """A field keeps its table, which takes the rows of an assigned mapping. All are read first, because two may be swapped."""
+        for name, new in assigned.items():
+            if not isinstance(new, Mapping):
+                raise Unstorable(
+                    f"its type is {type(new).__qualname__}. Assign a Table or a dict, or call clear()",
+                    f".{name}",
+                )
+        for name, rows in [(name, list(new.items())) for name, new in assigned.items()]:
+            table, new = self._tables[name].table, assigned[name]
+            table.clear()
+            table.update(rows)
+            assign(self._instance, self._schema.shape, name, table)
+            if not any(new is one.table for one in self._tables.values()):
+                self._outdated.append((f"{STATE}.{name}", Snapshot.of_mapping(new)))
+
+    def _checked_fields(
+        self, names: list[str], values: dict[str, Any], trip: RoundTrip
+    ) -> list[tuple[str, Snapshot, dict[bytes, bytes]]]:
+        schema, checked = self._schema, []
+        whole = None if schema.independent else self._checked_whole(names, values)
+        for name in names:
+            field, value = self._fields[name], values[name]
+            try:
+                plain, snapshot = flatten(value, self._unknown)
+                encoded = self._encode(name, field, value, plain)
+                loaded = schema.values[name](plain) if whole is None else getattr(whole, name)
+                if loaded is not value and (mended := self._settle(value, plain, loaded, trip)) is not None:
+                    plain, snapshot = mended
+                    encoded = self._encode(name, field, snapshot.value, plain)
+                    assign(self._instance, schema.shape, name, snapshot.value)
+            except Unstorable as error:
+                error.within(f".{name}")
+                raise
+            checked.append((name, snapshot, encoded))
+        return checked
+
+    def _checked_whole(self, changed: list[str], values: dict[str, Any]) -> Any:
+        """The next load of a model whose validators see several fields. They must leave the unchanged ones as they are."""
+        data = self._input(self._others)
+        for name, field in self._fields.items():
+            with Unstorable.below(f".{name}"):
+                data[field.name.decode()] = self._plain(values[name])
+        loaded = self._schema.whole(data)
+        for name in self._fields:
+            if name not in changed and (again := getattr(loaded, name)) is not values[name]:
+                with Unstorable.below(f".{name}"):
+                    self._settle(
+                        values[name],
+                        data.get(self._fields[name].name.decode()),
+                        again,
+                        RoundTrip([], self._plain),
+                    )
+        return loaded
+
+    def _checked_row(self, table: _TableField, key: bytes, trip: RoundTrip) -> Row:
+        value, source = table.rows.touched[key], table.source
+        path = source.path_of(key)
+        try:
+            plain, snapshot = flatten(value, self._unknown)
+            data = self._layout.encode(plain, path)
+            if (mended := self._settle(value, plain, source.validate(plain), trip)) is not None:
+                data, snapshot = self._layout.encode(mended[0], path), mended[1]
+        except Unstorable as error:
+            raise error.at(path) from error.__cause__
+        return Row(snapshot, data)
+
+    def _settle(
+        self, value: object, plain: object, loaded: object, trip: RoundTrip
+    ) -> tuple[Any, Snapshot] | None:
+        """Compare a value with its next load. If that has replaced anything in it, returns it flattened anew."""
+        if self._unknown.any:
+            self._unknown.collect(plain, loaded)
+        before = trip.replacements
+        kept = trip.settled(value, loaded)
+        return None if trip.replacements == before else flatten(kept, self._unknown)
+
+    def _complete(self, changes: Changes) -> None:
+        """Add the fields that are not stored yet, and remove the names that a validator has converted into fields."""
+        for field in self._fields.values():
+            if not field.stored or self._consumed:
+                changes.update(difference(field.stored, field.encoded))
+                field.stored = field.encoded
+        while self._consumed:
+            changes.update(dict.fromkeys(parts_of(self._parts, self._consumed.pop().encode())))
+
+    def _release(self) -> None:
+        for _, rows, source in self._tables.values():
+            if rows.touched or rows.deleted or source.known:
+                rows.touched.clear()
+                rows.start_from(source.keep_held())
+        if self._outdated:
+            self._outdated = [pair for pair in self._outdated if pair[1].is_held(self._unknown.by_id)]
+        if self._unknown.by_id:
+            self._unknown.prune()
+
+    def _plain(self, value: object) -> Any:
+        return flatten(value, self._unknown)[0]
+
+    def _encode(self, name: str, field: _Field, value: object, plain: object) -> dict[bytes, bytes]:
+        """A record that was stored as rows stays so, because a class without a model may still change it as a table."""
+        as_rows = isinstance(value, dict) or (field.name not in field.stored and bool(field.stored))
+        return self._layout.encode_field(field.name, plain, f"{STATE}.{name}", as_rows=as_rows)
+
+    def _warn_of_size(self, name: str, field: _Field) -> None:
+        self._large += (name,)
+        self._warn(
+            f"has {sum(map(len, field.stored.values())):,} bytes in {STATE}.{name}, and each message pays for all of them. Keep "
+            "what grows in a field of the type quorate.Table[key, row], where a message pays only for the rows that it touches"
+        )

@@ -1,0 +1,105 @@
+"""Connects a `Table` field with the parts of its state: it loads rows, and knows which of them may have changed.
+
+A row stays in memory until its message ends, or for as long as the program refers to it. So a kept row can still be changed.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from quorate.core import DecodeError
+from quorate.registry.records.keys import decode_name
+from quorate.registry.transactions.parts import Readable
+
+from .flattener import Unstorable, flatten
+from .layout import Layout
+from .rows import encode_key
+from .schema import Schema
+from .snapshot import Snapshot
+from .unknown import UnknownFields
+from .validator import unreadable
+
+
+@dataclass(slots=True)
+class Row:
+    """A row as it was loaded or last saved."""
+
+    snapshot: Snapshot
+    stored: bytes
+    supplied: bool = False  # a default factory has added to it, so it has to be saved
+
+
+class StoredTable:
+    """The `Source` of one field's `Rows`."""
+
+    __slots__ = ("_keys", "_layout", "_parts", "_unknown", "known", "name", "path", "validate")
+
+    def __init__(
+        self, schema: Schema, field: str, name: bytes, parts: Readable, layout: Layout, unknown: UnknownFields
+    ) -> None:
+        self.name = name
+        self.path = f"self.state.{field}"
+        self.validate = schema.rows[field]
+        self.known: dict[bytes, Row] = {}
+        self._keys = schema.keys[field]
+        self._parts = parts
+        self._layout = layout
+        self._unknown = unknown
+
+    def check(self) -> None:
+        """Raises `DecodeError` if the field was stored as something else. Each lookup would miss, in silence."""
+        if (data := self._parts.get(self.name)) is not None:
+            raise unreadable(
+                self.path, f"it is one value ({type(self._layout.decode(data)).__name__}), not rows"
+            )
+        if rows := self.stored():
+            self.key(next(iter(rows)))
+
+    def path_of(self, encoded: bytes) -> str:
+        return f"{self.path}[{decode_name(encoded)!r:.100}]"
+
+    def stored(self) -> Mapping[bytes, bytes]:
+        return self._parts.rows(self.name)
+
+    def in_order(self) -> Sequence[bytes]:
+        return self._parts.in_order(self.name)
+
+    def key(self, encoded: bytes) -> Any:
+        try:
+            return self._loaded_key(encoded)
+        except Unstorable as error:
+            raise unreadable(f"key of {self.path_of(encoded)}", error) from None
+
+    def admit(self, key: object, encoded: bytes) -> Any:
+        try:
+            loaded = self._loaded_key(encoded)
+        except Unstorable as error:
+            raise Unstorable(f"its key is invalid: {error}").at(self.path_of(encoded)) from None
+        if loaded != key:
+            raise Unstorable(
+                f"its key would be loaded as {loaded!r:.100}. Use a key of the declared type"
+            ).at(self.path_of(encoded))
+        return loaded
+
+    def row(self, encoded: bytes) -> Any:
+        data = self.stored()[encoded]
+        try:
+            value = self.validate(plain := self._layout.decode(data))
+            supplied = self._unknown.collect(plain, value)
+            self.known[encoded] = Row(flatten(value, self._unknown)[1], data, supplied)
+        except (Unstorable, DecodeError) as error:
+            raise unreadable(self.path_of(encoded) + getattr(error, "path", ""), error) from error.__cause__
+        return value
+
+    def keep_held(self) -> dict[bytes, Any]:
+        """Drop the rows that the program has no reference to, and return the others."""
+        self.known = {
+            key: row for key, row in self.known.items() if row.snapshot.is_held(self._unknown.by_id)
+        }
+        return {key: row.snapshot.value for key, row in self.known.items()}
+
+    def _loaded_key(self, encoded: bytes) -> Any:
+        key = self._keys(plain := decode_name(encoded))
+        if key is not plain and encode_key(key) != encoded:
+            raise Unstorable(f"the declared type makes it {key!r:.100}, which is another key")
+        return key

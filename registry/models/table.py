@@ -1,0 +1,99 @@
+"""`Table`: the part of a model that may grow without limit."""
+
+from collections.abc import Iterable, Iterator, Mapping, MutableMapping
+from typing import TYPE_CHECKING, Any, get_args
+
+from .rows import Rows
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    K = TypeVar("K", default=Any)
+    V = TypeVar("V", default=Any)
+else:
+    from typing import TypeVar
+
+    K = TypeVar("K")
+    V = TypeVar("V")
+
+MARK = "quorate_table"  # in the metadata of a table's pydantic schema
+SHOWN_ROWS = 10
+
+
+class Table(MutableMapping[K, V]):
+    """Rows by key, in the state of a `Durable`. A message pays only for the rows that it touches.
+
+        class Purse(BaseModel):
+            history: quorate.Table[int, Payment]
+
+    * It is a field of the state's model itself, and starts empty. A dataclass that you also create yourself needs
+      `field(default_factory=quorate.Table)`.
+    * Rows are changed in place. Each is validated when it is read, and raises `DecodeError` if it does not fit.
+    * A key is an enum, or anything that can be a name; 1, 1.0 and True are different keys.
+    * Rows are in the order of their keys: numbers, then strings, then tuples, then other types. A loop may delete rows.
+    * In a reply, a table arrives as a `dict`. `Table()` and `Table({...})` are in memory, as a unit test needs them.
+
+    In a `Durable` without a model, a table is a view of the rows that its name has now, and reading a row returns a copy.
+    """
+
+    __slots__ = ("__rows",)
+
+    def __init__(self, rows: Mapping[K, V] | Iterable[tuple[K, V]] | Rows = (), /) -> None:
+        self.__rows = rows if isinstance(rows, Rows) else Rows()
+        if not isinstance(rows, Rows):
+            self.update(rows)
+
+    def __getitem__(self, key: K) -> V:
+        row: V = self.__rows.get(key)
+        return row
+
+    def __setitem__(self, key: K, value: V) -> None:
+        self.__rows.put(key, value)
+
+    def __delitem__(self, key: K) -> None:
+        self.__rows.delete(key)
+
+    def __contains__(self, key: object) -> bool:
+        return self.__rows.has(key)
+
+    def __iter__(self) -> Iterator[K]:
+        return self.__rows.in_order(backwards=False)
+
+    def __reversed__(self) -> Iterator[K]:
+        return self.__rows.in_order(backwards=True)
+
+    def __len__(self) -> int:
+        return self.__rows.count()
+
+    def __repr__(self) -> str:
+        return f"Table({dict(self)!r})" if len(self) <= SHOWN_ROWS else f"Table({len(self)} rows)"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """A copy is in memory."""
+        return Table, (list(self.items()),)
+
+    def popitem(self) -> tuple[K, V]:
+        """Remove and return the row with the highest key. Raises `KeyError` if there is none."""
+        for key in reversed(self):
+            return key, self.pop(key)
+        raise KeyError("the table is empty")
+
+    def clear(self) -> None:
+        """Remove all rows, without reading them."""
+        self.__rows.clear()
+
+    @classmethod
+    def __get_pydantic_core_schema__(cls, source: Any, handler: Any) -> Any:
+        from pydantic_core import core_schema  # only programs with a model load pydantic
+
+        keys, rows = map(handler.generate_schema, get_args(source) or (Any, Any))
+        as_dict = core_schema.dict_schema(keys, rows)
+        table = core_schema.no_info_wrap_validator_function(
+            lambda value, validate: value if isinstance(value, Table) else Table(validate(value)),
+            as_dict,
+            metadata={MARK: True},
+            serialization=core_schema.wrap_serializer_function_ser_schema(
+                lambda value, serialize: serialize(dict(value)), schema=as_dict
+            ),
+        )
+        return core_schema.with_default_schema(table, default_factory=Table)

@@ -1,0 +1,137 @@
+"""Keeps the stored fields that the running code does not know, so that a deploy in either direction loses none.
+
+They belong to the object that was loaded, and follow it wherever it moves in the state. A field that was found under an alias is
+stored under that name again, where the former code looks for it.
+"""
+
+import sys
+from collections import deque
+from collections.abc import Callable, Iterable
+from copy import copy
+from dataclasses import dataclass
+from enum import Enum
+from typing import Any
+
+from quorate.core import Codec
+
+from .declared import Types
+from .records import ATOMS, UNKNOWN, Shape, assign, shape_of
+
+
+@dataclass(frozen=True, slots=True)
+class _Rest:
+    fields: dict[str, Any]
+    stored_names: dict[str, str]
+
+    def __deepcopy__(self, memo: object) -> "_Rest":
+        return self
+
+
+class UnknownFields:
+    """Those of one state. A pydantic model carries its own as it would a cached property, so `model_copy` keeps them."""
+
+    __slots__ = ("_warn", "_warned", "any", "by_id", "codec", "types")
+
+    def __init__(self, types: Types, codec: Codec, warn: Callable[[str], None]) -> None:
+        self.types = types
+        self.codec = codec
+        self.any = False
+        self.by_id: dict[int, tuple[object, _Rest]] = {}  # of dataclasses and typed dicts
+        self._warn = warn
+        self._warned = False
+
+    def merged(self, owner: Any, fields: dict[str, Any]) -> dict[str, Any]:
+        """What to store for an object with these fields."""
+        entry = self.by_id.get(id(owner))
+        rest = entry[1] if entry else getattr(owner, "__dict__", {}).get(UNKNOWN)
+        if rest is None:
+            return fields
+        known = {rest.stored_names.get(name, name): value for name, value in fields.items()}
+        return known | {name: copy(value) for name, value in rest.fields.items() if name not in known}
+
+    def prune(self) -> None:
+        """Forget the objects that nothing else refers to."""
+        self.by_id = {key: entry for key, entry in self.by_id.items() if sys.getrefcount(entry[0]) > 2}
+
+    def collect(self, stored: Any, loaded: Any) -> bool:
+        """Note what validation has left out of `stored`. Returns whether a default factory has supplied a missing field."""
+        if stored is loaded or type(loaded) in ATOMS:
+            return False
+        pairs: Iterable[tuple[Any, Any]] = ()
+        if (shape := shape_of(type(loaded))) is not None:
+            if shape.is_wrapper:
+                return self.collect(stored, loaded.root)
+            return isinstance(stored, dict) and self._record(stored, loaded, shape)
+        if isinstance(loaded, dict) and isinstance(stored, dict):
+            pairs = self._entries(stored, loaded)
+        elif isinstance(loaded, list | tuple | deque | set | frozenset) and isinstance(stored, list | tuple):
+            pairs = _members(stored, loaded)
+        return sum(self.collect(*pair) for pair in pairs) > 0
+
+    def _record(self, stored: dict[str, Any], loaded: Any, shape: Shape) -> bool:
+        rest, names, supplied = dict(stored), {}, False
+        for name, field in self.types.records.get(type(loaded), {}).items():
+            found = name if len(field.paths) == 1 else field.found_as(stored)
+            if found not in stored:
+                supplied |= field.has_factory
+                continue
+            rest.pop(found, None)
+            if type(stored[found]) not in ATOMS:
+                supplied |= self.collect(stored[found], getattr(loaded, name))
+            if found not in shape.names:
+                names[name] = found
+        if shape.is_open:
+            for name in [name for name in rest if name not in shape.names]:
+                assign(loaded, shape, name, (loaded.model_extra or {}).get(name, rest.pop(name)))
+        if rest or names:
+            self._keep(loaded, _Rest(rest, names), shape)
+        return supplied
+
+    def _entries(self, stored: dict[Any, Any], loaded: dict[Any, Any]) -> Iterable[tuple[Any, Any]]:
+        if len(stored) == len(loaded) and stored.keys() != loaded.keys():  # the keys were converted
+            return zip(stored.values(), loaded.values(), strict=True)
+        if loaded.keys() < stored.keys():  # a `TypedDict`
+            self._keep(
+                loaded, _Rest({key: one for key, one in stored.items() if key not in loaded}, {}), None
+            )
+        return [(stored[key], one) for key, one in loaded.items() if key in stored]
+
+    def _keep(self, owner: Any, rest: _Rest, shape: Shape | None) -> None:
+        self.any = True
+        if shape is not None and shape.is_model:
+            vars(owner)[UNKNOWN] = rest
+            return
+        self.by_id[id(owner)] = owner, rest
+        if shape is not None and shape.frozen and rest.fields and not self._warned:
+            self._warned = True
+            self._warn(
+                f"has stored fields that the frozen dataclass {type(owner).__qualname__} lacks: {list(rest.fields)!r:.200}. They are "
+                "kept, but dataclasses.replace() drops them. Declare them, or remove frozen=True and change it in place"
+            )
+
+
+def _members(stored: Any, loaded: Any) -> Iterable[tuple[Any, Any]]:
+    """Pairs each loaded member with its stored form. A set has no order, and a validator may sort or filter a list.
+
+    So records are matched by their simple fields, and by position where those are equal or were converted.
+    """
+    shapes = [shape_of(kind) for kind in set(map(type, loaded))]
+    if not shapes or None in shapes or not all(type(one) is dict for one in stored):
+        return zip(stored, loaded, strict=False) if not isinstance(loaded, set | frozenset) else ()
+    columns = []
+    for name in set.intersection(*(set(shape.names) for shape in shapes if shape)):
+        before, after = (
+            [one.get(name, ...) for one in stored],
+            [_simple(getattr(one, name)) for one in loaded],
+        )
+        if ATOMS.issuperset(map(type, before + after)) and set(before).issuperset(after):
+            columns.append((before, after))
+    waiting: dict[tuple[Any, ...], deque[Any]] = {}
+    for index, one in enumerate(stored):
+        waiting.setdefault(tuple(before[index] for before, _ in columns), deque()).append(one)
+    found = [waiting.get(tuple(after[index] for _, after in columns)) for index in range(len(loaded))]
+    return [(equal.popleft(), one) for equal, one in zip(found, loaded, strict=True) if equal]
+
+
+def _simple(value: Any) -> Any:
+    return value.value if isinstance(value, Enum) else value

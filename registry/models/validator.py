@@ -1,0 +1,63 @@
+"""Validates plain data against a part of a model, and words pydantic's errors."""
+
+from typing import Any
+
+from quorate.core import DecodeError
+
+from .declared import Node, Types
+from .flattener import Unstorable
+
+
+def unreadable(path: str, why: object) -> DecodeError:
+    return DecodeError(
+        f"the stored {path} does not fit the model, and is left as it is: {why}. Change the model so that it accepts the "
+        "stored data, or raise state_version and convert the data in upgrade()"
+    )
+
+
+class Validator:
+    """Fields are found by name or by alias. Strictness and `extra="forbid"` are meant for input, so they do not apply."""
+
+    __slots__ = ("_validate",)
+
+    def __init__(self, types: Types, node: Node) -> None:
+        from pydantic_core import SchemaValidator  # only programs with a model load pydantic
+
+        whole: Any = {"type": "definitions", "schema": node, "definitions": types.definitions}
+        self._validate = SchemaValidator(whole, types.record.get("config")).validate_python
+
+    def __call__(self, plain: object, extra: Any = None) -> Any:
+        """Raises `Unstorable`."""
+        try:
+            return self._validate(plain, strict=False, by_alias=True, by_name=True, extra=extra)
+        except Exception as error:  # users' validators may raise anything
+            from pydantic_core import ValidationError
+
+            if not isinstance(error, ValidationError):
+                raise Unstorable(f"its validation raised {error!r:.300}") from error
+            problems = error.errors(include_url=False)
+        if extra is None and any(
+            one["type"] in ("extra_forbidden", "unexpected_keyword_argument") for one in problems
+        ):
+            return self(plain, "ignore")
+        path, first = max(((_path(plain, one), one) for one in problems), key=lambda pair: len(pair[0]))
+        found = (
+            f" (found {type(first['input']).__name__})"
+            if first["type"].endswith(("_type", "_parsing"))
+            else ""
+        )
+        raise Unstorable(first["msg"] + found, path)
+
+
+def _path(plain: Any, problem: Any) -> str:
+    """A location without the names that pydantic gives to the choices of a union."""
+    path = ""
+    for index, step in enumerate(problem["loc"], 1):
+        if (isinstance(plain, dict) and step in plain) or (
+            isinstance(plain, list | tuple) and step in range(len(plain))
+        ):
+            plain = plain[step]
+        elif problem["type"] != "missing" or index < len(problem["loc"]):
+            continue
+        path += f".{step}" if isinstance(step, str) and step.isidentifier() else f"[{step!r:.100}]"
+    return path

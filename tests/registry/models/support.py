@@ -1,0 +1,40 @@
+"""A typed state over parts in memory, without a node."""
+
+from contextlib import contextmanager
+from copy import deepcopy
+from dataclasses import field, make_dataclass
+
+from quorate.core import Codec
+from quorate.registry.models.schema import Schema
+from quorate.registry.models.state import ModelState
+from quorate.registry.transactions.parts import Parts
+
+
+def holding(hint, default=None):
+    """A model with the one field `x`."""
+    hint = hint | None if default is None else hint
+    return make_dataclass("Holder", [("x", hint, field(default_factory=lambda: deepcopy(default)))])
+
+
+class Stored:
+    def __init__(self, model, parts=None):
+        self.schema, self.parts = Schema(model), parts or Parts()
+        self.warnings, self.written = [], {}
+        self.state = ModelState(self.schema, self.parts, Codec(), self.warnings.append)
+
+    @contextmanager
+    def message(self):
+        try:
+            yield self.state.instance()
+            self.written = self.state.changes()
+        except BaseException:
+            self.state.forget()
+            raise
+        for part, data in self.written.items():
+            self.parts.set(part, data)
+
+    def loaded(self):
+        return ModelState(self.schema, self.parts, Codec(), self.warnings.append).instance()
+
+    def deployed(self, model):
+        return Stored(model, self.parts)
