@@ -6,6 +6,7 @@ from functools import partial
 from typing import Protocol
 
 from .admin.server import AdminServer
+from .deadlocks.detector import Detector
 from .distribution.remote import RemoteProcesses
 from .errors import (
     ConfigError,
@@ -78,6 +79,7 @@ class LowLevel:
         self.links: LinkLayer | None = None
         self.handlers: dict[Channel, Handler] = {Channel.SIGNALS: remote.received}
         self.if_not_open = "use `async with node:`"  # the advice in the error of `not_open`
+        self.deadlocks: Detector  # once the node is open
         self._remote = remote
         self._admin = admin
         self._kernel: Kernel | None = None
@@ -91,6 +93,7 @@ class LowLevel:
     def open(self, kernel: Kernel) -> None:
         """For the node, when it opens."""
         self._kernel = kernel
+        self.deadlocks = Detector(kernel, self._remote.calls)
 
     # Processes
 

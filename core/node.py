@@ -159,6 +159,7 @@ class ProcessNode:
         if self._kernel is not None:
             await self._kernel.stop()
             release_loop(self._kernel)
+            await self.lowlevel.deadlocks.close()
 
     async def _close_links(self) -> None:
         if self._kernel is not None and self.lowlevel.links is not None:

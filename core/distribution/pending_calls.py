@@ -2,6 +2,7 @@
 
 import struct
 from functools import partial
+from hashlib import blake2b
 
 from quorate.core.processes.calls import PendingCall
 from quorate.core.runtime.ports import Entropy
@@ -9,6 +10,12 @@ from quorate.core.runtime.ports import Entropy
 from .peer_state import PeerState
 
 _IDS = 256  # random numbers drawn at a time
+BY_DIGEST = "digest"  # the kind of ticket for these calls
+
+
+def digest_of(reply_id: int) -> bytes:
+    """Identifies a call to nodes that must not learn its number."""
+    return blake2b(b"%d" % reply_id, digest_size=16).digest()
 
 
 class PendingCalls:
@@ -39,6 +46,13 @@ class PendingCalls:
         self._peers[reply_id] = peer
         pending.forget = partial(self.take, reply_id)
         return reply_id
+
+    def numbers(self) -> list[int]:
+        return list(self._peers)
+
+    def get(self, reply_id: int) -> PendingCall | None:
+        peer = self._peers.get(reply_id)
+        return None if peer is None else peer.calls[reply_id]
 
     def move(self, reply_id: int, to: PeerState) -> None:
         """From now on, the call with this number, if there is one, belongs to another peer."""

@@ -4,13 +4,16 @@ from collections.abc import Callable
 
 from quorate.core.errors import Busy, EncodeError, ResultLost, TooLarge
 from quorate.core.lanes.signal_lane import SignalLane
+from quorate.core.processes.calls import Ticket
 from quorate.core.processes.kernel import Kernel
 from quorate.core.scheduling.call_context import CURRENT_PID
 from quorate.core.values.frames import WhenFull
 from quorate.core.values.packing import pack
+from quorate.core.values.pid import Pid
 
 from .call_results import encode_error
 from .peer_state import suspend
+from .pending_calls import BY_DIGEST, digest_of
 from .signals import FAILURE, REPLY
 
 
@@ -67,6 +70,9 @@ class RemoteReply:
                 ),
                 [],
             )
+
+    def ticket(self, here: Pid) -> Ticket:
+        return Ticket(self.node, self.creation, BY_DIGEST, digest_of(self.reply_id), 0)
 
     def _failure(self, error: Exception) -> bytes:
         return pack([FAILURE, self.reply_id, self.creation, *encode_error(self._kernel.codec, error)])

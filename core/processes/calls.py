@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from itertools import islice
-from typing import Any, ClassVar, Protocol, cast
+from typing import Any, ClassVar, NamedTuple, Protocol, cast
 
 from quorate.core.errors import (
     CallTimeout,
@@ -24,6 +24,7 @@ from quorate.core.values.text import TEXT_LIMIT, safe_repr
 
 _SHOWN = 100  # arguments in the `repr` of a request
 _ABSENT: Any = ...
+BY_NUMBER = "number"  # the kind of ticket for a call that has not left its node
 
 
 class Caller(Protocol):
@@ -32,6 +33,22 @@ class Caller(Protocol):
     def reply(self, value: object) -> None: ...
 
     def fail(self, error: Exception) -> None: ...
+
+
+class Ticket(NamedTuple):
+    """Identifies a call in a search for deadlocks. The caller's `node` finds it by `key` and `number`, which depend on the `kind`."""
+
+    node: str
+    creation: int
+    kind: str
+    key: bytes
+    number: int
+
+
+def ticket_of(caller: Caller | None, here: Pid) -> Ticket | None:
+    """The ticket of a call that has reached the node `here`. A `Caller` for which a process may wait has a method `ticket`."""
+    ticket: Callable[[Pid], Ticket | None] | None = getattr(caller, "ticket", None)
+    return None if ticket is None else ticket(here)
 
 
 class Request:
@@ -110,7 +127,7 @@ _OVER = cast("asyncio.Future[Any]", _Over())
 class PendingCall:
     """The caller's side of a call. Its future is resolved once."""
 
-    __slots__ = ("forget", "future", "method", "target", "waiter")
+    __slots__ = ("forget", "future", "method", "number", "outer", "target", "waiter")
 
     def __init__(self, future: "asyncio.Future[Any]", method: str, target: object) -> None:
         self.future = future
@@ -118,6 +135,14 @@ class PendingCall:
         self.target = target
         self.forget: Callable[[], object] | None = None  # removes a call to another node from its table
         self.waiter: tuple[dict[int, PendingCall], int] | None = None  # `Deadlines.waking`, and its key there
+        self.number = 0  # its key in `Deadlines.of_processes`
+        self.outer: PendingCall | None = None  # gets the reply from this one, and is awaited in its place
+
+    def ticket(self, here: Pid) -> Ticket | None:
+        call = self.outer or self
+        if not call.number or call.future.done():
+            return None
+        return Ticket(here.node, here.creation, BY_NUMBER, b"", call.number)
 
     def reply(self, value: object) -> None:
         if not self.future.done():
@@ -164,7 +189,7 @@ class Deadlines:
     is kept for later calls, unless there are many different timeouts (because a program computes them).
     """
 
-    __slots__ = ("_clock", "_timers", "_waiting", "waking")
+    __slots__ = ("_clock", "_timers", "_waiting", "last_number", "of_processes", "on_next_call", "waking")
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -172,6 +197,9 @@ class Deadlines:
         self._timers: dict[float, Timer] = {}
         self.waking: dict[int, PendingCall] = {}
         """By serial, the processes with a reply that their code has not seen yet. Each has its latest such call."""
+        self.of_processes: dict[int, PendingCall] = {}  # the calls that processes have made, oldest first
+        self.last_number = 0
+        self.on_next_call: Callable[[], object] | None = None  # called once, at the next such call
 
     def __len__(self) -> int:
         return sum(len(waiting) for waiting in self._waiting.values())
@@ -189,7 +217,12 @@ class Deadlines:
             self._waiting[timeout_s][call] = self._clock.monotonic() + timeout_s
         if (pid := CURRENT_PID.get()) is not None:
             call.waiter = self.waking, pid.serial
+            call.number = self.last_number = self.last_number + 1
+            self.of_processes[call.number] = call
         try:
+            if pid is not None and (notify := self.on_next_call) is not None:
+                self.on_next_call = None
+                notify()
             if begin is not None:
                 begin(call)
                 if call.future.done():  # yield even so, so that a polling caller cannot starve the others
@@ -204,6 +237,8 @@ class Deadlines:
             call.close()
             raise
         finally:
+            if pid is not None:
+                del self.of_processes[call.number]
             if pid is not None and self.waking.get(pid.serial) is call:
                 del self.waking[pid.serial]
             if timeout_s is not None and (waiting := self._waiting.get(timeout_s)) is not None:

@@ -408,6 +408,10 @@ class TaskDriver(Coroutine[Any, Any, None]):
 
     # -- debugging -----------------------------------------------------------------------------------------
 
+    @property
+    def process(self) -> DrivenProcess:
+        return self._stepped
+
     def where(self) -> str:
         """Where the code is suspended, as text."""
         return _place(self._steps)

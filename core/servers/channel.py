@@ -44,7 +44,7 @@ from quorate.core.errors import (
     ResultLost,
     TooLarge,
 )
-from quorate.core.processes.calls import Caller, PendingCall, Request
+from quorate.core.processes.calls import Caller, PendingCall, Request, Ticket, ticket_of
 from quorate.core.processes.cell import Cell
 from quorate.core.processes.kernel import Kernel
 from quorate.core.processes.status import ALIVE
@@ -57,6 +57,7 @@ WINDOW_ITEMS, WINDOW_BYTES = 1024, 1024 * 1024
 BATCH_ITEMS, BATCH_BYTES = 256, 64 * 1024
 BATCH_S = 0.002  # for which a producer that never waits may hold the loop
 CREDIT_SHARE = 4  # an inlet sends a credit after this share of the window, or of the timeout
+BY_INLET = "inlet"  # the kind of ticket for the wait for an item
 _STALLED = -1  # the kind of an end, beside those of `call_results.py`
 
 Batch = list[Any]
@@ -206,6 +207,11 @@ class Outlet(_End):
 
     def fail(self, error: Exception) -> None:
         self._end(error)
+
+    def ticket(self, here: Pid) -> Ticket | None:
+        if self.over:
+            return None
+        return _item_ticket(self._other, self.position) if self._opened else ticket_of(self.opener, here)
 
     def accept(self, message: object) -> None:
         match message:
@@ -404,6 +410,10 @@ class Inlet(_End):
     def close(self) -> None:
         self.begin_exit(NORMAL)
 
+    def wait_of(self, ticket: Ticket) -> PendingCall | None:
+        """The wait of the reader, if it has taken all items that the outlet had when it gave this ticket."""
+        return self._waiter if ticket == _item_ticket(self.pid, self.position) else None
+
     def waiting(self) -> int:
         return len(self.items) + sum(len(batch[2]) for batch in self._batches)
 
@@ -467,6 +477,10 @@ class Inlet(_End):
 
 
 _REPLY = [str, int, int, bool, int]
+
+
+def _item_ticket(inlet: Pid, position: int) -> Ticket:
+    return Ticket(inlet.node, inlet.creation, BY_INLET, b"%d" % position, inlet.serial)
 
 
 def _is_batch(value: Any) -> bool:

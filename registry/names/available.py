@@ -63,11 +63,12 @@ class AvailableNames:
         self._tasks = tasks
         self._held: dict[bytes, Held] = {}  # one for each name in `_own`
         self._merging: dict[bytes, dict[Pid, Held]] = {}  # losers
-        self._counts: dict[int, int] = {}  # of the claims in both, by the serials of their processes
+        self._claims: dict[int, dict[Claim, None]] = {}  # those in both, by the serials of their processes
         self._merges = asyncio.Semaphore(MERGES)
         self._revision = 0  # for the watchers
         self._backlog = Backlog(node.runtime.clock, SLICE)
         replicator.name_listeners.append(self)
+        node.lowlevel.deadlocks.handlers.namers.append(self._names_of)
 
     # Reading
 
@@ -155,7 +156,7 @@ class AvailableNames:
         if key in self._merging and asked.pid in self._merging[key]:
             raise ConflictLost(asked.term, 0)
         held = Held(Claim(asked.term, asked.pid, 0, None, 0, key), asked)
-        self._counts[asked.pid.serial] = self._counts.get(asked.pid.serial, 0) + 1
+        self._claims.setdefault(asked.pid.serial, {})[held.claim] = None
         self._add(key, held, metadata)
         return held.claim
 
@@ -194,13 +195,16 @@ class AvailableNames:
         losers = [held for held in self._merging.get(key, {}).values() if only in (None, held.claim)]
         return sum(self._end(held.claim) for held in losers) > 0
 
+    def _names_of(self, pid: Pid) -> Iterable[object]:
+        return (claim.name for claim in self._claims.get(pid.serial, ()))
+
     def _end(self, claim: Claim) -> bool:
         """Returns False if it had ended before."""
         if not claim.end():
             return False
-        self._counts[claim.pid.serial] -= 1
-        if not self._counts[claim.pid.serial]:
-            del self._counts[claim.pid.serial]
+        del self._claims[claim.pid.serial][claim]
+        if not self._claims[claim.pid.serial]:
+            del self._claims[claim.pid.serial]
         return True
 
     async def compare_and_set(self, key: bytes, pid: Pid, version: int, metadata: object) -> bool:
@@ -351,5 +355,5 @@ class AvailableNames:
         asked = held.asked
         if self._end(held.claim) and not self._kernel.has_ended(asked.pid):
             if asked.on_lost in ("exit", "regain"):
-                asked = replace(asked, on_lost="notify" if asked.pid.serial in self._counts else "exit")
+                asked = replace(asked, on_lost="notify" if asked.pid.serial in self._claims else "exit")
             report_lost(self._node, self._tasks, asked, ConflictLost(asked.term, 0, winner))

@@ -105,6 +105,7 @@ class StrongNames:
         self._attempts = itertools.count(1)
         self._owners: dict[int, dict[bytes, Claim]] = {}  # the claims of each process, by its serial
         self._kernel.exit_hooks.append((self._owners, self._process_down))
+        node.lowlevel.deadlocks.handlers.namers.append(self._names_of)
         self._to_regain: dict[bytes, Held] = {}  # lost names that are to be registered again
         self._regaining = False
         self._session_opened = asyncio.Event()
@@ -589,6 +590,9 @@ class StrongNames:
 
     def _is_here(self, pid: Pid) -> bool:
         return (pid.node, pid.creation) == (self._node.name, self._node.creation)
+
+    def _names_of(self, pid: Pid) -> Iterable[object]:
+        return (claim.name for claim in self._owners.get(pid.serial, {}).values())
 
     def _process_down(self, pid: Pid) -> None:
         claims = self._owners.get(pid.serial, {}).values()

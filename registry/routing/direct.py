@@ -30,7 +30,7 @@ from quorate.core import (
     encode_value,
 )
 from quorate.core.distribution.call_results import VALUE
-from quorate.core.processes.calls import PendingCall
+from quorate.core.processes.calls import PendingCall, Ticket
 from quorate.core.processes.kernel import Kernel
 from quorate.registry.records.keys import decode_name
 
@@ -38,6 +38,7 @@ from .messages import DirectCall, encode_failure
 from .transport import SingletonTransport
 
 KEPT_ROUTERS = 1024  # pids of callers' routers, which are slow to create
+BY_ROUTE = "route"  # the kind of ticket for a call that a route has sent, directly or not
 MOVED = "handed_over"  # the exit reason of a process whose object runs elsewhere now
 
 FindLocal = Callable[[bytes, int, bytes], ProcessControl | None]
@@ -140,6 +141,9 @@ class DirectCaller:
             self._send_failure(error)
         except TooLarge as too_large:
             self._lost(too_large)
+
+    def ticket(self, here: Pid) -> Ticket:
+        return Ticket(self._router.node, self._router.creation, BY_ROUTE, self._name, self._sequence)
 
     def _lost(self, why: Exception) -> None:
         self._send_failure(ResultLost(f"the call was carried out, but its result cannot be sent: {why}"))

@@ -13,11 +13,13 @@ from quorate.core import (
     TooLarge,
     encode_value,
 )
+from quorate.core.processes.calls import Ticket
 from quorate.registry.logs import log_about
 from quorate.registry.records.keys import decode_name
 from quorate.registry.records.singleton_records import Owner
 from quorate.registry.routing import delivery_machine as d
 from quorate.registry.routing.delivery_machine import Delivery, Envelope, Flush
+from quorate.registry.routing.direct import BY_ROUTE
 from quorate.registry.routing.messages import (
     ENTITY,
     MESSAGE,
@@ -146,6 +148,10 @@ class Inbox:
             del self._unhandled[routed]
             self._answer(routed.envelope, value, error)
 
+    def ticket(self, envelope: Envelope) -> Ticket:
+        router = envelope.router
+        return Ticket(router.node, router.creation, BY_ROUTE, self._name, envelope.message.sequence)
+
     def _answer(self, envelope: Envelope, value: object, error: Exception | None) -> None:
         if envelope.message.call:
             site, sequence = self.site, envelope.message.sequence
@@ -195,3 +201,6 @@ class Routed:
 
     def fail(self, error: Exception) -> None:
         self._inbox.site.transport.submit(self._inbox.handled, self, None, error)
+
+    def ticket(self, here: Pid) -> Ticket:
+        return self._inbox.ticket(self.envelope)

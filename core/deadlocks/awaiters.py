@@ -1,0 +1,52 @@
+"""Finds the tasks that cannot go on before a future is done.
+
+Before Python 3.14, asyncio has no API for this, and since then it does not tell a wait for all from a wait for any. So this module reads
+the callbacks that asyncio itself adds to a future. A callback that it does not know counts as no wait, which never fails a call.
+"""
+
+import asyncio
+from collections.abc import Iterable, Iterator
+from functools import partial
+from typing import Any
+
+
+def tasks_awaiting(future: "asyncio.Future[Any]") -> "Iterator[asyncio.Task[Any]]":
+    """Directly, or through other tasks, `gather`, `shield`, `wait_for`, `wait`, `as_completed` and the end of a `TaskGroup`."""
+    seen, stack = {future}, [future]
+    while stack:
+        inner = stack.pop()
+        for callback, _ in getattr(inner, "_callbacks", None) or ():
+            for outer in _woken_by(callback, inner):
+                if asyncio.isfuture(outer) and not outer.done() and outer not in seen:
+                    seen.add(outer)
+                    stack.append(outer)
+                    if isinstance(outer, asyncio.Task):
+                        yield outer
+
+
+def _woken_by(callback: Any, future: object) -> Iterable[object]:
+    """The futures that stay pending until `future` calls this callback."""
+    owner: Any = getattr(callback, "__self__", None)
+    if isinstance(owner, asyncio.Task):
+        return [owner] if getattr(owner, "_fut_waiter", None) is future else []
+    function = callback.func if isinstance(callback, partial) else callback
+    if getattr(function, "__module__", None) not in ("asyncio.tasks", "asyncio.taskgroups"):
+        return []
+    match function.__name__, _closure(function) if owner is None else getattr(owner, "__dict__", None):
+        case "_release_waiter", _:  # `wait_for`, before Python 3.12
+            return list(callback.args)
+        case "_on_task_done", {"_on_completed_fut": end}:
+            return [end]
+        case (("_done_callback" | "_inner_done_callback"), {"outer": outer}):  # `gather` and `shield`
+            return [outer]
+        case "_on_completion", {"waiter": waiter, "counter": pending, "return_when": when}:
+            return [waiter] if when != asyncio.FIRST_COMPLETED or pending == 1 else []
+        case _, {"todo": pending, "done": queue} | {"_todo": pending, "_done": queue}:  # `as_completed`
+            return getattr(queue, "_getters", []) if len(pending) == 1 else []
+        case _:
+            return []
+
+
+def _closure(function: Any) -> dict[str, Any]:
+    values = [cell.cell_contents for cell in function.__closure__ or ()]
+    return dict(zip(function.__code__.co_freevars, values, strict=True))
