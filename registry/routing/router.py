@@ -39,7 +39,7 @@ from quorate.core import (
     start_proxy,
 )
 from quorate.core.goals import reachable
-from quorate.core.processes.calls import Caller, PendingCall
+from quorate.core.processes.calls import Caller, PendingCall, Ticket
 from quorate.core.processes.cell import NOT_INLINE
 from quorate.core.scheduling.call_context import call_chain_or
 from quorate.core.servers.late_calls import call_until
@@ -53,8 +53,12 @@ from quorate.registry.records.singleton_records import PATIENT_TRIES, Owner, Own
 from quorate.registry.records.statuses import PAUSED, condition
 
 from .delivery_machine import Bounce, Envelope, Flush, Flushed, Lost
+<<<<<<< Updated upstream
 from .direct import Encoding, Entrance, FindLocal
 from .local_arguments import SCALARS, LocalArguments
+=======
+from .direct import BY_ROUTE, Encoding, Entrance, FindLocal
+>>>>>>> Stashed changes
 from .lost_links import LostLinks
 from .messages import (
     DIRECT_ANSWER_KINDS,
@@ -308,8 +312,12 @@ class SingletonProxy:
         waiting = PendingCall(
             router.kernel.loop.create_future(), method, EntityTarget(self, key) if key else self
         )
+<<<<<<< Updated upstream
         if watch is not None:
             watch(waiting)
+=======
+        answer.outer = waiting
+>>>>>>> Stashed changes
         Encoding.pass_on(answer, key or self.name, partial(give_answer, codec, waiting))
         return waiting
 
@@ -586,6 +594,7 @@ class Router:
         self._backlog = Backlog(self.clock)
         transport.handlers[DirectCall] = Entrance(node.kernel, transport, find_local).arrived
         transport.handlers[list] = self._answered
+        node.lowlevel.deadlocks.handlers.finders[BY_ROUTE] = self._caller_of
         self.codec.extend(SingletonRef, Code.SINGLETON_REF, lambda ref: ref.name, self._received_ref)
         self.codec.extend(EntityRef, Code.ENTITY_REF, lambda ref: [ref.name, ref.key], self._received_entity)
 
@@ -666,6 +675,11 @@ class Router:
         proxy = self._proxies.get(name)
         if proxy is not None and (call := proxy.route.answered(sequence)) is not None:
             give_answer(self.codec, call.caller, kind, body)
+
+    def _caller_of(self, ticket: Ticket) -> Caller | None:
+        proxy = self._proxies.get(ticket.key)
+        call: PendingMessage | None = None if proxy is None else proxy.route.sent(ticket.number)
+        return None if call is None else call.caller
 
     def not_sent(self, host: Pid, name: bytes) -> None:
         if (proxy := self._proxies.get(name)) is not None:

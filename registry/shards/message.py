@@ -2,7 +2,8 @@
 
 from typing import NamedTuple, Protocol
 
-from quorate.core import Caller, NoProcess, Request
+from quorate.core import Caller, NoProcess, Pid, Request
+from quorate.core.processes.calls import Ticket, ticket_of
 
 
 class Receiver(Protocol):
@@ -65,6 +66,9 @@ class Message:
         else:
             self._over()
             self.caller.fail(error)
+
+    def ticket(self, here: Pid) -> Ticket | None:
+        return ticket_of(self.caller, here)
 
     def refuse(self, error: Exception) -> None:
         """No process will get the message."""
