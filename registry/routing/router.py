@@ -53,12 +53,8 @@ from quorate.registry.records.singleton_records import PATIENT_TRIES, Owner, Own
 from quorate.registry.records.statuses import PAUSED, condition
 
 from .delivery_machine import Bounce, Envelope, Flush, Flushed, Lost
-<<<<<<< Updated upstream
-from .direct import Encoding, Entrance, FindLocal
-from .local_arguments import SCALARS, LocalArguments
-=======
 from .direct import BY_ROUTE, Encoding, Entrance, FindLocal
->>>>>>> Stashed changes
+from .local_arguments import SCALARS, LocalArguments
 from .lost_links import LostLinks
 from .messages import (
     DIRECT_ANSWER_KINDS,
@@ -312,12 +308,9 @@ class SingletonProxy:
         waiting = PendingCall(
             router.kernel.loop.create_future(), method, EntityTarget(self, key) if key else self
         )
-<<<<<<< Updated upstream
         if watch is not None:
             watch(waiting)
-=======
         answer.outer = waiting
->>>>>>> Stashed changes
         Encoding.pass_on(answer, key or self.name, partial(give_answer, codec, waiting))
         return waiting
 
