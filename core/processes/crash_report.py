@@ -71,6 +71,18 @@ def report_crash(cell: Cell, error: BaseException) -> None:
     )
 
 
+def report_failure(cell: Cell, error: BaseException) -> None:
+    """Log that a message has raised `error` and was undone, so that its process goes on."""
+    reason = _status(cell, error)[0].reason
+    cell.log().error(
+        "%s has failed in a message, which is undone: %s",
+        cell.describe(),
+        safe_repr(reason),
+        exc_info=error if reason is error else None,
+        extra={"quorate": {"event": "message_failed", "pid": cell.pid, "kind": cell.label, "reason": reason}},
+    )
+
+
 def report_late(cell: Cell, error: BaseException, where: str) -> None:
     """Log that a process raised `error` while it was already exiting, in a `finally` block or in `terminate`.
 

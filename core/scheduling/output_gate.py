@@ -1,7 +1,7 @@
 """The hook by which a transaction holds back what its code sends. Code without one pays for reading one variable."""
 
 from collections.abc import Callable, Generator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any, Protocol
 
@@ -28,10 +28,9 @@ OUTPUT_GATE: ContextVar[OutputGate | None] = ContextVar("quorate_output_gate", d
 @contextmanager
 def ungated() -> Generator[None, None, None]:
     """For the library's own messages, which have to leave whatever becomes of the transaction."""
-    gate = OUTPUT_GATE.get()
-    OUTPUT_GATE.set(None)
+    token = OUTPUT_GATE.set(None)
     try:
         yield
     finally:
-        if gate is not None:
-            OUTPUT_GATE.set(gate)
+        with suppress(ValueError):  # the garbage collector closes a coroutine in any context
+            OUTPUT_GATE.reset(token)

@@ -20,9 +20,9 @@ from msgpack import ExtType, packb, unpackb
 from quorate.core import Code, current_log
 from quorate.registry.logs import LOGGER
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
+from quorate.registry.transactions.journal import Journal
 
 from .singleton import Singleton
-from .stored_state import StoredState
 
 MARK = b"\0checkpoint"
 INHERITED, OWN = b"-", b"+"  # who has written any other checkpoint: a `Singleton`, or the `Durable`
@@ -44,16 +44,16 @@ def makes_checkpoints(kind: type[Singleton[Any]]) -> bool:
 class Conversion:
     """One start of a `Durable` that has a checkpoint. Create it before the state is changed."""
 
-    def __init__(self, server: Singleton[Any], stored: StoredState, *, has_own: bool) -> None:
+    def __init__(self, server: Singleton[Any], journal: Journal, *, has_own: bool) -> None:
         self._server = server
-        self._stored = stored
+        self._journal = journal
         self._has_own = has_own
-        self._has_run = stored._version() is not None
+        self._has_run = journal.parts.version() is not None
         self._digest = _digest(server._quorate_host().last_save().data)
 
     async def take_over(self, checkpoint: object, begin: Callable[[object], Awaitable[None]]) -> None:
         """Call `begin` with the checkpoint, or with None if the state has had it."""
-        mark = mark_of(self._stored)
+        mark = mark_of(self._journal)
         if mark[1:] == self._digest or mark == INHERITED + LARGE:
             await begin(None)
         elif mark.startswith(OWN) or (not mark and self._has_run and self._has_own):
@@ -63,7 +63,7 @@ class Conversion:
                 "has a stored state, so its old checkpoint counts as copied, and take_over gets None from now on. "
                 "The checkpoint stays in the store"
             )
-            self._stored._change(MARK, INHERITED + self._digest)
+            self._journal.change(MARK, INHERITED + self._digest)
             await begin(None)
         else:
             await self._convert(checkpoint, begin, mark)
@@ -71,22 +71,24 @@ class Conversion:
     async def _convert(
         self, checkpoint: object, begin: Callable[[object], Awaitable[None]], mark: bytes
     ) -> None:
-        stored = self._stored
+        journal = self._journal
         if mark[1:]:
             self._warn(
                 "has run as a Singleton again, which did not see self.state. Its new checkpoint goes to take_over. "
                 "Set Node(version=...), so that a rolling deploy moves nothing back to old nodes"
             )
-        stored._change(MARK, mark or INHERITED)  # `take_over` may save a part of the copy, and then fail
+        journal.change(MARK, mark or INHERITED)  # `take_over` may save a part of the copy, and then fail
         await begin(checkpoint)
-        if mark_of(stored).startswith(OWN) or type(self._server).take_over is Singleton.take_over:
+        if mark_of(journal).startswith(OWN) or type(self._server).take_over is Singleton.take_over:
             return
-        if stored._has_content():
-            stored._change(MARK, INHERITED + self._digest)
+        if (one := journal.writer()) is not None:
+            journal.collect(one)
+        if journal.parts.has_content():
+            journal.change(MARK, INHERITED + self._digest)
         elif self._has_own:  # it stays in memory
-            stored._change(MARK, None)
+            journal.change(MARK, None)
         else:
-            stored._change_with_next(MARK, INHERITED + self._digest)
+            journal.machine.change_with_next(MARK, INHERITED + self._digest)
             self._warn(
                 "has not copied its old checkpoint into self.state in take_over. After the first change of self.state, "
                 "take_over gets None"
@@ -96,19 +98,20 @@ class Conversion:
         current_log(LOGGER).warning("%s %r %s", type(self._server).__qualname__, self._server.name, text)
 
 
-def mark_of(stored: StoredState) -> bytes:
+def mark_of(journal: Journal) -> bytes:
     """Empty if the state has none."""
-    return stored._own_rows().get(MARK[1:], b"")
+    upcoming = journal.machine.first.get(MARK) if journal.parts.has_content() else None
+    return upcoming or journal.parts.get(MARK) or b""
 
 
-async def before_own_checkpoint(stored: StoredState, state: object) -> None:
+async def before_own_checkpoint(journal: Journal, state: object) -> None:
     """Record that the next start has to get this checkpoint, even if it equals the old one. Raises as `StoredState.save` does."""
-    mark = mark_of(stored)
+    mark = mark_of(journal)
     taken = mark[1:]
-    if taken and taken == _digest(stored._codec.encode(state, "checkpoint", limited=False)):
+    if taken and taken == _digest(journal.codec.encode(state, "checkpoint", limited=False)):
         taken = b""
     if mark != OWN + taken:
-        await stored._save_apart(MARK, OWN + taken)
+        await journal.save_apart({MARK: OWN + taken})
 
 
 def verbatim(data: bytes | None) -> object:

@@ -1,4 +1,4 @@
-"""Notices a value that was read from a `Durable`'s state, changed in place, and never assigned.
+"""Notices a value that was read from a state without a model, or assigned to it, and then changed in place.
 
 Such a change cannot be saved, because a program may change a copy for its own use. It can only be reported. Each copy is
 encoded again once, so the cost follows what was read, and not the size of the state.

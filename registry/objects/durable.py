@@ -4,41 +4,59 @@ The store has everything that a caller was told. So nothing has to be handed ove
 """
 
 from asyncio import Future
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial, wraps
 from inspect import isasyncgenfunction, isawaitable, iscoroutinefunction
 from types import CoroutineType
-from typing import Any, ClassVar, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
 
-from quorate.core import (
-    CalleeExited,
-    CallRejected,
-    Exit,
-    From,
-    QuorateError,
-    TooLarge,
-    call_method,
-    current_log,
-)
-from quorate.core.scheduling.withheld import Withheld
+from quorate.core import CalleeExited, Exit, From, Request, TooLarge, current_log
+from quorate.core.processes.crash_report import report_failure
+from quorate.core.scheduling.output_gate import OUTPUT_GATE
+from quorate.core.scheduling.task_driver import awaiting
+from quorate.core.servers.control import SystemTask
 from quorate.core.servers.generators import Producer
-from quorate.core.servers.replies import expected_in
+from quorate.core.servers.inline_cell import InlineServerCell
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import LOGGER
+from quorate.registry.models.schema import Schema
+from quorate.registry.routing.messages import DELETE, RECONCILE, REMINDER
 from quorate.registry.routing.once import ONCE
 from quorate.registry.states.owned import Pending
+from quorate.registry.transactions.blocks import transaction
+from quorate.registry.transactions.callers import SavedCaller
+from quorate.registry.transactions.journal import EXCLUSIVE, Journal
+from quorate.registry.transactions.messages import (
+    Method,
+    StreamCommits,
+    Unsaved,
+    detached_arguments,
+    handle,
+    handle_plainly,
+    invoke,
+    kind_of,
+    result_of,
+)
+from quorate.registry.transactions.outputs import GATE
+from quorate.registry.transactions.parts import LIFE, VERSION
 
 from .conversion import Conversion, before_own_checkpoint, makes_checkpoints, mark_of, verbatim
 from .former_arguments import former_digests
 from .kept_replies import KeptReplies, KeyedCaller
-from .reminders import Unsaved
 from .singleton import LastSave, Singleton
-from .stored_state import CURRENT_MESSAGE, SAVE_S, Message, StoredState, without_views
+from .stored_state import PlainView, StoredState
+from .typed_state import ModelView, declared_model, is_open
 from .versions import Versioned, require_readable, unmarked
 
+if TYPE_CHECKING:
+    import typing_extensions
+
+    Model = typing_extensions.TypeVar("Model", default=StoredState)
+else:
+    Model = TypeVar("Model")
+
 F = TypeVar("F", bound=Callable[..., Any])
-Told = tuple[type[Exception], ...]  # what a method raises for its caller
 
 
 def yields_unsaved(method: F) -> F:
@@ -53,8 +71,35 @@ def yields_unsaved(method: F) -> F:
     return method
 
 
-class Durable(Singleton[Any]):
-    """A singleton or entity whose `state` is saved before each reply.
+class _Cell(InlineServerCell):
+    """Runs `handle_info`, `handle_continue` and the other callbacks as transactions, like the methods."""
+
+    __slots__ = ()
+
+    def _invoke(self, item: Any) -> Any:
+        server: Any = self.server
+        if type(item) is Request or type(item) is SystemTask or server._quorate_journal is None:
+            return super()._invoke(item)
+        return _saving_callback(server, partial(super()._invoke, item))
+
+
+class Durable(Singleton[Any], Generic[Model]):
+    """A singleton or entity whose `state` is saved before each reply. The model is a dataclass or a pydantic model.
+
+        class Wallet(quorate.Durable[Purse]):
+            def pay(self, cents: int) -> None:
+                self.state.cents -= cents
+
+    * `state` is an instance of the model, and is changed in place. It is loaded before `take_over`.
+    * Each message is one transaction, and so are `take_over` and callbacks such as `handle_info`. Any error undoes it, and the
+      object goes on. Attributes other than `state` are not undone. See `quorate.commit` for a commit midway.
+    * `cast`, `send` of a ref, `publish` and `retire` take effect with the commit.
+    * While a message has changes, a call raises `RuntimeError`, unless its method is `@idempotent`.
+    * `run`, jobs, tasks and `@reentrant` methods read what is committed. They change it in a `quorate.transaction()`.
+    * Arguments and replies are copies, also on one node.
+    * `upgrade(self, old)` gets the stored fields as plain data in `old.state`, and changes or returns them.
+
+    Without a model:
 
         class Scheduler(quorate.Durable):
             def add(self, id: str, job: Job) -> int:
@@ -63,14 +108,19 @@ class Durable(Singleton[Any]):
 
     * `state` has values and tables by name, and is loaded before `take_over`. A name without a value is an empty table.
     * Export the dataclasses in it, or list them: `state_types = [Job]`.
-    * A caller never learns of a change that is not durable. While the store is away, the reply waits.
-    * The changes of one message are saved together. If it crashes, they are not saved.
-    * A generator's changes are saved before each item (see `yields_unsaved`). If its stream is closed between a change and the next
-      `yield`, it has 30 s to get there. After that, the object starts again from the store.
+    * The changes of one message are saved together. If it crashes, they are not saved, and the object restarts. A declared error
+      keeps them, unless the method calls `state.discard()`. A `@reentrant` call that uses them during an `await` saves them early.
     * Reading a value or a row returns a copy, so assign it again after changing it. A copy that a message changes and does not
       assign is not saved, and a warning is logged. A copy that is kept for a later message is not watched.
     * Changes of `run`, jobs and tasks are saved with the next reply, or after about a second. These, and `@reentrant` calls, have
       to leave the state whole at each `await`. Call `await self.state.save()` before an effect elsewhere that needs the state durable.
+
+    With and without a model:
+
+    * A caller never learns of a change that is not durable. While the store is away, the reply waits. That includes a reply
+      through `caller()`, which commits the changes of its own call so far.
+    * A generator's changes are saved before each item (see `yields_unsaved`). If its stream is closed between a change and the next
+      `yield`, it has 30 s to get there. After that, the object starts again from the store.
     * An earlier owner cannot overwrite a later one. If the store refuses a write for good, the object crashes, and starts
       again from the store.
     * If the class was a `Singleton`, `take_over` gets its last checkpoint once. Copy it into `state` there.
@@ -86,6 +136,11 @@ class Durable(Singleton[Any]):
     """While an object keeps so many keys, it refuses calls with new ones."""
 
     _quorate_checkpoints: ClassVar[bool] = False  # see `makes_checkpoints`
+    _quorate_cell_kind = _Cell
+    _quorate_model: ClassVar[object] = None  # in a generic base, it may have type variables
+    _quorate_schema: ClassVar[Schema | None] = None
+    _quorate_raw: ClassVar[dict[str, Method]] = {}  # the methods without their transactions
+    _quorate_journal: Journal | None = None
     _quorate_stored: StoredState | None = None
     _quorate_kept: KeptReplies | None = None
 
@@ -97,35 +152,64 @@ class Durable(Singleton[Any]):
         for setting in ("once_for_s", "once_limit"):
             if type(value := getattr(cls, setting)) not in (int, float) or not value > 0:
                 raise TypeError(f"{cls.__qualname__}.{setting} must be a number over 0, not {value!r:.100}")
-        methods = cls._quorate_methods.items()
-        keyed = {name + ONCE: _keyed(name, method) for name, method in methods if name.isidentifier()}
-        cls._quorate_set_methods({name: _saving(method) for name, method in methods} | keyed)
+        cls._quorate_model = model = declared_model(cls, Durable)
+        cls._quorate_schema = None if model is None or is_open(model) else Schema(model)
+        cls._quorate_raw = raw = {
+            name: one for name, one in cls._quorate_methods.items() if one is not Durable.retire
+        }
+        cls._quorate_set_methods(
+            {name: _saving(method, own=name in (DELETE, RECONCILE)) for name, method in raw.items()}
+            | {name + ONCE: _keyed(name, method) for name, method in raw.items() if name.isidentifier()}
+            | {REMINDER: raw[REMINDER]}  # it calls one of the others
+        )
 
     @property
-    def state(self) -> StoredState:
-        """Values and tables by name. Reading returns a copy, so assign a value again after changing it."""
-        if self._quorate_stored is None:
+    def state(self) -> Model:
+        """The instance of the model. Without a model: values and tables by name, of which reading returns a copy."""
+        state: Any = self._quorate_stored
+        if state is None:
+            journal = self._quorate_loaded()
+            assert isinstance(journal.view, ModelView)
+            state = journal.view.instance(writes=journal.writer() is not None)
+        found: Model = state
+        return found
+
+    @state.setter
+    def state(self, new: Model) -> None:
+        if self._quorate_model is None:
+            raise AttributeError(
+                f"{type(self).__qualname__}.state cannot be assigned without a model; use self.state[name] = value"
+            )
+        journal = self._quorate_loaded()
+        journal.require_writer("self.state = ...")
+        assert isinstance(journal.view, ModelView)
+        journal.view.replace(new)
+
+    def _quorate_loaded(self) -> Journal:
+        if self._quorate_journal is None:
             raise RuntimeError(
                 f"{type(self).__qualname__}.state is loaded after __init__; use it from take_over on"
             )
-        return self._quorate_stored
+        return self._quorate_journal
 
     def _quorate_caller(self) -> From[Any]:
-        caller, message = super()._quorate_caller(), CURRENT_MESSAGE.get()
-        if message is None or not caller._request.method.endswith(ONCE):
-            return caller
-        return KeyedCaller(caller, message, self.state._codec)
+        caller, journal, kept = super()._quorate_caller(), self._quorate_loaded(), self._quorate_kept
+        call = None if kept is None else kept.call_of(journal.current())
+        if call is not None and ONCE in caller._request.method:
+            return KeyedCaller(caller, call, journal)
+        cell = self._quorate_cell  # a reference to the server would make a cycle that outlives the process
+        return SavedCaller(caller, lambda: getattr(cell.server, "_quorate_journal", None), journal.current())
 
     async def checkpoint(self, state: Any) -> None:
         """See `Singleton.checkpoint`. It is separate from `self.state`, and `take_over` gets it at each start."""
-        stored = self._quorate_stored
-        if state is not None and stored is not None and (mark_of(stored) or not self._quorate_checkpoints):
+        journal = self._quorate_journal
+        if state is not None and journal is not None and (mark_of(journal) or not self._quorate_checkpoints):
             self._quorate_host().states(self.fence)  # raises `ClaimLost`
-            await before_own_checkpoint(stored, state)
+            await before_own_checkpoint(journal, state)
         await super().checkpoint(state)
 
     def _quorate_saved_at(self) -> float | None:
-        return None if self._quorate_stored is None else self._quorate_stored._saved_at
+        return None if self._quorate_journal is None else self._quorate_journal.saved_at
 
     def _quorate_may_retire(self) -> None:
         if self._quorate_kept is not None and self._quorate_kept.is_answering():
@@ -134,297 +218,239 @@ class Durable(Singleton[Any]):
                 "again. Retire later, by a reminder: self.set_reminder(self.close, after_s=self.once_for_s)"
             )
 
+    async def retire(self) -> None:
+        """See `Singleton.retire`. With a model, the deletion happens at the commit, so an error before that calls it off."""
+        self._quorate_may_retire()
+        journal = self._quorate_journal
+        if journal is None or not journal.typed:
+            await self._quorate_retire()
+        elif (one := journal.writer()) is not None:
+            one.retires = True
+        else:
+            async with transaction():
+                await Durable.retire(self)
+
     async def _quorate_retire(self) -> None:
-        host = self._quorate_host("retire")
-        self.state._begin_retirement(host.not_retiring)
-        try:
-            await super()._quorate_retire()
-        except QuorateError:
-            self.state._call_off_retirement()
-            raise
+        self._quorate_host("retire")
+        await self._quorate_loaded().retire(super()._quorate_retire)
 
     def _quorate_retired(self) -> None:
-        if self._quorate_stored is not None:
-            self._quorate_stored._retired = ClaimLost(self.name, self.fence)
+        if self._quorate_journal is not None:
+            self._quorate_journal.mark_retired(ClaimLost(self.name, self.fence))
 
     async def _quorate_take_over(self, state: object) -> None:
-        keeper, kernel, process = self._quorate_host(), self._quorate_cell.kernel, _Process(self)
-        stored = StoredState(
-            keeper.states(self.fence),
-            keeper.key,
-            kernel.codec,
-            kernel.clock,
-            process.alive,
-            process.refused,
-            process.lost_change,
-        )
-        await stored._load()
-        takes_back = self._quorate_stored is not None and self._quorate_hands_over
-        self._quorate_stored = stored
-        if self._quorate_kept is not None:
-            self._quorate_kept = None
-        if KeptReplies.any_in(stored):
-            await self._quorate_keep_replies().load()
+        takes_back = self._quorate_journal is not None and self._quorate_hands_over
+        journal = await self._quorate_load()
 
         async def begin() -> None:
             take_over, conversion = super(Durable, self)._quorate_take_over, None
             if state is not None and unmarked(state) is not None and not takes_back:
-                conversion = Conversion(self, stored, has_own=self._quorate_checkpoints)
-            await self._quorate_upgrade(stored)
+                conversion = Conversion(self, journal, has_own=self._quorate_checkpoints)
+            await self._quorate_upgrade(journal)
             await (take_over(state) if conversion is None else conversion.take_over(state, take_over))
 
-        await _saved(stored, begin())
+        await handle(journal, begin, contained=False)
+
+    async def _quorate_load(self) -> Journal:
+        keeper, kernel, schema = self._quorate_host(), self._quorate_cell.kernel, self._quorate_schema
+        if schema is None and self._quorate_model is not None:
+            kind = type(self).__qualname__
+            raise TypeError(
+                f"the model of {kind} is still {self._quorate_model}; name one, as in `class Mine({kind}[Model])`"
+            )
+        journal = Journal(
+            keeper.states(self.fence),
+            keeper.key,
+            kernel.codec,
+            kernel.clock,
+            _Process(self),
+            typed=schema is not None,
+        )
+        await journal.load()
+        if schema is None:
+            journal.view = view = PlainView(kernel.codec, journal.host)
+            self._quorate_stored = StoredState(journal, view)
+        else:
+            journal.view = ModelView(schema, journal)
+            OUTPUT_GATE.set(GATE)
+        self._quorate_journal = journal
+        if self._quorate_kept is not None:
+            self._quorate_kept = None
+        if KeptReplies.any_in(journal):
+            await self._quorate_keep_replies().load()
+        return journal
 
     def _quorate_keep_replies(self) -> KeptReplies:
-        self._quorate_kept = KeptReplies(self.state, self.once_for_s, self.once_limit, _Process(self).warn)
+        self._quorate_kept = KeptReplies(self._quorate_loaded(), self.once_for_s, self.once_limit)
         return self._quorate_kept
 
     async def _quorate_save(self) -> None:
-        if self.state._changing and self._quorate_cell.current_request() is not None:
-            # The changes of a message belong together.
-            await self._quorate_cell.need_control().run(lambda _: self.state._write(), concurrent=True)
-        else:
-            self.state._write()
-        await self.state._written()
+        journal = self._quorate_loaded()
+        await journal.write_when_whole(journal.machine.background)
+        await journal.written()
 
     def _quorate_stream(self, method: object, producer: Producer) -> None:
-        state, message, clock = self.state, CURRENT_MESSAGE.get(), self._quorate_cell.kernel.clock
-        save_at, resumes = clock.monotonic() + SAVE_S, producer.outlet.resumes
         saves = not hasattr(method, "_quorate_yields_unsaved")
-        concurrent = hasattr(method, "_quorate_reentrant")
-        waits = saves
-        assert message is not None
-
-        async def prepare(item: object) -> object:
-            nonlocal save_at, waits
-            state._changing.pop(message, None)
-            copy = without_views(item)
-            if state._retirement is not None:
-                await state._require_kept(message)
-            if resumes and state._begin_life(self.fence):
-                waits = True  # a life that a crash has lost would look like a deletion
-            if waits:
-                await (self._quorate_saved_beside() if concurrent else state._saved())
-                waits = saves
-            elif not state._changing and clock.monotonic() >= save_at:
-                save_at = clock.monotonic() + SAVE_S  # a timer may never find the state whole
-                state._write()
-            return copy
-
-        producer.prepare = prepare
-        if not concurrent:
-            producer.is_midway = lambda: message in state._changing
+        commits = StreamCommits(self._quorate_loaded(), producer, self.fence, saves=saves)
+        producer.prepare = commits.prepare
+        if not hasattr(method, "_quorate_reentrant"):
+            producer.is_midway = commits.is_midway
 
     def _quorate_life(self) -> int:
-        return self.state._life() or -self.fence
+        return int(self._quorate_loaded().parts.get(LIFE) or -self.fence)
 
-    def _quorate_saved_beside(self) -> Awaitable[None]:
-        """Save for a reentrant stream. The changes of a message that is in progress belong together, so it decides when."""
-        midway = self.state._changing and self._quorate_cell.current_request() is not None
-        return self.state._saved_by_next_write() if midway else self.state._saved()
-
-    async def _quorate_upgrade(self, stored: StoredState) -> None:
-        version = stored._version()
+    async def _quorate_upgrade(self, journal: Journal) -> None:
+        version, upgrade = journal.parts.version(), getattr(self, "upgrade", None)
         require_readable(type(self), version or 0)
-        if version is not None and version < self.state_version and hasattr(self, "upgrade"):
-            upgrading = self.upgrade(Versioned(stored, version))  # pyright: ignore[reportAttributeAccessIssue]  # see `state_version`
-            result = await upgrading if isawaitable(upgrading) else upgrading
-            if result is not None and result is not stored:
-                raise TypeError(
-                    f"{type(self).__qualname__}.upgrade must change old.state, not return a new one"
-                )
-        if self.state_version > (version or 0):
-            stored._set_version(self.state_version, now=version is not None)
+
+        async def upgraded(old: object) -> object:
+            assert upgrade is not None and version is not None
+            result = upgrade(Versioned(old, version))
+            result = await result if isawaitable(result) else result
+            return old if result is None else result
+
+        upgrades = version is not None and version < self.state_version and upgrade is not None
+        if isinstance(journal.view, ModelView):
+            await journal.view.start(journal, upgraded if upgrades else None)
+        elif upgrades and await upgraded(self.state) is not self.state:
+            raise TypeError(f"{type(self).__qualname__}.upgrade must change old.state, not return a new one")
+        if version is None and self.state_version:
+            journal.machine.change_with_next(VERSION, b"%d" % self.state_version)
+        elif self.state_version > (version or 0):
+            journal.change(VERSION, b"%d" % self.state_version)
 
     async def _quorate_hand_over(self) -> object:
-        state, stored = await super()._quorate_hand_over(), self.state
-        stored._close()
-        if stored._owned.lasts() and stored._failure is None:  # otherwise no caller was told of these changes
-            await stored._saved()
-            if self._quorate_hands_over and state is not None and mark_of(stored):
-                await before_own_checkpoint(stored, state)
+        journal = self._quorate_loaded()
+        with journal.last_transaction():
+            state = await super()._quorate_hand_over()
+        if (
+            journal.owned.lasts() and journal.machine.failure is None
+        ):  # otherwise no caller was told of these changes
+            await journal.written()
+            if self._quorate_hands_over and state is not None and mark_of(journal):
+                await before_own_checkpoint(journal, state)
         if self.state_version and not self._quorate_host().key:
             # A singleton's version moves with it, so that a node with an older class can refuse the move.
             if type(state) is LastSave:
                 versioned = Versioned(verbatim(state.data), self.state_version)
-                return LastSave(stored._codec.encode(versioned, limited=False))
+                return LastSave(journal.codec.encode(versioned, limited=False))
             return Versioned(state, self.state_version)
         return state
 
     def _quorate_erase(self) -> Pending[None]:
-        return self.state._owned.erase(self._quorate_host().key)
+        return self._quorate_loaded().owned.erase(self._quorate_host().key)
 
 
 class _Process:
-    """The process of a `Durable`, as its state sees it. It does not refer to the server, which would make a cycle."""
+    """The `Host` of a journal. It does not refer to the server, which would make a cycle."""
 
-    __slots__ = ("_control", "_kernel", "_kind", "_name")
+    __slots__ = ("_cell", "_keeper", "_name", "pid")
 
-    def __init__(self, server: Durable) -> None:
-        self._control, self._kernel = server._quorate_cell.need_control(), server._quorate_cell.kernel
-        self._kind, self._name = type(server).__qualname__, server.name
+    def __init__(self, server: Durable[Any]) -> None:
+        self._cell, self._keeper, self._name, self.pid = (
+            server._quorate_cell,
+            server._quorate_host(),
+            server.name,
+            server.pid,
+        )
+
+    def __str__(self) -> str:
+        return f"{self._cell.label} {self._name!r}"
 
     def alive(self) -> bool:
-        return not self._kernel.has_ended(self._control.pid)
+        return not self._cell.kernel.has_ended(self.pid)
+
+    def has_background(self) -> bool:
+        return bool(self._cell.need_control().dependents or self._cell.reentrant_calls())
 
     def refused(self, error: Exception) -> None:
-        """The store will never have what is in memory. So the process crashes, before its next message at the latest."""
+        """The process crashes, before its next message at the latest."""
 
-        def crash(server: Durable) -> None:
+        def crash(server: Durable[Any]) -> None:
             current_log(LOGGER).error("%r cannot save its state, so it stops: %s", server.name, error)
             raise Exit(error)
 
         with suppress(CalleeExited):  # nobody waits for it
-            self._control.submit(crash, concurrent=True).add_done_callback(Future.exception)
+            self._cell.need_control().submit(crash, concurrent=True).add_done_callback(Future.exception)
 
     def warn(self, text: str) -> None:
-        self._kernel.limited_log.warning("%s %r %s", self._kind, self._name, text)
+        """Warnings that begin alike share their rate limit."""
+        kind = text[:16].replace("%", "%%")
+        self._cell.kernel.limited_log.warning(f"%s {kind}%s", str(self), text[16:])
 
-    def lost_change(self, where: str) -> None:
-        self._kernel.limited_log.warning(
-            "%s %r has changed a copy of %s in place, and has not assigned it, so that change is not saved. To save it, assign "
-            "the changed value to %s. To change it only for your own use, copy it first",
-            self._kind,
-            self._name,
-            where,
-            where,
-        )
+    def failed(self, error: BaseException) -> None:
+        report_failure(self._cell, error)
+
+    async def retire(self) -> None:
+        server: Any = self._cell.server
+        await server._quorate_retire()
+
+    async def not_retiring(self) -> None:
+        await self._keeper.not_retiring()
 
 
-def _saving(method: Callable[..., Any]) -> Callable[..., Any]:
-    """Have a method reply only when the state is saved."""
-    told = getattr(method, "_quorate_raises", ())
-    beside = hasattr(method, "_quorate_reentrant") and hasattr(method, "_quorate_streams")
+def _saving(method: Method, *, own: bool = False) -> Method:
+    """Make a method a transaction. If one of the library's `own` fails, the object crashes, also with a model."""
+    told, kind = getattr(method, "_quorate_raises", ()), kind_of(method)
 
-    async def saving(server: Durable, /, *args: Any, **kwargs: Any) -> Any:
-        save = server._quorate_saved_beside if beside else None
-        if server._quorate_kept is not None:
-            server._quorate_kept.begins()
-        return await _saved(server.state, _run(method, server, args, kwargs), told, Message(beside), save)
+    async def saving(server: Durable[Any], /, *args: Any, **kwargs: Any) -> Any:
+        journal, kept = server._quorate_journal or server._quorate_loaded(), server._quorate_kept
+        if journal.typed and not own:
+            args, kwargs = detached_arguments(journal, args, kwargs)
+        work = partial(result_of, journal, method, server, args, kwargs)
+        begun = journal.begin(kind, () if kept is None else kept.served())
+        return await handle(journal, work, told, contained=not own, begun=begun)
 
-    def saving_plainly(server: Durable, /, *args: Any, **kwargs: Any) -> Any:
-        """A `def` method needs no task. Only its reply waits."""
-        if server._quorate_kept is not None and server._quorate_kept.follows():
-            return saving(server, *args, **kwargs)  # only a task knows its callers
-        state = server.state
-        CURRENT_MESSAGE.set(message := Message(brief=True))
-        try:
-            result = call_method(method, server, args, kwargs)
-            if type(result) is CoroutineType:
-                message.brief, message.stalled = False, True
-                return _saved(state, _rest(state, message, result), told, message)
-            result = without_views(result)
-        except BaseException as error:
-            state._end(message, completed=(replies := _is_reply(error, told)))
-            if not replies:
-                raise
-            state._write()
-            return _saved(state, _raise(error), told, message)
-        state._end(message, completed=True)
-        state._write()
-        if state._saving is None:
-            if (failure := state._error or state._failure) is not None:
-                raise _unsaved(failure, told)
-            return result
-        reply = Withheld(result)
-        state._when_written(partial(_release, reply, told) if told else reply.release)
-        return reply
+    def saving_plainly(server: Durable[Any], /, *args: Any, **kwargs: Any) -> Any:
+        journal, kept = server._quorate_journal or server._quorate_loaded(), server._quorate_kept
+        if journal.machine.turns or (kept is not None and kept.follows()):
+            return saving(server, *args, **kwargs)  # only a task can wait for the turn, and knows its callers
+        if journal.typed:
+            args, kwargs = detached_arguments(journal, args, kwargs)
+        return handle_plainly(journal, method, server, args, kwargs, told)
 
     return wraps(method)(saving if iscoroutinefunction(method) else saving_plainly)
 
 
-def _release(reply: Withheld, told: Told, error: Exception | None) -> None:
-    reply.release(None if error is None else _unsaved(error, told))
+@_saving
+def _saving_callback(server: Durable[Any], callback: Callable[[], Any]) -> object:
+    result = callback()
+    return result if type(result) is CoroutineType else awaiting(result) if isawaitable(result) else None
 
 
-def _unsaved(error: Exception, told: Told) -> BaseException:
-    """The process cannot go on, because its state is not that of the store. So the error must not count as a reply."""
-    if not isinstance(error, told):
-        return error
-    unsaved = Unsaved(error)
-    unsaved.__cause__ = error
-    return unsaved
-
-
-def _is_reply(error: BaseException, told: Told) -> bool:
-    return isinstance(error, CallRejected | Exit) or expected_in(error, told) is not None
-
-
-async def _raise(error: BaseException) -> None:
-    raise error
-
-
-async def _rest(state: StoredState, message: Message, steps: Awaitable[Any]) -> Any:
-    """Go on with a message whose `def` method has returned a coroutine."""
-    message.stalled = False
-    if message in state._changing:
-        state._save_later()
-    return without_views(await steps)
-
-
-def _keyed(name: str, method: Callable[..., Any]) -> Callable[..., Any]:
+def _keyed(name: str, method: Method) -> Method:
     """The variant of a method for calls with a key."""
-    concurrent = hasattr(method, "_quorate_reentrant")
+    kind = kind_of(method)
 
-    async def run_beside(server: Durable, kept: KeptReplies, message: Message, args: Any, kwargs: Any) -> Any:
-        with kept.follow(message, server._quorate_cell.kernel.new_pid()):
-            return await _run(method, server, args, kwargs)
-
-    async def keyed(server: Durable, token: bytes, first: float | None, /, *args: Any, **kwargs: Any) -> Any:
-        state, kept, message = (
-            server.state,
-            server._quorate_kept or server._quorate_keep_replies(),
-            Message(),
+    async def keyed(
+        server: Durable[Any], token: bytes, first: float | None, /, *args: Any, **kwargs: Any
+    ) -> Any:
+        journal, kernel = server._quorate_loaded(), server._quorate_cell.kernel
+        kept = server._quorate_kept or server._quorate_keep_replies()
+        if journal.typed:
+            args, kwargs = detached_arguments(journal, args, kwargs)
+        message, run = (
+            journal.begin(kind, kept.served()),
+            partial(invoke, journal, method, server, args, kwargs),
         )
-        kept.begins()
-        run = partial(run_beside, server, kept, message) if concurrent else partial(_run, method, server)
-        former = partial(former_digests, server._quorate_cell.kernel.exports, method, name, args, kwargs)
+
+        async def run_beside() -> Any:
+            with kept.follow(message, kernel.new_pid()):
+                return await run()
+
+        former = partial(former_digests, kernel.exports, method, name, args, kwargs)
+        answer = partial(
+            kept.answer, token, first, method, message, run if kind is EXCLUSIVE else run_beside, former
+        )
         try:
-            return await _saved(
-                state,
-                kept.answer(token, first, method, message, partial(run, args, kwargs), former),
-                (),
-                message,
-            )
+            return await handle(journal, answer, begun=message)
         except Exception as error:
-            not_saved = error is state._failure or (
-                isinstance(error, ClaimLost) and error is not state._retired
+            not_saved = error is journal.machine.failure or (
+                isinstance(error, ClaimLost) and error is not journal.retired
             )
             if not_saved and not isinstance(error, TooLarge):
                 raise Unsaved(error) from error  # so the caller repeats the call
             raise
 
-    vars(keyed)["_quorate_reentrant"] = concurrent
+    vars(keyed)["_quorate_reentrant"] = kind is not EXCLUSIVE
     return keyed
-
-
-async def _run(method: Callable[..., Any], server: Durable, args: Any, kwargs: Any) -> Any:
-    result = call_method(method, server, args, kwargs)
-    return without_views(await result if type(result) is CoroutineType else result)
-
-
-async def _saved(
-    state: StoredState,
-    work: Awaitable[Any],
-    told: Told = (),
-    message: Message | None = None,
-    save: Callable[[], Awaitable[None]] | None = None,
-) -> Any:
-    """Await `work`, then save the state, unless it has crashed or was aborted. Errors that are `told` to the caller are replies."""
-    CURRENT_MESSAGE.set(message := message or Message())
-    replies = True
-    try:
-        return await work
-    except BaseException as error:
-        replies = _is_reply(error, told)
-        raise
-    finally:
-        state._end(message, completed=replies)
-        retires = state._retirement is not None
-        try:
-            if replies:
-                await (save or state._saved)()
-        except told as error:
-            raise _unsaved(error, told) from error
-        if replies and retires:
-            await state._require_kept(message)

@@ -26,6 +26,7 @@ from quorate.registry.records.job_records import (
     Outcome,
     Run,
 )
+from quorate.registry.transactions.journal import running_journal
 
 from .children import ChildFailed
 from .crontab import local_time
@@ -190,6 +191,8 @@ class JobRunner:
 
     async def _invoked(self, at: datetime) -> None:
         await (self._job.method(at) if self._takes_time else self._job.method())
+        if (journal := running_journal()) is not None:
+            journal.view.changes(None)  # raises for a change outside a transaction
 
     async def _ends(self, task: "asyncio.Task[None]", within_s: float) -> bool:
         with suppress(TimeoutError):

@@ -9,12 +9,13 @@ returned, a mark goes with them. So a state never has a change of a call without
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from functools import partial
 from heapq import heappop, heappush
 from struct import Struct
 from typing import Any
 
-from quorate.core import CallerError, CallRejected, Codec, Exit, From, Pid, encode_value, slices
+from quorate.core import CallerError, CallRejected, Exit, From, Pid, encode_value, slices
 from quorate.core.goals import reachable
 from quorate.core.scheduling.call_context import CALL_CONTEXT, current_call_chain
 from quorate.core.servers.replies import LATER, as_raised_in_caller, for_the_caller
@@ -22,8 +23,9 @@ from quorate.core.values.pid import NO_REPLY
 from quorate.registry.routing.messages import encode_failure
 from quorate.registry.routing.once import BEGUN, DIGEST_BYTES, FORGOTTEN, FULL, REUSED
 from quorate.registry.states.buckets import REPLY
-
-from .stored_state import AT_ONCE, CURRENT_MESSAGE, Message, StoredState
+from quorate.registry.transactions.journal import Journal
+from quorate.registry.transactions.parts import AT_ONCE
+from quorate.registry.transactions.transaction_machine import Phase, Transaction
 
 ROW = REPLY[1:]  # in the table without a name
 HEAD = Struct(f">dh{DIGEST_BYTES}s")
@@ -34,58 +36,71 @@ NEARLY_FULL = 0.8
 Answer = tuple[int, bytes]
 
 
+@dataclass(slots=True, eq=False)
+class KeyedCall:
+    """A call with a key, while its method runs."""
+
+    message: Transaction
+    answer: Answer | None = None  # see `KeyedCaller`
+
+
 class KeyedCaller(From[Any]):
     """The caller of a call with a key. Its first reply takes the place of the method's result, so it is saved with the changes."""
 
-    __slots__ = ("_codec", "_message")
+    __slots__ = ("_call", "_journal")
 
-    def __init__(self, caller: From[Any], message: Message, codec: Codec) -> None:
+    def __init__(self, caller: From[Any], call: KeyedCall, journal: Journal) -> None:
         super().__init__(caller._cell, caller._request)
-        self._message = message
-        self._codec = codec
+        self._call = call
+        self._journal = journal
 
     @property
     def waiting(self) -> bool:
-        return self._message.answer is None and not self._message.over
+        return self._call.answer is None and self._call.message.phase is not Phase.OVER
 
     def reply(self, value: Any) -> None:
         if self.waiting:
-            self._message.answer = encode_value(self._codec, value)
+            self._answer(encode_value(self._journal.codec, self._journal.view.detached(value)))
 
     def fail(self, error: Exception) -> None:
         told = as_raised_in_caller(CallerError(error).error)  # raises `TypeError` for any other value
         if self.waiting:
-            self._message.answer = encode_failure(self._codec, told)
+            self._answer(encode_failure(self._journal.codec, told))
+
+    def _answer(self, answer: Answer | None) -> None:
+        self._call.answer = answer
+        if answer is not None and self._journal.typed:
+            self._journal.on_undo(partial(self._answer, None))
 
 
 class KeptReplies:
     """Those of one activation. A key is kept for `for_s` seconds. With `limit` keys, new ones are refused, and none is given up."""
 
-    __slots__ = ("_by_age", "_calling", "_for_s", "_limit", "_running", "_size_bytes", "_state", "_warn")
+    __slots__ = ("_by_age", "_calling", "_calls", "_for_s", "_journal", "_limit", "_running", "_size_bytes")
 
-    def __init__(self, state: StoredState, for_s: float, limit: int, warn: Callable[[str], None]) -> None:
-        self._state = state
+    def __init__(self, journal: Journal, for_s: float, limit: int) -> None:
+        self._journal = journal
         self._for_s = for_s
         self._limit = limit
-        self._warn = warn
+        self._calls: dict[Transaction, KeyedCall] = {}
         self._by_age: list[tuple[float, bytes]] = []  # a heap, with one entry for each row
         self._size_bytes = 0
-        self._calling: dict[Pid, Message] = {}  # see `follow`
+        self._calling: dict[Pid, Transaction] = {}  # see `follow`
         self._running: dict[bytes, asyncio.Future[None] | None] = {}  # with what repetitions wait for
 
     @staticmethod
-    def any_in(state: StoredState) -> bool:
-        return any(row.startswith(ROW) for row in state._own_rows())
+    def any_in(journal: Journal) -> bool:
+        return any(row.startswith(ROW) for row in journal.parts.rows(b""))
 
     async def load(self) -> None:
-        async for some in slices(self._state._own_rows().items(), AT_ONCE):
+        async for some in slices(self._journal.parts.rows(b"").items(), AT_ONCE):
             for row, data in some:
                 if row.startswith(ROW):
                     heappush(self._by_age, (HEAD.unpack_from(data)[0], row))
                     self._size_bytes += len(data)
 
     @contextmanager
-    def follow(self, message: Message, sign: Pid) -> Iterator[None]:
+    def follow(self, message: Transaction, sign: Pid) -> Iterator[None]:
         """While a `@reentrant` call runs, it may change the state by calling its own object. Its calls carry `sign` in their chain."""
         handling = CALL_CONTEXT.get()
         assert handling is not None
@@ -96,36 +111,41 @@ class KeptReplies:
             del self._calling[sign]
 
     def follows(self) -> bool:
-        """Whether `begins` needs the chain of the call."""
+        """Whether `served` needs the chain of the call."""
         return bool(self._calling)
 
-    def begins(self) -> None:
-        """A message begins. If a call with a key waits for it, its changes count as those of that call too."""
-        for pid in current_call_chain() if self._calling else ():
-            if pid in self._calling:
-                self._state._changing[self._calling[pid]] = None
+    def served(self) -> tuple[Transaction, ...]:
+        """The calls with a key that wait for the running code. Its changes count as theirs too."""
+        return (
+            tuple(self._calling[pid] for pid in current_call_chain() if pid in self._calling)
+            if self._calling
+            else ()
+        )
+
+    def call_of(self, message: Transaction | None) -> KeyedCall | None:
+        """The call with a key that a transaction handles, or serves."""
+        messages = () if message is None else (message, *message.serves)
+        return next((self._calls[one] for one in messages if one in self._calls), None)
 
     def is_answering(self) -> bool:
         """Whether the running code belongs to a call with a key, or such a call waits for it."""
-        message = CURRENT_MESSAGE.get()
-        keyed = message is not None and message.before_write is not None
-        return keyed or any(pid in self._calling for pid in current_call_chain())
+        return self.call_of(self._journal.current()) is not None or bool(self.served())
 
     async def answer(
         self,
         token: bytes,
         first: float | None,
         method: object,
-        message: Message,
+        message: Transaction,
         run: Callable[[], Awaitable[object]],
         former_digests: Callable[[], Iterator[bytes]],
     ) -> Answer:
         """Return the kept reply, or a refusal, or else `run` the method. The reply counts when the state is saved."""
-        row, arguments, state = ROW + token[:DIGEST_BYTES], token[DIGEST_BYTES:], self._state
+        row, arguments, journal = ROW + token[:DIGEST_BYTES], token[DIGEST_BYTES:], self._journal
         while row in self._running:  # the method is `@reentrant`
             ended = self._running[row] = self._running[row] or asyncio.get_running_loop().create_future()
             await asyncio.shield(ended)
-        now, data = state._clock.wall(), state._own_rows().get(row)
+        now, data = journal.clock.wall(), journal.parts.rows(b"").get(row)
         if data is not None:
             at, kind, known = HEAD.unpack_from(data)
             if first is not None or now < at + self._for_s:
@@ -147,42 +167,53 @@ class KeptReplies:
             return FORGOTTEN, b"was first made more than once_for_s ago, so its outcome is unknown"
         elif (refusal := self._make_room(now)) is not None:
             return FULL, refusal
-        keep = partial(self._keep, row, now, arguments)
-        message.before_write, self._running[row] = partial(keep, BEGUN, b""), None
+        keep = partial(self._keep, journal.change, row, now, arguments)
+        message.before_write = partial(self._keep, journal.change_apart, row, now, arguments, BEGUN, b"")
+        self._calls[message] = call = KeyedCall(message)
+        self._running[row] = None
         try:
             result = await run()
-            if message.answer is not None:
-                return keep(*message.answer)
+            if call.answer is not None:
+                return keep(*call.answer)
             if result is LATER:
                 raise TypeError(
                     "a call with a key cannot reply later, because its reply is saved with its changes"
                 )
-            return keep(*encode_value(state._codec, result))
+            return keep(*encode_value(journal.codec, result))
         except Exit as end:
-            if message.answer is not None:
-                end.reply = keep(*message.answer)
+            if call.answer is not None:
+                end.reply = keep(*call.answer)
             elif end.reply is NO_REPLY:
                 keep(BEGUN, b"")
             else:
-                end.reply = keep(*encode_value(state._codec, end.reply))
+                end.reply = keep(*encode_value(journal.codec, end.reply))
             raise
         except CallRejected:
             raise
         except BaseException as error:
             if (told := for_the_caller(method, error)) is None:
                 raise
-            return keep(*(message.answer or encode_failure(state._codec, told)))
+            return keep(*(call.answer or encode_failure(journal.codec, told)))
         finally:
             message.before_write = None
+            del self._calls[message]
             if (waited := self._running.pop(row)) is not None:
                 waited.set_result(None)
 
-    def _keep(self, row: bytes, at: float, arguments: bytes, kind: int, body: bytes) -> Answer:
-        before, data = self._state._own_rows().get(row), HEAD.pack(at, kind, arguments) + body
+    def _keep(
+        self,
+        change: Callable[[bytes, bytes], object],
+        row: bytes,
+        at: float,
+        arguments: bytes,
+        kind: int,
+        body: bytes,
+    ) -> Answer:
+        before, data = self._journal.parts.rows(b"").get(row), HEAD.pack(at, kind, arguments) + body
         if before is None:
             heappush(self._by_age, (at, row))
         self._size_bytes += len(data) - len(before or b"")
-        self._state._change(b"\0" + row, data)
+        change(b"\0" + row, data)
         return kind, body
 
     def _make_room(self, now: float) -> bytes | None:
@@ -197,17 +228,18 @@ class KeptReplies:
             ):
                 break
             row, deleted = heappop(by_age)[1], deleted + 1
-            data = self._state._own_rows()[row]
+            if (data := self._journal.parts.rows(b"").get(row)) is None:  # its message was undone
+                continue
             if now < (at := HEAD.unpack_from(data)[0]) + self._for_s or row in self._running:
                 heappush(by_age, (now if row in self._running else at, row))  # it was used again
             else:
                 self._size_bytes -= len(data)
-                self._state._change_apart(b"\0" + row, None)
+                self._journal.change_apart(b"\0" + row, None)
         if share < NEARLY_FULL:
             return None
         kept = (
             f"keeps {len(by_age):,} keys of calls, with {self._size_bytes:,} bytes of replies. Its limits are {self._limit:,} keys "
             f"and {limit_bytes:,} bytes: raise once_limit of its class, or lower once_for_s ({self._for_s:g})"
         )
-        self._warn(kept)
+        self._journal.host.warn(kept)
         return None if share < 1 else f"was refused, and nothing happened. The object {kept}".encode()

@@ -14,7 +14,8 @@ from functools import partial
 from types import CoroutineType
 from typing import Any
 
-from quorate.core import CallRejected, Exit, RemoteError, call_method
+from quorate.core import CallCycle, CallRejected, Exit, RemoteError, call_method
+from quorate.core.scheduling.call_context import check_cycle, current_call_chain
 from quorate.core.scheduling.withheld import Withheld
 from quorate.core.servers.generators import Producer
 from quorate.core.servers.replies import expected_in
@@ -57,7 +58,9 @@ async def handle(
         if not journal.typed:
             return await work()
         one.task = current_task()
-        await journal.turn(one)
+        if one.phase is Phase.WAITING:
+            _refuse_cycle(journal)
+            await journal.turn(one)
         try:
             result = await work()
         except Exit:
@@ -167,6 +170,14 @@ async def prepare(journal: Journal, one: Transaction) -> None:
     if one.retires:
         one.retires = False
         await journal.host.retire()
+
+
+def _refuse_cycle(journal: Journal) -> None:
+    """While a block has the turn, its process looks idle, and takes calls without a look at their chain."""
+    try:
+        check_cycle(current_call_chain()[:-1], journal.host.pid)
+    except CallCycle as cycle:
+        raise CallRejected(cycle) from None
 
 
 def _after_error(

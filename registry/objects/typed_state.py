@@ -1,0 +1,215 @@
+"""`self.state` of a `Durable` with a model: which instance the running code gets, and whether it may change it.
+
+The transaction that has the turn gets the object's own instance. Each other task gets one for itself, which shows what is
+committed. Python cannot forbid a change of that one, so it is compared later: when the task has suspended, at its next
+transaction, reply or `yield`, at its end, and at growing intervals.
+"""
+
+from asyncio import Task, current_task
+from collections.abc import Awaitable, Callable
+from contextvars import Context
+from dataclasses import dataclass
+from typing import Any, TypeVar, get_args, get_origin
+
+from quorate.core import CallerError, Timer
+from quorate.registry.models.copies import detached
+from quorate.registry.models.schema import Schema
+from quorate.registry.models.state import ModelState
+from quorate.registry.models.upgrades import plain_state, upgraded_parts
+from quorate.registry.transactions.journal import Host, Journal
+from quorate.registry.transactions.parts import Changes
+from quorate.registry.transactions.transaction_machine import Transaction
+
+from .stored_state import StoredState
+
+LOOK_S = 60.0  # at most, between two comparisons of a reader's instance
+OUTSIDE = (
+    "has changed its state outside a transaction, so that change is dropped. In run, jobs, tasks and @reentrant methods, read "
+    "and change self.state inside `async with quorate.transaction():`"
+)
+
+
+@dataclass(slots=True, eq=False)
+class _Reader:
+    state: ModelState
+    commits: int  # that its instance shows
+    offended: bool = False  # it has made a change, and has not got its error yet
+    timer: Timer | None = None
+    delay_s: float = LOOK_S  # of that timer
+
+    def compare(self, host: Host) -> None:
+        if self.state.changed():
+            self.state.forget()
+            self.offended = True
+            host.warn(OUTSIDE)
+
+    def require_unchanged(self, host: Host) -> None:
+        self.compare(host)
+        if self.offended:
+            self.offended = False
+            raise RuntimeError(f"{host} {OUTSIDE}")
+
+
+class ModelView:
+    """The `View` of a state with a model."""
+
+    __slots__ = (
+        "_clock",
+        "_codec",
+        "_commits",
+        "_committed",
+        "_exposed",
+        "_host",
+        "_machine",
+        "_own",
+        "_readers",
+        "_schema",
+        "_upgrading",
+    )
+
+    def __init__(self, schema: Schema, journal: Journal) -> None:
+        self._schema = schema
+        self._clock, self._codec, self._host = journal.clock, journal.codec, journal.host
+        self._machine, self._committed = journal.machine, journal.committed
+        self._own = ModelState(schema, journal.parts, journal.codec, journal.host.warn)
+        self._readers: dict[Task[Any] | None, _Reader] = {}
+        self._commits = 0
+        self._exposed = False  # code that ran beside the last transaction may have kept a part of `_own`
+        self._upgrading = False
+
+    async def start(self, journal: Journal, upgrade: Callable[[object], Awaitable[object]] | None) -> None:
+        """Upgrade and validate the state, in the transaction of `take_over`. Raises `DecodeError`."""
+        one = journal.writer()
+        assert one is not None
+        if upgrade is not None:
+            self._upgrading = True
+            data = await upgrade(await plain_state(self._schema, journal.parts, self._codec))
+            self._upgrading = False
+            for part, value in (await upgraded_parts(self._schema, journal.parts, self._codec, data)).items():
+                journal.change(part, value)
+        self._own.instance()
+        journal.collect(one)  # a default such as uuid4() has to be the same for all readers
+        one.edits = 0  # none is the program's, so `take_over` may make calls
+
+    def instance(self, *, writes: bool) -> Any:
+        """Raises `RuntimeError` if the running task has changed what it may only read."""
+        if self._upgrading:
+            raise RuntimeError(
+                f"{self._host} has no self.state in upgrade yet; change the plain data in old.state"
+            )
+        if writes:
+            return self._own.instance()
+        task = current_task()
+        if (reader := self._readers.get(task)) is None:
+            state = ModelState(self._schema, self._committed, self._codec, self._host.warn)
+            reader = self._readers[task] = _Reader(state, self._commits)
+        if reader.offended or reader.commits != self._commits:
+            reader.require_unchanged(self._host)
+            reader.state.forget()
+            reader.commits = self._commits
+        if reader.delay_s:
+            self._look_in(0.0, task)
+        return reader.state.instance()
+
+    def replace(self, new: object) -> None:
+        self._own.replace(new)
+
+    def _look_in(self, delay_s: float, task: "Task[Any] | None") -> None:
+        reader = self._readers[task]
+        if reader.timer is not None:
+            reader.timer.cancel()
+        elif task is not None:
+            task.add_done_callback(self._look, context=Context())
+        reader.timer, reader.delay_s = (
+            Context().run(self._clock.call_later, delay_s, self._look, task),
+            delay_s,
+        )
+
+    def _look(self, task: "Task[Any] | None") -> None:
+        if (reader := self._readers.get(task)) is None:
+            return
+        reader.compare(self._host)
+        if task is not None and not task.done() and self._host.alive():
+            self._look_in(min(2 * reader.delay_s + 1, LOOK_S), task)
+            return
+        del self._readers[task]
+        if task is not None:
+            task.remove_done_callback(self._look)
+        if reader.timer is not None:
+            reader.timer.cancel()
+
+    def _has_turn(self, one: Transaction | None) -> bool:
+        return bool(self._machine.turns) and self._machine.turns[0] is one
+
+    # `View`
+
+    def began(self) -> None:
+        if self._exposed and self._own.changed():
+            self._own.forget()
+            self._host.warn(OUTSIDE)
+
+    def changes(self, one: Transaction | None) -> Changes:
+        if self._has_turn(one):
+            self._commits += 1
+            return self._own.changes()
+        if (reader := self._readers.get(current_task())) is not None:
+            reader.require_unchanged(self._host)
+        if self._exposed and not self._machine.turns and self._own.changed():
+            self._own.forget()
+            raise RuntimeError(f"{self._host} {OUTSIDE}")
+        return {}
+
+    def changed(self) -> bool:
+        return self._own.changed()
+
+    def undone(self, one: Transaction) -> None:
+        if self._has_turn(one):
+            self._own.forget()
+
+    def ended(self, one: Transaction) -> None:
+        if self._has_turn(one):
+            self._exposed = self._host.has_background()
+
+    def writing(self) -> None:
+        """All changes were collected before."""
+
+    def detached(self, value: Any) -> Any:
+        if isinstance(value, CallerError):
+            detached(value.error)
+            return value
+        return detached(value)
+
+
+def declared_model(kind: type, root: type) -> Any:
+    """The argument that the bases of a class give to the generic class `root`. None if it has no model.
+
+    Raises `TypeError` if they give several, unless the first extends the others.
+    """
+    found: list[Any] = []
+    for base in vars(kind).get("__orig_bases__", kind.__bases__):
+        origin, arguments = get_origin(base) or base, get_args(base)
+        model: Any = getattr(origin, "_quorate_model", None)
+        if origin is root and arguments:
+            model = arguments[0]
+        elif arguments and is_open(model):
+            given = dict(zip(origin.__parameters__, arguments, strict=False))
+            model = (
+                given[model]
+                if isinstance(model, TypeVar)
+                else model[tuple(given[one] for one in model.__parameters__)]
+            )
+        if model not in (None, Any, StoredState, *found):
+            found.append(model)
+    found = [model for model in found if not is_open(model)] or found
+    if any(other not in getattr(found[0], "__mro__", ()) for other in found[1:]):
+        raise TypeError(
+            f"the bases of {kind.__qualname__} have different models, {found}; an object has one state"
+        )
+    return found[0] if found else None
+
+
+def is_open(model: object) -> bool:
+    """Whether a model is a type variable, or has any."""
+    return isinstance(model, TypeVar) or (
+        get_origin(model) is not None and bool(getattr(model, "__parameters__", ()))
+    )
