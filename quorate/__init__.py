@@ -179,11 +179,13 @@ if TYPE_CHECKING:
         Topic,
         Versioned,
         Where,
+        commit,
         cron,
         every,
         factory,
         idempotent,
         only_one,
+        transaction,
         yields_unsaved,
     )
 
@@ -375,6 +377,7 @@ __all__ = [
     "WrongDataDir",
     "always",
     "child",
+    "commit",
     "connect",
     "cron",
     "current_runner",
@@ -394,6 +397,7 @@ __all__ = [
     "sometimes",
     "start",
     "stream_position",
+    "transaction",
     "yields_unsaved",
 ]
 

@@ -30,6 +30,7 @@ from .groups.changes import Change, Changes
 from .groups.fanout import Missed
 from .groups.groups import GroupMember, Groups
 from .groups.topic import Subscriber, Topic
+from .models.table import Table
 from .names.claim import Claim, ClaimRegained
 from .names.listing import Listed, names_page
 from .names.name_ref import NameRef
@@ -41,7 +42,7 @@ from .objects.durable import Durable, yields_unsaved
 from .objects.jobs import cron, every
 from .objects.only_one import only_one
 from .objects.singleton import Parked, Singleton, factory
-from .objects.stored_state import StoredState, Table
+from .objects.stored_state import StoredState
 from .objects.versions import Versioned
 from .records.job_statuses import JobStatus
 from .records.keys import MEMBERS, encode_name
@@ -53,6 +54,7 @@ from .singletons.jobs import Jobs
 from .singletons.service import Singletons
 from .states.address import state_store
 from .states.port import Fence, StateStore, StateWrite
+from .transactions.blocks import commit, transaction
 
 __all__ = [
     "MEMBERS",
@@ -113,6 +115,7 @@ __all__ = [
     "Topic",
     "Versioned",
     "Where",
+    "commit",
     "cron",
     "decode_member",
     "encode_name",
@@ -122,6 +125,7 @@ __all__ = [
     "names_page",
     "only_one",
     "state_store",
+    "transaction",
     "yields_unsaved",
 ]
 

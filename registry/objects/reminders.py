@@ -44,6 +44,7 @@ from quorate.core.servers.replies import for_the_caller
 from quorate.hashing import hash64
 from quorate.registry.records.keys import decode_name
 from quorate.registry.states.owned import Owned, Pending
+from quorate.registry.transactions.messages import Unsaved
 
 FIRST_DELAY_S, MAX_DELAY_S = 0.1, 60.0  # before a reminder that has failed is delivered again
 # Before the repetitions of an interrupted one; each may be up to twice as long. The first death is seldom the reminder's fault.
@@ -220,10 +221,6 @@ def first_time(now: float, after_s: float | None, at: datetime | None, every_s: 
     if not 0 <= at.timestamp() < LATEST:
         raise ValueError(f"{at} is too far from now for a reminder")
     return at.timestamp()
-
-
-class Unsaved(Exit):
-    """Ends a process that could not save the changes of its message. So that message does not count as handled."""
 
 
 @dataclass(eq=False, slots=True)

@@ -490,6 +490,7 @@ def state_types(kind: type[Singleton[Any]]) -> list[type | RegisteredType[Any]]:
         for generic in base.__dict__.get("__orig_bases__", ())
         if isinstance(get_origin(generic), type) and issubclass(get_origin(generic), Singleton)
         for argument in get_args(generic)
+        if getattr(kind, "_quorate_model", None) is None  # a model is stored as plain data
     ]
     declared += kind.state_types
     found: dict[type, type | RegisteredType[Any]] = {

@@ -28,7 +28,6 @@ from quorate.registry.names.registration import RegistrationRequest
 from quorate.registry.names.strong import StrongNames
 from quorate.registry.objects.reminders import Reminder, Reminders
 from quorate.registry.objects.singleton import Singleton
-from quorate.registry.objects.stored_state import StoredState
 from quorate.registry.records.parking import ParkedState, Parking
 from quorate.registry.records.singleton_records import History, Missing
 from quorate.registry.routing.messages import ParkedStateOffer
@@ -41,6 +40,7 @@ from quorate.registry.shards.policy import ON_DEMAND
 from quorate.registry.shards.shard import Shard
 from quorate.registry.shards.site import Site
 from quorate.registry.states.owned import Pending
+from quorate.registry.transactions.journal import Journal
 
 Planted = AbstractContextManager[Any]
 LATER_S = 0.2
@@ -241,15 +241,14 @@ def job_recorded_before_its_state() -> Planted:
 
 def reply_kept_in_memory() -> Planted:
     """The reply to a call with a key is not written with the changes of that call."""
-    change = StoredState._change
+    change = Journal.change
 
-    def changing(self: StoredState, part: bytes, data: bytes | None, value: object = None) -> None:
+    def changing(self: Journal, part: bytes, data: bytes | None) -> object:
         if part.startswith(b"\0once"):
-            self._set(part, data)
-        else:
-            change(self, part, data, value)
+            return self.parts.set(part, data)
+        return change(self, part, data)
 
-    return patch.object(StoredState, "_change", changing)
+    return patch.object(Journal, "change", changing)
 
 
 def due_reminder_displaced() -> Planted:

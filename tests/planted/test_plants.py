@@ -552,9 +552,9 @@ def a_restart_has_a_higher_fence():
 
 
 def a_job_waits_for_its_state():
-    state = Mock(_changing=set(), _written=AsyncMock())
-    run(Durable._quorate_save(SimpleNamespace(state=state)))
-    return state._written.await_count == 1
+    journal = AsyncMock()
+    run(Durable._quorate_save(SimpleNamespace(_quorate_loaded=lambda: journal)))
+    return journal.written.await_count == 1
 
 
 def a_key_outlives_its_owner():
