@@ -40,6 +40,7 @@ from .processes.tasks.multicall import NodeResults
 from .processes.tasks.tasks import Tasks
 from .runtime.ports import Runtime
 from .runtime.timers import MessageTimer, timeout
+from .scheduling.output_gate import OUTPUT_GATE
 from .scheduling.tracing import Tracer
 from .servers.dependents import release_loop
 from .servers.gen_server import GenServer
@@ -353,6 +354,8 @@ class ProcessNode:
     ) -> Coroutine[Any, Any, Any]:
         """Like `Ref.call`, but by pid or name: `await node.call("counter", Counter.incr, by=2)`."""
         self.kernel.call_types.calling(method, to, args, kwargs)
+        if (gate := OUTPUT_GATE.get()) is not None:
+            args, kwargs = gate.calling(to, method, args, kwargs)
         return self.kernel.call(to, method.__name__, args, kwargs, self._config.call_timeout_s)
 
     def exit(self, pid: Pid, reason: object) -> None:

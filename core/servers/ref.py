@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar,
 from quorate.core.processes.calls import PendingCall, Request
 from quorate.core.processes.cell import NOT_INLINE
 from quorate.core.scheduling.call_context import check_cycle, current_call_chain
+from quorate.core.scheduling.output_gate import OUTPUT_GATE
 from quorate.core.values.pid import Pid
 
 from .gen_server import GenServer
@@ -71,6 +72,8 @@ class Ref(Generic[S_co]):
         After `NoProcess`, `CallCycle`, `NotCallable`, `EncodeError`, `TooLarge` and `Busy` it is certain that
         nothing happened. After the others, the method may have had an effect.
         """
+        if (gate := OUTPUT_GATE.get()) is not None:
+            args, kwargs = gate.calling(self, method, args, kwargs)
         kernel, pid = self._kernel, self.pid
         try:
             name = method.__name__
@@ -113,6 +116,12 @@ class Ref(Generic[S_co]):
 
         Raises `EncodeError`, `TooLarge` or `Busy` if the arguments cannot be sent to another node.
         """
+        if (
+            (gate := OUTPUT_GATE.get()) is not None
+            and method_name(method)
+            and gate.holds(self, self.cast, (method, *args), kwargs)
+        ):
+            return
         try:
             name = method.__name__
         except AttributeError:
@@ -167,6 +176,8 @@ class Ref(Generic[S_co]):
 
     def send(self, message: object) -> None:
         """Send a plain message, which `handle_info` receives."""
+        if (gate := OUTPUT_GATE.get()) is not None and gate.holds(self, self.send, (message,), {}):
+            return
         self._kernel.send(self.pid, message)
 
     def __eq__(self, other: object) -> bool:

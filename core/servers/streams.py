@@ -6,6 +6,7 @@ from contextvars import Context
 from typing import Any, Generic, Self, TypeVar
 
 from quorate.core.errors import CallError, NotCallable, QuorateError
+from quorate.core.scheduling.output_gate import OUTPUT_GATE, ungated
 
 from .channel import Inlet
 from .generators import DELETED, MOVED
@@ -145,13 +146,16 @@ class ReplyStream(Generic[T_co]):
         return self._inlet.stalled or (is_break(error) and getattr(error, "reason", None) != DELETED)
 
     async def _open(self, ref: Target) -> Inlet:
+        if self._inlet is None and (gate := OUTPUT_GATE.get()) is not None:
+            self._args, self._kwargs = gate.calling(ref, self._method, self._args, dict(self._kwargs))
         self._inlet = inlet = Inlet(ref._kernel, self._name, self.position, self._life, self._ref._timeout_s)
         opener = Variant(self._name + STREAM, drops_late=getattr(self._method, "_quorate_drops_late", False))
         call: Callable[..., Any] = ref.call
         try:
-            inlet.opened(
-                await call(opener, inlet.opening(resumes=self._resumes), *self._args, **self._kwargs)
-            )
+            with ungated():
+                inlet.opened(
+                    await call(opener, inlet.opening(resumes=self._resumes), *self._args, **self._kwargs)
+                )
         except NotCallable as error:
             if error.method != opener.__name__:
                 raise

@@ -23,6 +23,7 @@ from quorate.core import (
     timeout,
 )
 from quorate.core.runtime.backoff import backoff_s
+from quorate.core.scheduling.output_gate import ungated
 from quorate.registry import DoesNotStart, Name, Singletons
 
 from .declaration import Declaration, manager_name
@@ -110,7 +111,7 @@ class Slots:
     def release(self, ticket: str) -> None:
         """If the manager does not hear of it, the ticket expires."""
         if self._manager is not None:
-            with suppress(QuorateError, RuntimeError):  # the node may be stopping
+            with suppress(QuorateError, RuntimeError), ungated():  # the node may be stopping
                 self._manager.cast(Manager.release, ticket)
 
     def missed(self, slot: Slot, turn: Turn, *, unlinked: bool = False) -> None:
@@ -176,9 +177,16 @@ class Slots:
             self._unlinked = {runner: end for runner, end in self._unlinked.items() if end > now}
         answer: Sequence[Any] = ["again"]
         try:
-            answer = await self._manager.within(left_s).call(
-                Manager.acquire, ticket, self._version, node.name, now - since, left_s, list(self._unlinked)
-            )
+            with ungated():
+                answer = await self._manager.within(left_s).call(
+                    Manager.acquire,
+                    ticket,
+                    self._version,
+                    node.name,
+                    now - since,
+                    left_s,
+                    list(self._unlinked),
+                )
         except (NodeDown, CalleeExited, Busy):
             pass  # no manager has the ticket for long
         except (CallError, StoreError, DoesNotStart):
@@ -209,7 +217,8 @@ class Slots:
             try:
                 self._problem = self._problem or " Its manager has not replied."
                 self._manager = await self._singletons.get(Name(kind, name), timeout_s=left_s)
-                await self._manager.within(left_s).call(Manager.status)
+                with ungated():
+                    await self._manager.within(left_s).call(Manager.status)
             except DoesNotStart as error:
                 raise PoolError(
                     f"the pool {self._pool.name!r} has no manager, so nothing happened: {error}"

@@ -143,6 +143,15 @@ class Fanout:
         await asyncio.sleep(0)
         return count
 
+    def audience(self, key: bytes, exclude: Pid | None) -> int:
+        """The number of members to which `publish` would send."""
+        count = 0
+        for rows in self._replicator.visible:
+            count += len(members := rows.groups.get(key, {}))
+            if exclude is not None and (exclude.node, exclude.creation) == (rows.node, rows.creation):
+                count -= exclude.serial in members
+        return count
+
     def _senders(
         self, key: bytes, message: object, exclude: Pid | None
     ) -> list[tuple[Rows, Callable[[], int | None]]]:

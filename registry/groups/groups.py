@@ -31,6 +31,7 @@ from quorate.core import (
     node_itself,
     slices,
 )
+from quorate.core.scheduling.output_gate import OUTPUT_GATE
 from quorate.hashing import hash64
 from quorate.registry.local import local_cell
 from quorate.registry.records.keys import decode_name, encode_name, encode_prefix, qualified, unqualified
@@ -196,13 +197,26 @@ class Groups:
         queue is full miss it. Raises `EncodeError` and `TooLarge` if there are members on other nodes, and `TypeError` if the
         message is not of the topic's kind; then nothing was sent.
         """
-        return self._fanout.publish(self._key_for(group, message), message, _pid(exclude))
+        key = self._key_for(group, message)
+        if OUTPUT_GATE.get() is not None and (count := self._hold(group, message, _pid(exclude))) is not None:
+            return count
+        return self._fanout.publish(key, message, _pid(exclude))
 
     async def publish_patiently(
         self, group: Topic[T] | GroupName, message: T, *, exclude: Ref[Any] | Pid | None = None
     ) -> int:
         """Like `publish`, but wait for room in the send queues, and let other tasks run. It does not wait for slow members."""
-        return await self._fanout.publish_patiently(self._key_for(group, message), message, _pid(exclude))
+        key = self._key_for(group, message)
+        if OUTPUT_GATE.get() is not None and (count := self._hold(group, message, _pid(exclude))) is not None:
+            return count
+        return await self._fanout.publish_patiently(key, message, _pid(exclude))
+
+    def _hold(self, group: Group, message: object, exclude: Pid | None) -> int | None:
+        """If a transaction holds the message back until its commit, returns the number of members that there are now."""
+        gate, key = OUTPUT_GATE.get(), self._key(group)
+        if gate is None or not gate.holds(group, self._fanout.publish, (key, message, exclude), {}):
+            return None
+        return self._fanout.audience(key, exclude)
 
     @overload
     def subscribe(

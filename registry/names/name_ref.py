@@ -41,6 +41,7 @@ from quorate.core import (
     sleep,
     timeout,
 )
+from quorate.core.scheduling.output_gate import OUTPUT_GATE
 from quorate.core.servers.late_calls import call_until
 from quorate.core.servers.repeats import IDEMPOTENT, repeat
 from quorate.registry.errors import OwnerExited, OwnerTimeout, OwnerUnreachable
@@ -87,6 +88,8 @@ class NameRef(Ref[S_co]):
 
         async def call(self, method, /, *args, **kwargs):
             """See `Registry.named`."""
+            if (gate := OUTPUT_GATE.get()) is not None:
+                args, kwargs = gate.calling(self, method, args, kwargs)
             if method not in self._kernel.call_types.settled:
                 self._kernel.call_types.calling(method, self.pid, args, kwargs)
             if getattr(method, "_quorate_drops_late", False):
@@ -101,6 +104,12 @@ class NameRef(Ref[S_co]):
 
         def cast(self, method, /, *args, **kwargs):
             """See `Registry.named`."""
+            if (
+                (gate := OUTPUT_GATE.get()) is not None
+                and method_name(method)
+                and gate.holds(self, self.cast, (method, *args), kwargs)
+            ):
+                return
             if method not in self._kernel.call_types.settled:
                 self._kernel.call_types.calling(method, self.pid, args, kwargs)
             trace = self._kernel.tracer and self._kernel.tracer.cast()
@@ -108,6 +117,8 @@ class NameRef(Ref[S_co]):
 
     def send(self, message: object) -> None:
         """Send a plain message, as `cast` does."""
+        if (gate := OUTPUT_GATE.get()) is not None and gate.holds(self, self.send, (message,), {}):
+            return
         self._router.cast(self.address, Request(PLAIN, (message,), {}, None))
 
     async def monitor(self, process: Process) -> MonitorRef:

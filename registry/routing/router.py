@@ -42,6 +42,7 @@ from quorate.core.goals import reachable
 from quorate.core.processes.calls import Caller, PendingCall, Ticket
 from quorate.core.processes.cell import NOT_INLINE
 from quorate.core.scheduling.call_context import call_chain_or
+from quorate.core.scheduling.output_gate import OUTPUT_GATE
 from quorate.core.servers.late_calls import call_until
 from quorate.core.servers.ref import checked_timeout
 from quorate.core.servers.repeats import IDEMPOTENT, repeat
@@ -136,6 +137,8 @@ class SingletonRef(Ref[S_co]):
 
         def call(self, method, /, *args, **kwargs):
             """See `Ref.call` and `idempotent`."""
+            if (gate := OUTPUT_GATE.get()) is not None:
+                args, kwargs = gate.calling(self, method, args, kwargs)
             if method not in self._kernel.call_types.settled:
                 self._kernel.call_types.calling(method)
             if getattr(method, "_quorate_drops_late", False):
@@ -204,6 +207,12 @@ class EntityRef(SingletonRef[S_co]):
 
         def cast(self, method, /, *args, **kwargs):
             """See `Ref.cast`."""
+            if (
+                (gate := OUTPUT_GATE.get()) is not None
+                and method_name(method)
+                and gate.holds(self, self.cast, (method, *args), kwargs)
+            ):
+                return
             if method not in self._kernel.call_types.settled:
                 self._kernel.call_types.calling(method)
             content, tracer = (self.key, method_name(method), args, kwargs), self._kernel.tracer
@@ -211,6 +220,8 @@ class EntityRef(SingletonRef[S_co]):
 
     def send(self, message: object) -> None:
         """See `Ref.send`."""
+        if (gate := OUTPUT_GATE.get()) is not None and gate.holds(self, self.send, (message,), {}):
+            return
         self._kernel.request(self.pid, Request(ENTITY, (self.key, MESSAGE, (message,), {}), {}, None))
 
     def __repr__(self) -> str:
