@@ -33,6 +33,8 @@ _NO_DATA = {
     "generator": "an Iterable can be read only once. Declare a list",
     "json": "Json[...] accepts only text. Declare the type inside it",
 }
+_NO_KEYS = ("decimal", "time", "list", "dict", "set", "url")
+_TRANSPARENT = ("default", "nullable", "list", "tuple", "deque", "dict")  # these validate each member alone
 _KEYS = "Use str, int, UUID, date, an enum, a tuple or a NamedTuple"
 
 
@@ -59,15 +61,19 @@ class Types:
         self.enums: list[type[Enum]] = []
         self.tables: dict[str, Node] = {}  # the schema of each as a dict
         self.reads_other_fields = False  # a validator may
+        self.nodes: dict[type, Node] = {}  # of the records
+        self.entangled: set[type] = set()  # records whose fields cannot be validated one by one
         self._annotated: dict[Any, list[Any]] = {}
         self._adapters: dict[type, list[Any]] = {}
         node = _adapter_of_list(model).core_schema
         self.definitions: list[Node] = node.get("definitions", [])
         self._by_ref = {one["ref"]: one for one in self.definitions}
-        self._visited: set[str] = set()
+        self._visited: set[tuple[str, bool]] = set()
         self.root = self._resolved(node.get("schema", node)["items_schema"])
         self.record = self._below(self.root, "model", "dataclass")
-        self._visit_record(self.record, model.__qualname__, is_root=True)
+        self._visit_record(
+            self.record, model.__qualname__, is_root=True, entangled=self.root is not self.record
+        )
 
     def serialized(self, value: object) -> Any:
         """The plain form of another library's type, by its own schema or by its annotation. Raises `TypeError`."""
@@ -94,8 +100,11 @@ class Types:
             node = node["schema"]
         return node
 
-    def _visit_record(self, node: Node, path: str, *, is_root: bool = False) -> None:
+    def _visit_record(self, node: Node, path: str, *, is_root: bool = False, entangled: bool = False) -> None:
         kind = node["cls"]
+        entangled |= bool(node.get("post_init") or node.get("custom_init")) or "fields" not in node["schema"]
+        if self.nodes.setdefault(kind, node) is not node or entangled:
+            self.entangled.add(kind)
         if private := getattr(kind, "__private_attributes__", None):
             raise _refusal(
                 f"{path}.{next(iter(private))}",
@@ -104,7 +113,7 @@ class Types:
         for hint in _hints(kind):
             self._note_annotations(hint)
         if node.get("root_model"):
-            self._visit(node["schema"], path)
+            self._visit(node["schema"], path, entangled)
             return
         listed = self._below(node["schema"])["fields"]
         declared = self.records[kind] = {}
@@ -128,29 +137,22 @@ class Types:
             )
             if is_root and _is_table(table := self._below(inner)):
                 inner = self.tables[name] = table["schema"]
-                if self._below(inner["keys_schema"])["type"] in (
-                    "decimal",
-                    "time",
-                    "list",
-                    "dict",
-                    "set",
-                    "url",
-                ):
+                if self._below(inner["keys_schema"])["type"] in _NO_KEYS:
                     raise _refusal(where, f"a Table cannot have keys of this type. {_KEYS}")
-            self._visit(inner, where)
+            self._visit(inner, where, entangled)
 
-    def _visit(self, node: Node, path: str, *, converted: bool = False) -> None:
+    def _visit(self, node: Node, path: str, entangled: bool, *, converted: bool = False) -> None:
         """If the value is `converted`, a validator or a serializer may give any class a plain form."""
         kind, cls = node.get("type", ""), node.get("cls")
         self.reads_other_fields |= kind.startswith("function-") and node["function"]["type"] == "with-info"
         if kind == "definition-ref":
-            if node["schema_ref"] not in self._visited:
-                self._visited.add(node["schema_ref"])
-                self._visit(self._resolved(node), path)
+            if (visit := (node["schema_ref"], entangled)) not in self._visited:
+                self._visited.add(visit)
+                self._visit(self._resolved(node), path, entangled)
         elif cls in ATOMS:
             return
         elif kind in ("model", "dataclass"):
-            self._visit_record(node, path)
+            self._visit_record(node, path, entangled=entangled)
         elif kind == "enum":
             self.enums.append(node["cls"])
         elif (why := self._why_not(node, converted)) is not None:
@@ -160,7 +162,7 @@ class Types:
                 kind in ("function-before", "function-wrap", "json-or-python") or "serialization" in node
             )
             for inner in _inner(node):
-                self._visit(inner, path, converted=converted)
+                self._visit(inner, path, entangled or kind not in _TRANSPARENT, converted=converted)
 
     def _why_not(self, node: Node, converted: bool) -> str | None:
         if _is_table(node):

@@ -75,12 +75,13 @@ def flatten(value: object, unknown: UnknownFields) -> tuple[Any, Snapshot]:
 class Flattener:
     """One walk through a value, which also lists its mutable objects in a snapshot."""
 
-    __slots__ = ("_mutables", "_snapshot", "_unknown")
+    __slots__ = ("_mutables", "_snapshot", "_unknown", "records")
 
     def __init__(self, snapshot: Snapshot, unknown: UnknownFields) -> None:
         self._snapshot = snapshot
         self._unknown = unknown
         self._mutables = 0
+        self.records: list[dict[str, Any]] = []  # the plain data of those in the snapshot
 
     def plain(self, value: Any, depth: int) -> Any:
         kind = type(value)
@@ -117,7 +118,12 @@ class Flattener:
                     error.within(f".{name}")
                     raise
         if not shape.frozen or self._mutables > before:
-            self._note(record, self._snapshot.records if shape.in_dict else self._snapshot.slotted)
+            self._mutables += 1
+            if shape.in_dict:
+                self._snapshot.records.append(record)
+                self.records.append(fields)
+            else:
+                self._snapshot.slotted.append(record)
         if shape.is_wrapper:
             return fields["root"]
         return self._unknown.merged(record, fields) if self._unknown.any else fields

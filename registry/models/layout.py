@@ -19,6 +19,7 @@ from quorate.registry.transactions.parts import Changes, Readable, position
 ORDERS = b"\0order"
 
 _FAILED = "cannot be stored, so nothing was changed"
+_EXACT_KEYS = frozenset({str, int})  # as a name, another key may lose something, such as its time zone
 _COLLECTIONS: dict[int, Any] = {Code.TUPLE: tuple, Code.SET: set, Code.FROZENSET: frozenset}
 
 
@@ -40,7 +41,10 @@ def parts_of(parts: Readable, name: bytes) -> dict[bytes, bytes]:
 
 
 def difference(before: Mapping[bytes, bytes], after: Mapping[bytes, bytes]) -> Changes:
-    changes: Changes = {part: None for part in before if part not in after}
+    changes: Changes = {}
+    for part in before:
+        if part not in after:
+            changes[part] = None
     for part, data in after.items():
         if before.get(part) != data:
             changes[part] = data
@@ -73,15 +77,14 @@ class Layout:
         if as_rows and type(plain) is dict:
             # If a key cannot be a name, the dict is one value. If a row is refused, so is that value, with the whole path.
             with suppress(EncodeError, TooLarge):
-                keys = [encode_name(key) for key in plain]
-                if all(
-                    type(key) in (str, int) or repr(decode_name(encode_name(key))) == repr(key)
-                    for key in plain
+                keys = list(map(encode_name, plain))
+                if _EXACT_KEYS.issuperset(map(type, plain)) or repr([*map(decode_name, keys)]) == repr(
+                    [*plain]
                 ):
-                    rows = zip(keys, map(self._codec.encode, plain.values()), strict=True)
-                    return {row_part(name, key): data for key, data in rows} | {
-                        row_part(ORDERS, name): packb(keys)
-                    }
+                    names = map(row_part(name, b"").__add__, keys)
+                    rows = dict(zip(names, map(self._codec.encode, plain.values()), strict=True))
+                    rows[row_part(ORDERS, name)] = self._codec.encode(keys)
+                    return rows
         return {name: self._codec.encode(plain, path, failed=_FAILED)}
 
     def decode_field(self, parts: Readable, name: bytes) -> Any:

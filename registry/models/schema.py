@@ -27,16 +27,18 @@ class Schema:
         self.values = {
             name: Validator(types, one.node) for name, one in self.fields.items() if name not in self.rows
         }
-        record = types.record
         self.independent = not (
             types.reads_other_fields
-            or types.root is not record
-            or record.get("post_init")
-            or record.get("custom_init")
-            or "fields" not in record["schema"]
+            or self.model in types.entangled
             or any(not _is_bare(self.fields[name].node, node) for name, node in types.tables.items())
         )
         """Whether each field and row can be validated without the others."""
+        self.attributes = {
+            kind: {name: Validator(types, one.node, types.nodes[kind]) for name, one in fields.items()}
+            for kind, fields in types.records.items()
+            if self.independent and kind not in types.entangled
+        }
+        """The validators of the attributes that need no look at anything around them."""
         self._require_defaults()
         try:
             self.defaults = self._checked_defaults()

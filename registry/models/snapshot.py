@@ -4,18 +4,35 @@ Members are compared by identity, in loops that run in C. So an unchanged value 
 """
 
 import sys
+from bisect import bisect_right
 from collections.abc import Container
-from itertools import chain, islice
-from operator import is_
+from itertools import accumulate, chain, compress, count, islice
+from operator import is_, is_not, methodcaller
 from typing import Any
 
-from .records import attributes, reset, shape_of
+from .records import ATOMS, attributes, reset, shape_of
+
+Assignment = tuple[
+    int, int, str, Any
+]  # the indexes of the member and of its record, the attribute, and its new value
+
+_values = methodcaller("values")
 
 
 class Snapshot:
     """A value, and each object in it that is mutable or contains a mutable one. `Flattener` fills the lists."""
 
-    __slots__ = ("_members", "_sizes", "dicts", "opaque", "records", "sequences", "slotted", "value")
+    __slots__ = (
+        "_members",
+        "_names",
+        "_sizes",
+        "dicts",
+        "opaque",
+        "records",
+        "sequences",
+        "slotted",
+        "value",
+    )
 
     def __init__(self, value: object) -> None:
         self.value: Any = value
@@ -24,6 +41,7 @@ class Snapshot:
         self.records: list[Any] = []
         self.slotted: list[Any] = []  # records with data outside of `vars`
         self.opaque: list[Any] = []  # of other libraries; only encoding them shows a change
+        self._names: list[tuple[str, ...]] = []  # of the attributes of `records`
         self._sizes: list[int] = []
         self._members: list[Any] = []
 
@@ -40,6 +58,8 @@ class Snapshot:
         return len(self._members)
 
     def take(self) -> None:
+        if self.records:
+            self._names = list(map(tuple, map(vars, self.records)))
         if groups := self._groups():
             self._sizes, self._members = list(map(len, groups)), list(chain.from_iterable(groups))
 
@@ -56,6 +76,34 @@ class Snapshot:
             map(is_, chain.from_iterable(groups), self._members)
         )
 
+    def assignments(self, value: object) -> list[Assignment] | None:
+        """The attributes of records that had a simple value, and were assigned. None if anything else may have changed."""
+        if value is not self.value or self.opaque:
+            return None
+        if not self._sizes:
+            return []
+        groups = self._groups()
+        if list(map(len, groups)) != self._sizes:
+            return None
+        found: list[Assignment] = []
+        starts: list[int] = []
+        for member in compress(count(), map(is_not, chain.from_iterable(groups), self._members)):
+            starts = starts or [0, *accumulate(self._sizes)]
+            group = bisect_right(starts, member) - 1
+            record = group - len(groups) + len(self.records)
+            if record < 0 or type(self._members[member]) not in ATOMS:
+                return None
+            own, names = vars(self.records[record]), self._names[record]
+            if tuple(own) != names:
+                return None
+            name = names[member - starts[group]]
+            found.append((member, record, name, own[name]))
+        return found
+
+    def accept(self, assignments: list[Assignment]) -> None:
+        for member, _, _, value in assignments:
+            self._members[member] = value
+
     def restore(self) -> None:
         """Put everything back in place, except the inside of opaque objects."""
         if self.is_intact():
@@ -67,8 +115,8 @@ class Snapshot:
             if not isinstance(sequence, tuple | frozenset):
                 sequence.clear()
                 (sequence.update if isinstance(sequence, set) else sequence.extend)(former)
-        keyed = [(one, next(groups)) for one in (*self.dicts, *self.records, *self.slotted)]
-        for one, keys in keyed:
+        keyed = [(one, next(groups)) for one in (*self.dicts, *self.slotted)]
+        for one, keys in (*keyed, *zip(self.records, self._names, strict=True)):
             values = dict(zip(keys, next(groups), strict=True))
             if (shape := shape_of(type(one))) is not None:
                 reset(one, shape, values)
@@ -91,16 +139,13 @@ class Snapshot:
         return False
 
     def _groups(self) -> list[Any]:
-        if not (self.dicts or self.records or self.slotted):
-            return self.sequences
-        own = [*map(vars, self.records), *map(_attributes, self.slotted)]
-        return [
-            *self.sequences,
-            *self.dicts,
-            *own,
-            *[one.values() for one in self.dicts],
-            *map(dict.values, own),
-        ]
+        """The sequences; the keys, then the values, of dicts and slotted records; the values of the other records."""
+        if self.dicts or self.slotted:
+            keyed = [*self.dicts, *map(_attributes, self.slotted)]
+            return [*self.sequences, *keyed, *map(_values, keyed), *map(dict.values, map(vars, self.records))]
+        return (
+            [*self.sequences, *map(dict.values, map(vars, self.records))] if self.records else self.sequences
+        )
 
 
 def _attributes(record: object) -> dict[str, Any]:

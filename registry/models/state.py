@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from quorate.core import Codec, DecodeError, QuorateError
 from quorate.registry.transactions.parts import Changes, Readable
 
+from .draft import Draft, come_back
 from .flattener import Unstorable, checked_fields, flatten
 from .layout import Layout, difference, has_field, parts_of, row_part
 from .records import assign, reset
@@ -28,7 +29,8 @@ from .table import Table
 from .unknown import UnknownFields
 from .validator import unreadable
 
-LARGE = 2000  # the `Snapshot.size` from which a field should be a `Table`: some 300 small records
+LARGE = 2000  # the `Snapshot.size` from which a field should be a `Table`: some 500 small records
+LARGE_BYTES = 128 * 1024
 STATE = "self.state"
 
 
@@ -41,6 +43,16 @@ class _Field:
     stored: dict[bytes, bytes]
     encoded: dict[bytes, bytes]  # what this code would store for the same value
     supplied: bool = False  # a default factory has added to it, so it has to be saved
+    draft: Draft | None = None
+
+    def is_large(self) -> bool:
+        return self.snapshot.size() >= LARGE or sum(map(len, self.stored.values())) >= LARGE_BYTES
+
+    def store(self, encoded: dict[bytes, bytes], changes: Changes) -> None:
+        if encoded != self.encoded or self.supplied:
+            changes.update(difference(self.stored, encoded))
+            self.stored = self.encoded = encoded
+            self.supplied = False
 
 
 class _TableField(NamedTuple):
@@ -60,6 +72,7 @@ class ModelState:
         self._unknown = UnknownFields(schema.types, codec, warn)
         self._instance: Any = None
         self._current = False  # the instance was compared with the parts since the last `forget`
+        self._is_complete = False  # see `_complete`
         self._fields: dict[str, _Field] = {}
         self._tables: dict[str, _TableField] = {}
         self._others: list[str] = []  # stored names that are no fields, but that validation may read
@@ -122,6 +135,8 @@ class ModelState:
             return
         for snapshot in (*(one for _, one in self._outdated), *self._snapshots()):
             snapshot.restore()
+        for field in self._fields.values():
+            field.draft = None
         values = {name: field.snapshot.value for name, field in self._fields.items()}
         reset(
             self._instance,
@@ -201,6 +216,7 @@ class ModelState:
                 if getattr(self._instance, name, None) is former.snapshot.value:
                     assign(self._instance, schema.shape, name, field.snapshot.value)
         self._fields.update(fields)
+        self._is_complete = False
 
     def _loaded_field(
         self, name: str, stored_name: bytes, value: object, data: dict[str, Any], stored: dict[bytes, bytes]
@@ -260,19 +276,44 @@ class ModelState:
     def _commit(self) -> Changes:
         """Nothing is remembered as saved until all checks have passed, so that `forget` can still undo everything."""
         values = checked_fields(self._instance, self._schema.shape)
-        unchanged, names = [], []
+        unchanged, names, drafts = [], [], []
         for name, field in self._fields.items():
-            if field.snapshot.matches(values[name]) and not field.supplied:
-                unchanged.append(field.snapshot)
-            else:
+            assigned = None if field.supplied else field.snapshot.assignments(values[name])
+            if assigned is None or (
+                assigned
+                and (self._unknown.any or not come_back(assigned, field.snapshot, self._schema.attributes))
+            ):
                 names.append(name)
+                continue
+            unchanged.append(field.snapshot)
+            if assigned:
+                field.draft = field.draft or Draft(values[name], self._unknown)
+                drafts.append(
+                    (field, assigned, self._encode(name, field, values[name], field.draft.after(assigned)))
+                )
         changes: Changes = {}
         rows = self._changed_rows(values, changes, unchanged) if self._tables else []
-        if not (names or rows or changes):
-            return changes
-        trip = RoundTrip(unchanged, self._plain)
-        fields = self._checked_fields(names, values, trip)
-        checked = [(one, key, self._checked_row(one, key, trip)) for one, key in rows]
+        if names or rows or changes:
+            trip = RoundTrip(unchanged, self._plain)
+            fields = self._checked_fields(names, values, trip)
+            if rows or changes:
+                self._accept_rows(
+                    [(one, key, self._checked_row(one, key, trip)) for one, key in rows], changes
+                )
+            for name, snapshot, encoded in fields:
+                field = self._fields[name]
+                field.snapshot, field.draft = snapshot, None
+                field.store(encoded, changes)
+                if name not in self._large and field.is_large():
+                    self._warn_of_size(name, field)
+        for field, assigned, encoded in drafts:
+            field.snapshot.accept(assigned)
+            field.store(encoded, changes)
+        if changes and not self._is_complete:
+            self._complete(changes)
+        return changes
+
+    def _accept_rows(self, checked: list[tuple[_TableField, bytes, Row]], changes: Changes) -> None:
         for one, key, row in checked:
             one.source.known[key] = row
             if row.stored != one.source.stored().get(key):
@@ -280,18 +321,6 @@ class ModelState:
         for one in self._tables.values():
             for key in one.rows.deleted:
                 one.source.known.pop(key, None)
-        for name, snapshot, encoded in fields:
-            field = self._fields[name]
-            field.snapshot = snapshot
-            if encoded != field.encoded or field.supplied:
-                changes.update(difference(field.stored, encoded))
-                field.stored = field.encoded = encoded
-                field.supplied = False
-                if snapshot.size() > LARGE and name not in self._large:
-                    self._warn_of_size(name, field)
-        if changes:
-            self._complete(changes)
-        return changes
 
     def _changed_rows(
         self, values: dict[str, Any], changes: Changes, unchanged: list[Snapshot]
@@ -396,6 +425,7 @@ class ModelState:
             if not field.stored or self._consumed:
                 changes.update(difference(field.stored, field.encoded))
                 field.stored = field.encoded
+        self._is_complete = True
         while self._consumed:
             changes.update(dict.fromkeys(parts_of(self._parts, self._consumed.pop().encode())))
 
@@ -420,6 +450,6 @@ class ModelState:
     def _warn_of_size(self, name: str, field: _Field) -> None:
         self._large += (name,)
         self._warn(
-            f"has {sum(map(len, field.stored.values())):,} bytes in {STATE}.{name}, and each message pays for all of them. Keep "
+            f"has {sum(map(len, field.stored.values())):,} bytes in {STATE}.{name}, and each change pays for all of them. Keep "
             "what grows in a field of the type quorate.Table[key, row], where a message pays only for the rows that it touches"
         )

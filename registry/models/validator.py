@@ -20,11 +20,12 @@ class Validator:
 
     __slots__ = ("_validate",)
 
-    def __init__(self, types: Types, node: Node) -> None:
+    def __init__(self, types: Types, node: Node, record: Node | None = None) -> None:
+        """The configuration is that of `record`, or else of the model."""
         from pydantic_core import SchemaValidator  # only programs with a model load pydantic
 
         whole: Any = {"type": "definitions", "schema": node, "definitions": types.definitions}
-        self._validate = SchemaValidator(whole, types.record.get("config")).validate_python
+        self._validate = SchemaValidator(whole, (record or types.record).get("config")).validate_python
 
     def __call__(self, plain: object, extra: Any = None) -> Any:
         """Raises `Unstorable`."""

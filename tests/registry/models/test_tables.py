@@ -133,6 +133,7 @@ STEPS = st.tuples(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=60, deadline=None)
 @given(st.lists(STEPS, max_size=25))
 def test_a_table_behaves_as_a_sorted_dict(steps):

@@ -247,6 +247,55 @@ def test_a_misspelt_attribute_fails_and_is_removed():
     assert vars(state.cats[0]) == {"name": ""}
 
 
+@dataclass
+class Line:
+    count: Annotated[int, Field(ge=0)] = 0
+    note: str = ""
+
+
+@dataclass
+class Short(Line):
+    def __post_init__(self):
+        assert self.count < 5
+
+
+class Capped(BaseModel):
+    count: int = 0
+    note: str = ""
+
+    @pydantic.model_validator(mode="after")
+    def cap(self):
+        assert self.count < 5
+        return self
+
+
+@pytest.mark.parametrize(
+    ("hint", "kind", "count"),
+    [
+        (list[Line], Line, -1),
+        (list[Line], Line, "1"),
+        (list[Short], Short, 5),
+        (list[Capped], Capped, 5),
+        (
+            Annotated[list[Line], AfterValidator(lambda lines: [one for one in lines if one.count < 5])],
+            Line,
+            5,
+        ),
+    ],
+)
+def test_an_assigned_attribute_obeys_each_rule_around_it(hint, kind, count):
+    with (stored := Stored(holding(hint, [kind(), kind()]))).message() as state:
+        state.x[1].count = 1
+    with pytest.raises(EncodeError), stored.message():
+        state.x[1].count = count
+    with pytest.raises(EncodeError), stored.message():
+        state.x[1].count, state.x[1].note = 3, "\ud800"
+    for number in (2, 0):
+        with stored.message():
+            state.x[0].count = number
+        assert stored.loaded().x == state.x == [kind(count=number), kind(count=1)]
+
+
 def test_a_cycle_fails():
     with pytest.raises(EncodeError, match="contains itself"), Stored(Tree).message() as state:
         state.children.append(state)
@@ -334,11 +383,12 @@ def test_a_rule_across_fields_and_rows_is_checked_at_each_change():
     assert stored.loaded() == state == Limited(rows={1: 1})
 
 
-def test_a_large_field_warns_once_and_names_table():
+@pytest.mark.parametrize(("many", "length"), [(1000, 3), (20, 10_000)])
+def test_a_large_field_warns_once_and_names_table(many, length):
     stored = Stored(Home)
-    for count, warnings in ((100, 0), (900, 1), (1, 1)):
+    for count, warnings in ((10, 0), (many, 1), (1, 1)):
         with stored.message() as state:
-            state.cats += [Cat("Tom") for _ in range(count)]
+            state.cats += [Cat("a" * length) for _ in range(count)]
         assert len(stored.warnings) == warnings
     assert re.search(r"state\.cats.*quorate\.Table", stored.warnings[0])
 
