@@ -45,7 +45,7 @@ class TypeSearch:
                 self._function(code, None)
             elif hasattr(code, "_quorate_runs_as"):
                 self._server(code)
-            elif not _is_given(code):
+            elif not is_given(code):
                 self._fields(code)
         return self._run()
 
@@ -134,7 +134,9 @@ class TypeSearch:
             self._add([hint.__value__], Scope.of(hint))
 
     def _class(self, kind: type) -> Iterator[type]:
-        if _is_given(kind) or hasattr(kind, "_quorate_runs_as") or issubclass(kind, CallError):
+        if is_given(kind) and issubclass(kind, Exception) and not kind.__module__.startswith(_OWN):
+            yield kind  # without its subclasses, which any library may have
+        if is_given(kind) or hasattr(kind, "_quorate_runs_as") or issubclass(kind, CallError):
             return
         self._seen[id(kind)] = kind
         names = field_names_of(kind)
@@ -181,7 +183,7 @@ def _annotations(thing: Any) -> dict[str, Any]:
         return dict(library.get_annotations(thing, format=library.Format.STRING))
 
 
-def _is_given(kind: type) -> bool:
+def is_given(kind: type) -> bool:
     """Whether a class is Quorate's own, or a general one such as `ValueError`, `Enum` or `BaseModel`."""
     is_general = kind.__module__.partition(".")[0] in _FRAMEWORKS
     has_members = is_general and (getattr(kind, "__members__", None) or field_names_of(kind))
@@ -190,7 +192,7 @@ def _is_given(kind: type) -> bool:
 
 def _written(kind: type) -> list[type]:
     """A class and its bases, as far as the program has defined them."""
-    return [base for base in kind.__mro__ if not _is_given(base)]
+    return [base for base in kind.__mro__ if not is_given(base)]
 
 
 def _subclasses(kind: type) -> Iterable[type]:

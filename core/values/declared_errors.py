@@ -32,8 +32,9 @@ class AlsoRemote(RemoteError):
 def also_remote(kind: type[Exception]) -> type[Exception]:
     """A subclass of `kind` and `RemoteError` with the name of `kind`. If it allows none, `kind` itself."""
     members = {"__module__": kind.__module__, "__qualname__": kind.__qualname__, "__doc__": kind.__doc__}
+    bases: tuple[type, ...] = kind, AlsoRemote
     try:
-        return type(kind.__name__, (kind, AlsoRemote), members)
+        return type(kind.__name__, bases, members)
     except Exception:  # noqa: BLE001 -- the user's __init_subclass__ may raise anything
         return kind
 

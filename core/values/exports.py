@@ -16,6 +16,7 @@ from weakref import ref
 
 from quorate.core.errors import ConfigError
 
+from .annotations import is_given
 from .codec.extensions import OWN_TYPES
 from .declared_errors import also_remote
 from .default_names import LIBRARY, class_part, default_name, name_of_main, name_of_module, python_path
@@ -262,9 +263,9 @@ class Exports:
 
     def message_name(self, kind: type) -> str | None:
         """See `MessageTypes`."""
-        if (name := self._names.get(kind)) is not None or kind.__module__ == "builtins":
+        if (name := self._names.get(kind)) is not None:
             return name
-        if kind not in self._inferred.names:
+        if kind not in self._inferred.names and not is_given(kind):
             self._inferred.refresh()
         name = self._inferred.names.get(kind)
         return name if name is not None and self.class_named(name) is kind else None
@@ -302,7 +303,7 @@ class Exports:
 
     def raised_as(self, kind: type[Exception]) -> type[Exception]:
         """See `MessageTypes`."""
-        return kind if kind in self._names or kind in self._inferred.exact else also_remote(kind)
+        return kind if kind in self._names or kind in self._inferred.exact else also_remote(cast(type, kind))
 
     def registration(self, kind: type) -> RegisteredType[Any] | None:
         """See `MessageTypes`."""

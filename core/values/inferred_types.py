@@ -6,7 +6,7 @@ chooses what they import or find.
 
 from typing import NamedTuple
 
-from .annotations import TypeSearch
+from .annotations import TypeSearch, is_given
 from .default_names import default_name
 
 
@@ -50,7 +50,7 @@ class InferredTypes:
         for kind in found:
             if self.types.setdefault(name := default_name(kind), kind) is kind:
                 self.names[kind] = name
-                if source.is_exported:
+                if source.is_exported and not is_given(kind):
                     self.of_exports[name] = kind
         if source.has_model:
             self.exact.update(found)

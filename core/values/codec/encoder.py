@@ -202,6 +202,8 @@ class Encoder:
         try:
             known = self._encoders.get(kind) or self._learn(kind)
             if known is None:
+                if getattr(kind, "_quorate_sent_as_dict", False):  # a `Table`
+                    return dict(value)
                 return _new(ExtType, self._irregular(value))
             code, to_plain = known
             if code == _LOCAL_DATETIME and not is_local(value):

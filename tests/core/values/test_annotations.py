@@ -236,3 +236,10 @@ def test_a_module_under_type_checking_is_imported_when_it_is_needed(statement, h
     finally:
         for name in [name for name in sys.modules if name.startswith("late_shop")]:
             del sys.modules[name]
+
+
+def test_a_standard_error_is_declared_without_its_subclasses():
+    exports = exports_of(quorate.raises(ConnectionResetError, Exception)(declaring()))
+    error = sent(ConnectionResetError(104, "reset"), exports)
+    assert (isinstance(error, ConnectionResetError), error.errno) == (True, 104)
+    assert type(sent(Refused(), exports_of(Refused), exports)) is RemoteError
