@@ -213,7 +213,7 @@ class Shaped(Singleton[Any]):
     async def _do_job(self, at: datetime) -> None:
         assert self.shape.job is not None
         runs = self.witness.job_runs
-        for status in await self.node.jobs.list(self.name) if self.shape.durable else ():
+        for status in await self.node.jobs.list(str(self.name)) if self.shape.durable else ():
             if status.last_result == "ok" and (done := runs.pop((status.singleton, status.last_at), None)):
                 self.witness.context.note("world", "saved", str(status.singleton), [done])
         runs[self.name, at] = change = self._begin("job", self.shape.job)

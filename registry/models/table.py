@@ -37,6 +37,7 @@ class Table(MutableMapping[K, V]):
     """
 
     __slots__ = ("__rows",)
+    _quorate_sent_as_dict = True
 
     def __init__(self, rows: Mapping[K, V] | Iterable[tuple[K, V]] | Rows = (), /) -> None:
         self.__rows = rows if isinstance(rows, Rows) else Rows()

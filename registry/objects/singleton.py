@@ -9,7 +9,18 @@ from datetime import datetime
 from enum import Enum
 from functools import lru_cache
 from inspect import isawaitable, iscoroutinefunction, signature
-from typing import Any, ClassVar, Generic, Protocol, TypeVar, get_args, get_origin
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    ClassVar,
+    Generic,
+    ParamSpec,
+    Protocol,
+    TypeVar,
+    get_args,
+    get_origin,
+    overload,
+)
 
 from quorate.core import (
     Exit,
@@ -39,6 +50,10 @@ from .reminders import Reminder, Reminders, first_time, remind
 from .schedule import Schedule, Work, apart, schedules_of
 from .versions import marked, upgraded
 
+if TYPE_CHECKING:
+    from quorate.node import Node
+
+P = ParamSpec("P")
 State = TypeVar("State")
 
 # The fence of the state that this code, called by `reconcile`, merges.
@@ -207,7 +222,10 @@ class Singleton(GenServer, Generic[State]):
 
     name: object = None
     fence: int = 0
-    node: Any = _OwnNode()
+    if TYPE_CHECKING:  # at run time, `get_type_hints` of a subclass could not look up `Node`
+        node: Node
+    else:
+        node = _OwnNode()
     _quorate_name: ClassVar[str]  # not inherited
     _quorate_jobs: ClassVar[dict[str, Schedule]] = {}
     _quorate_only_one: ClassVar[object] = None  # the name of the singleton that its export starts
@@ -508,12 +526,16 @@ def state_types(kind: type[Singleton[Any]]) -> list[type | RegisteredType[Any]]:
     return list(found.values())
 
 
-def factory(kind: type[Singleton[Any]], /, *args: Any, name: str | None = None, **kwargs: Any) -> Factory:
+@overload
+def factory(kind: Callable[P, Singleton[Any]], /, *args: P.args, **kwargs: P.kwargs) -> Factory: ...
+@overload
+def factory(kind: type[Singleton[Any]], /, *args: Any, name: str | None, **kwargs: Any) -> Factory: ...
+def factory(kind: Any, /, *args: Any, name: Any = None, **kwargs: Any) -> Factory:
     """Export a singleton class with the arguments of its `__init__`: `Node(..., exports=[factory(Scheduler, pool)])`.
 
     The arguments stay on this node, so they may be anything, and differ from node to node. All singletons and entities of the
     class that run here share them. `name` is that of `Node.export`. Raises `NotASingleton` if `__init__` cannot take the
-    arguments.
+    arguments. Type checkers check them too, unless `name` is given here instead of in the `class` line.
     """
     check_singleton(kind)
     if name is not None and "name" in signature(kind.__init__).parameters:

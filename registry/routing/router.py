@@ -377,7 +377,7 @@ class SingletonProxy:
 
     def _as_passed(self, content: Any, caller: Caller | None) -> object:
         """The content of a message whose owner may be on this node. See `local_arguments.py`."""
-        if type(content) is Plain:
+        if isinstance(content, Plain):
             key, method, args, kwargs = b"", MESSAGE, (content.message,), dict[str, Any]()
         elif content.method == ENTITY:
             key, method, args, kwargs = content.args
@@ -388,7 +388,7 @@ class SingletonProxy:
         passed, kwargs, watch = self.router.local_arguments.passed(self._class(), method, args, kwargs)
         if watch is not None and caller is not None:
             watch(caller)
-        if type(content) is Plain:
+        if isinstance(content, Plain):
             return Plain(passed[0])
         if content.method == ENTITY:
             passed, kwargs = (key, method, passed, kwargs), {}
