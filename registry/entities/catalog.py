@@ -15,9 +15,10 @@ from itertools import accumulate
 from typing import Any, NamedTuple
 
 from quorate.core import RemoteError, Request, exception_parts, slices, timeout, unpack
+from quorate.registry.due import rows
+from quorate.registry.due.reminder import Reminder
 from quorate.registry.errors import SingletonError, StateUnavailable
 from quorate.registry.objects.durable import Durable
-from quorate.registry.objects.reminders import OWED, Reminder
 from quorate.registry.records.keys import (
     OWNERS,
     PARTITIONS,
@@ -172,13 +173,8 @@ class Catalog:
 
         checkpoint = state_in(await self.site.store.get(entity_key(name, key)))
         problem = await self._read_states(name, shard, load)
-        reminders: list[list[Any]] = []
-        async for some in slices((await self._reminders(name, shard)).items(), AT_ONCE):
-            for part, data in some:
-                of, called = unpack(part)
-                if of == key:
-                    one = Reminder(key, called, *unpack(data)[:7])
-                    reminders.append([called.removesuffix(OWED), one.method, one.due, one.every_s, one.tries])
+        own = await _reminders_of(key, parts, await self._reminders(name, shard))
+        reminders = [[one.title, one.method, one.due, one.every_s, one.tries] for one in own]
         fence = 0 if shard is None else _fence_of(shard, key)
         exists = bool(fence or checkpoint or parts or reminders)
         shown, omitted = await _users_parts(parts, limit_bytes)
@@ -272,6 +268,24 @@ def _fence_of(shard: Shard, key: bytes) -> int:
     """The fence of an entity that runs, or 0."""
     one = shard.active.get(key)
     return one.fence if one is not None and one.stage in MAY_SAVE else 0
+
+
+async def _reminders_of(
+    key: bytes, parts: Mapping[bytes, bytes], shared: Mapping[bytes, bytes]
+) -> list[Reminder]:
+    """The reminders of an entity: in the `parts` of its state, and among those that its partition has in the coordination store."""
+    found: dict[str, Reminder] = {}
+    async for some in slices(parts.items(), AT_ONCE):
+        for part, data in some:
+            if part.startswith(rows.PREFIX):
+                name = part.removeprefix(rows.PREFIX).decode()
+                found[name] = rows.decode_row(key, name, data)
+    async for some in slices(shared.items(), AT_ONCE):
+        for part, data in some:
+            of, name = unpack(part)
+            if of == key:
+                found[name] = Reminder.decode(part, data)
+    return list(found.values())
 
 
 async def _users_parts(parts: Mapping[bytes, bytes], room_bytes: int) -> tuple[list[bytes], int]:

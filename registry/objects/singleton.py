@@ -2,12 +2,12 @@
 
 import dataclasses
 import shlex
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
 from datetime import datetime
 from enum import Enum
-from functools import lru_cache
+from functools import lru_cache, partial
 from inspect import isawaitable, iscoroutinefunction, signature
 from typing import (
     TYPE_CHECKING,
@@ -16,7 +16,11 @@ from typing import (
     Generic,
     ParamSpec,
     Protocol,
+    Self,
+    TypedDict,
     TypeVar,
+    TypeVarTuple,
+    Unpack,
     get_args,
     get_origin,
     overload,
@@ -38,15 +42,19 @@ from quorate.core.scheduling import cleanup
 from quorate.core.scheduling.call_context import current_process
 from quorate.core.servers.replies import for_the_caller
 from quorate.core.values.message_types import RegisteredType, field_names_of, field_types
+from quorate.registry.due.delivery import remind
+from quorate.registry.due.reminder import Reminder, first_time
+from quorate.registry.due.state_reminders import StateReminders
 from quorate.registry.errors import NotASingleton
 from quorate.registry.logs import LOGGER
 from quorate.registry.records.job_records import FUNCTION
 from quorate.registry.routing.messages import DELETE, MESSAGE, RECONCILE, REMINDER
 from quorate.registry.states.owned import Owned, Pending
 
+from .awaitables import Awaited, Done, WithModel
 from .children import Children
 from .job_runner import Job, JobRunner, Records
-from .reminders import Reminder, Reminders, first_time, remind
+from .reminders import Reminders
 from .schedule import Schedule, Work, apart, schedules_of
 from .versions import marked, upgraded
 
@@ -55,6 +63,8 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 State = TypeVar("State")
+Arguments = TypeVarTuple("Arguments")
+Typed = TypeVar("Typed", bound=WithModel)
 
 # The fence of the state that this code, called by `reconcile`, merges.
 _MERGED: ContextVar[int | None] = ContextVar("merged", default=None)
@@ -92,6 +102,13 @@ class LastSave:
         return (
             None if self.data is None else server._quorate_cell.kernel.codec.decode(self.data, limited=False)
         )
+
+
+class _When(TypedDict, total=False):
+    after_s: float | None
+    at: datetime | None
+    every_s: float | None
+    name: str | None
 
 
 class HostServices(Protocol):
@@ -238,6 +255,7 @@ class Singleton(GenServer, Generic[State]):
     _quorate_work: Work | None = None
     _quorate_failure: Exception | None = None  # what `run` has raised
     _quorate_keeper: HostServices | None = None
+    _quorate_reminders: StateReminders | None = None
     _quorate_checkpoint_at: float | None = None
     _quorate_takes_over = False  # `take_over` is in progress
 
@@ -371,23 +389,49 @@ class Singleton(GenServer, Generic[State]):
         """When this instance has last saved its state, by the monotonic clock."""
         return self._quorate_checkpoint_at
 
-    async def set_reminder(
-        self,
+    @overload
+    def set_reminder(
+        self: WithModel, method: Callable[[*Arguments], object], /, *args: *Arguments, **when: Unpack[_When]
+    ) -> Done: ...
+    @overload
+    def set_reminder(
+        self: Typed,
+        method: Callable[[Typed, *Arguments], object],
+        /,
+        *args: *Arguments,
+        **when: Unpack[_When],
+    ) -> Done: ...
+    @overload
+    def set_reminder(
+        self, method: Callable[[*Arguments], object], /, *args: *Arguments, **when: Unpack[_When]
+    ) -> Coroutine[Any, Any, None]: ...
+    @overload
+    def set_reminder(
+        self, method: Callable[[Self, *Arguments], object], /, *args: *Arguments, **when: Unpack[_When]
+    ) -> Coroutine[Any, Any, None]: ...
+    def set_reminder(
+        self: Any,
         method: Callable[..., object],
         /,
-        *args: object,
+        *args: Any,
         after_s: float | None = None,
         at: datetime | None = None,
         every_s: float | None = None,
         name: str | None = None,
-    ) -> None:
+    ) -> Coroutine[Any, Any, None]:
         """Have a public method called with `args` later, wherever this singleton or entity runs then. An entity is started for it.
 
             await self.set_reminder(self.expire, after_s=3600)
 
         It is called `after_s` seconds from now or `at` a time, and then `every_s` seconds. It replaces the reminder with the same
-        `name`, which by default is that of the method. When this returns, the store has it. The call is made at least once: again
+        `name`, which by default is that of the method. The call is made at least once: again
         if the method raises, or if its node dies before the store knows of its end. After five such deaths in a row, it is given up.
+
+        In a `Durable` with a model, this belongs to the message's transaction, and `await` is optional. The changes of the method are
+        saved with the end of its delivery, so they take effect once. In other classes, await it: then the store has the reminder.
+
+        Without a `name`, replacing a reminder that has other arguments logs a warning. With a model, reminders with `after_s=0` and
+        different arguments do not replace each other, unless they were given the same `name`.
 
         A start only makes sure of a reminder. So in `take_over`, and until the first message, an earlier reminder that is due is still
         delivered, and a periodic one that is set again unchanged keeps its time.
@@ -404,11 +448,32 @@ class Singleton(GenServer, Generic[State]):
 
         Raises `TypeError`, `ValueError`, `EncodeError`, `TooLarge` and `ClaimLost`.
         """
-        keeper, kernel, called = (
-            self._quorate_host("set reminders"),
-            self._quorate_cell.kernel,
-            method_name(method),
-        )
+        make = partial(self._quorate_reminder, method, args, after_s, at, every_s, name)
+        timed = after_s is not None or at is not None
+
+        async def write() -> None:
+            reminder, shared = make(), self._quorate_host().reminders(self.fence)
+            if await shared.set(reminder, starts=self._quorate_is_starting(), timed=timed):
+                _warn_of_lost_call(self, reminder)
+
+        if (own := self._quorate_state_reminders()) is None:
+            return _if_awaited(self, "set_reminder", write)
+        if own.set(reminder := make(), starts=self._quorate_is_starting(), timed=timed):
+            _warn_of_lost_call(self, reminder)
+        return Done()
+
+    def _quorate_reminder(
+        self,
+        method: Callable[..., object],
+        args: tuple[object, ...],
+        after_s: float | None,
+        at: datetime | None,
+        every_s: float | None,
+        name: str | None,
+    ) -> Reminder:
+        """Check the arguments of `set_reminder`."""
+        keeper, kernel = self._quorate_host("set reminders"), self._quorate_cell.kernel
+        called = method_name(method)
         if called not in self._quorate_methods:
             raise TypeError(f"{type(self).__qualname__} has no public method {called!r}")
         if name is not None and not (isinstance(name, str) and name):
@@ -417,25 +482,54 @@ class Singleton(GenServer, Generic[State]):
         now, arguments = kernel.clock.wall(), kernel.codec.encode_call(args, {})
         due = first_time(now, after_s, at, every_s)
         reminder = Reminder(
-            keeper.key, name or called, called, arguments, due, every_s, None if at else due - now
+            keeper.key,
+            name or called,
+            called,
+            arguments,
+            due,
+            every_s,
+            None if at else due - now,
+            named=bool(name),
         )
-        control = self._quorate_cell.control
-        starts = self._quorate_takes_over or (control is not None and not control.used)
-        timed = after_s is not None or at is not None
-        await keeper.reminders(self.fence).set(reminder, starts=starts, timed=timed)
+        reminder.require_fits()
+        return reminder
 
-    async def cancel_reminder(self, name: str | Callable[..., object]) -> None:
-        """Cancel the reminder with this name, or with that of this method, if there is one. Raises `ClaimLost`."""
-        keeper = self._quorate_host("cancel reminders")
-        name = name if isinstance(name, str) else method_name(name)
-        if (cancelled := keeper.reminders(self.fence).cancel(keeper.key, name)) is not None:
-            await cancelled.result()
+    def _quorate_is_starting(self) -> bool:
+        control = self._quorate_cell.control
+        return self._quorate_takes_over or (control is not None and not control.used)
+
+    def _quorate_state_reminders(self) -> StateReminders | None:
+        """None if the coordination store keeps the reminders of this class."""
+        return None
+
+    @overload
+    def cancel_reminder(self: WithModel, name: str | Callable[..., object]) -> Done: ...
+    @overload
+    def cancel_reminder(self, name: str | Callable[..., object]) -> Coroutine[Any, Any, None]: ...
+    def cancel_reminder(self: Any, name: str | Callable[..., object]) -> Coroutine[Any, Any, None]:
+        """Cancel the reminder with this name, or with that of this method, if there is one. Raises `ClaimLost`.
+
+        It is saved and awaited as `set_reminder` is.
+        """
+        title = name if isinstance(name, str) else method_name(name)
+
+        async def write() -> None:
+            keeper = self._quorate_host("cancel reminders")
+            if (cancelled := keeper.reminders(self.fence).cancel(keeper.key, title)) is not None:
+                await cancelled.result()
+
+        if (own := self._quorate_state_reminders()) is None:
+            return _if_awaited(self, "cancel_reminder", write)
+        own.cancel(title)
+        return Done()
 
     async def list_reminders(self) -> dict[str, datetime]:
         """The next time of each reminder, by name."""
         keeper = self._quorate_host("have reminders")
-        own = await keeper.reminders(self.fence).of(keeper.key)
-        return {name: reminder.at for name, reminder in own.items()}
+        if (own := self._quorate_state_reminders()) is not None:
+            return {one.name: one.at for one in await own.all() if one.is_listed}
+        shared = await keeper.reminders(self.fence).of(keeper.key)
+        return {name: reminder.at for name, reminder in shared.items()}
 
     async def retire(self) -> None:
         """End this singleton or entity, and delete its state and its reminders. `hand_over` is not called.
@@ -584,6 +678,33 @@ def _needed_arguments(method: Callable[..., object]) -> tuple[str, ...]:
         one.name
         for one in parameters
         if one.default is one.empty and one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)
+    )
+
+
+def _if_awaited(
+    server: Singleton[Any], method: str, work: Callable[[], Awaitable[None]]
+) -> Coroutine[Any, Any, None]:
+    """Python's own warning about a missing `await` appears only once, and not in the log."""
+
+    def forgotten() -> None:
+        if server._quorate_keeper is not None:
+            server._quorate_cell.kernel.limited_log.warning(
+                "%s %r has not awaited %s, so nothing happened. Write `await self.%s(...)` in an `async def` method, or give "
+                "the class a model: Durable[Model]",
+                *(type(server).__qualname__, server.name, method, method),
+            )
+
+    steps: Any = Awaited(work, forgotten).run()
+    steps.__qualname__ = f"Singleton.{method}"
+    named: Coroutine[Any, Any, None] = steps
+    return named
+
+
+def _warn_of_lost_call(server: Singleton[Any], reminder: Reminder) -> None:
+    server._quorate_cell.kernel.limited_log.warning(
+        "%s %r has replaced its reminder %r by one with other arguments, so the earlier call is not made. To have both made, "
+        "give each its own name: set_reminder(..., name=...). To replace it without this warning, pass name=%r",
+        *(type(server).__qualname__, server.name, reminder.name, reminder.name),
     )
 
 

@@ -414,6 +414,8 @@ class Activation:
             failure = None if self.server is None else self.server._quorate_failure
             self.error = reason if self.stage is Stage.STARTING else failure
         self.step(Event.EXIT)
+        if self.server is not None and self.server._quorate_reminders is not None:
+            self.server._quorate_reminders.stop()
         self.server = None  # which refers to it, so only the garbage collector could free both
         self.shard.gone(self)
         if self.control is not None:

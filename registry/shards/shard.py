@@ -34,10 +34,11 @@ from quorate.core import (
     timeout,
 )
 from quorate.core.goals import reachable
+from quorate.registry.due.delivery import Deliveries, Due
 from quorate.registry.due.waker import WAKE, Wake, Waker
 from quorate.registry.logs import log_about
 from quorate.registry.objects.durable import Durable
-from quorate.registry.objects.reminders import Due, Reminders
+from quorate.registry.objects.reminders import Reminders
 from quorate.registry.objects.singleton import Singleton
 from quorate.registry.records.keys import STORED, decode_name
 from quorate.registry.routing.messages import IF_EXISTS, REMINDER
@@ -362,7 +363,7 @@ class Shard:
             change.set_result(None)
         if self.over and not self.active and (on_end := self._on_end) is not None:
             if self._reminders is not None:
-                self._reminders.stop()
+                self._reminders.deliveries.stop()
             if self._waker is not None:
                 self._waker.stop()
             if self._process is not None:
@@ -807,9 +808,10 @@ class Shard:
     def reminders(self) -> Reminders:
         """Those of earlier owners are delivered from the first call on."""
         if self._reminders is None:
-            self._reminders = Reminders(
+            deliveries = Deliveries(
                 self.stored(), self.site.clock, self.site.starts, self._remind, self.log, self._moves
             )
+            self._reminders = Reminders(self.stored(), self.site.clock, deliveries)
             if self.site.stores.has_reminders(self.lease.name):
                 self._reminders.load()
         return self._reminders

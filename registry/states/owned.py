@@ -540,10 +540,9 @@ class Owned:
         if first or era > stored.era:
             await self._write_record(Stored(era, states.name))
         self._claims, self._confirmed = self._claims + 1, fence
-        # The store has gone back in time, or an earlier cluster has left it.
-        if self.front is not None or (
-            self.keeps_hints and era > stored.era and await states.load(self.name, FRONT)
-        ):
+        # A store that was accepted, or that an earlier cluster has left, may have hints of which there is no record.
+        foreign = self.keeps_hints and last is not None and (era > stored.era or not last.ownership)
+        if self.front is not None or (foreign and await states.load(self.name, FRONT)):
             self.front = None
             self._watcher().open()
         return fence

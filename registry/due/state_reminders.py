@@ -1,0 +1,192 @@
+"""The reminders of an object whose class has a model. They are rows of its state, so they are committed and undone with it.
+
+The rows are the authority. After each commit, the `Deliveries` of the owner get those that have changed. They have them only while the
+object runs; in between, its `Agenda` has it started in time.
+"""
+
+from bisect import bisect_left
+from collections.abc import Sequence
+from functools import partial
+from heapq import heapify, heappop, heappush
+from typing import Any
+
+from quorate.core import slices
+from quorate.hashing import hash64
+from quorate.registry.states.hints import Hint
+from quorate.registry.transactions.journal import Journal
+from quorate.registry.transactions.messages import handle, invoke
+
+from .agenda import Agenda
+from .delivery import Deliveries, Due, remind
+from .reminder import AT_ONCE, BESIDE, OWED, Following, Reminder, loses_a_call, replacing
+from .rows import TABLE, decode_row, encode_row, part_of, reminders_in
+
+
+class StateReminders:
+    """A `Place`. Changes belong to the current transaction."""
+
+    __slots__ = ("_agenda", "_deliveries", "_given", "_journal", "_stopped", "_times")
+
+    def __init__(self, journal: Journal, agenda: Agenda, deliveries: Deliveries) -> None:
+        self._journal = journal
+        self._agenda = agenda
+        self._deliveries = deliveries
+        self._given: dict[str, tuple[Reminder, bytes]] = {}  # to the deliveries, with their rows
+        self._times = _Times(journal)
+        self._stopped = False
+        agenda.watch(self._times.earliest)
+
+    async def start(self, adopted: Sequence[Reminder]) -> None:
+        """Go on with the stored reminders, and with those that were `adopted` from another place, which replace their namesakes."""
+        now, ahead = self._journal.clock.wall(), None
+        found = {one.name: one for one in (*await self.all(), *adopted)}
+        async for some in slices(enumerate(found.values(), 1), AT_ONCE):
+            for number, stored in some:
+                reminder = self._deliveries.interrupted(stored, now) if stored.begun else stored
+                ahead = reminder if reminder.is_ahead(now) else ahead
+                self._put(reminder.name, reminder.by_clock(now))
+                if adopted and number % AT_ONCE == 0:  # a store limits the size of a write
+                    await self._journal.save()
+        if ahead is not None:
+            self._deliveries.warn_of_clock(ahead)
+
+    def stop(self) -> None:
+        self._stopped = True
+        while self._given:
+            self._deliveries.remove(self._given.popitem()[1][0])
+
+    async def all(self) -> list[Reminder]:
+        """Code outside of the open transaction sees those that are committed."""
+        journal = self._journal
+        return await reminders_in(journal.parts if journal.writer() else journal.committed, journal.key)
+
+    def set(self, reminder: Reminder, *, starts: bool, timed: bool) -> bool:
+        """See `replacing`. Returns whether that `loses_a_call`. Of two immediate calls, neither is lost."""
+        self._journal.require_writer("set_reminder")
+        earlier = self._find(reminder.name)
+        changed = replacing(reminder, self._find, self._journal.clock.wall(), starts=starts, timed=timed)
+        loses = loses_a_call(reminder, earlier, changed)
+        if loses and earlier is not None and earlier.is_immediate and reminder.is_immediate:
+            changed, loses = {f"{reminder.name}{BESIDE}{hash64(reminder.arguments):x}{OWED}": reminder}, False
+        for name, new in changed.items():
+            self._put(name, new)
+        return loses
+
+    def cancel(self, name: str) -> None:
+        """A delivery that has begun stays owed, because its method may commit midway, and then fail."""
+        self._journal.require_writer("cancel_reminder")
+        rows, prefix = self._journal.parts.in_order(TABLE), (name + BESIDE).encode()
+        beside = rows[bisect_left(rows, prefix) : bisect_left(rows, prefix + b"\xff")]
+        found = list(filter(None, map(self._find, [name + OWED, name, *map(bytes.decode, beside)])))
+        for reminder in found:
+            self._put(reminder.name, None)
+            if reminder.begun:
+                self._put(reminder.name.removesuffix(OWED) + OWED, reminder)
+        if found:
+            self._agenda.review()
+
+    # For deliveries
+
+    async def handle(self, server: Any, delivery: Due) -> None:
+        """Make the message one transaction. If the method fails, its changes are undone, but the failure is stored."""
+
+        async def work() -> None:
+            self._give(delivery.reminder.name)  # the last commit may not be durable yet
+            try:
+                await remind(server, delivery)
+            except (Exception, SystemExit):
+                await self._journal.save()
+                raise
+
+        await handle(self._journal, work)
+
+    async def begin(self, reminder: Reminder) -> None:
+        reminder.begun = True
+        row = encode_row(reminder.name, reminder)
+        self._given[reminder.name] = reminder, row
+        await self._journal.save_apart({part_of(reminder.name): row})
+
+    async def call(self, server: Any, method: str, args: Sequence[object]) -> None:
+        await invoke(self._journal, server._quorate_raw[method], server, args, {})
+
+    async def handled(self, reminder: Reminder, following: Following) -> None:
+        if (owed := self._find(reminder.name + OWED)) is not None and owed.begun:
+            reminder.name, reminder.every_s = owed.name, None
+        if (stored := self._find(reminder.name)) is not None and stored.begun == reminder.begun:
+            self._put(reminder.name, following(self._journal.clock.wall()))
+            self._agenda.review()
+
+    def cut_off(self, reminder: Reminder, following: Following) -> None:
+        """If the process has ended, the next start finds the delivery without its end."""
+        journal = self._journal
+        if journal.host.alive() and not journal.closed:
+            later = following(journal.clock.wall())
+            journal.change_apart(part_of(reminder.name), later and encode_row(reminder.name, later))
+            journal.save_later()
+            self._times.follow(reminder.name)
+            self._give(reminder.name)
+
+    # Internal
+
+    def _find(self, name: str) -> Reminder | None:
+        return _reminder_in(self._journal, name)
+
+    def _put(self, name: str, reminder: Reminder | None) -> None:
+        journal = self._journal
+        journal.change(part_of(name), None if reminder is None else encode_row(name, reminder))
+        journal.after_commit(partial(self._give, name))
+        journal.on_undo(partial(self._times.follow, name))
+        self._times.follow(name)
+        if reminder is not None and not reminder.given_up:
+            self._agenda.need(*reminder.hint)
+
+    def _give(self, name: str) -> None:
+        """Have the deliveries follow a committed row."""
+        row, (earlier, given) = (
+            self._journal.committed.get(part_of(name)),
+            self._given.get(name, (None, None)),
+        )
+        if row == given or self._stopped:
+            return
+        if earlier is not None:
+            del self._given[name]
+            self._deliveries.remove(earlier)
+        if row is not None:
+            reminder = decode_row(self._journal.key, name, row)
+            self._given[name] = reminder, row
+            self._deliveries.add(reminder, self)
+
+
+class _Times:
+    """Finds the earliest reminder among the rows without reading them all."""
+
+    __slots__ = ("_heap", "_hints", "_journal")
+
+    def __init__(self, journal: Journal) -> None:
+        self._journal = journal
+        self._hints: dict[str, Hint] = {}
+        self._heap: list[tuple[Hint, str]] = []  # also with outdated hints
+
+    def follow(self, name: str) -> None:
+        """A row has changed."""
+        if (reminder := _reminder_in(self._journal, name)) is None or reminder.given_up:
+            self._hints.pop(name, None)
+        else:
+            self._hints[name] = reminder.hint
+            heappush(self._heap, (reminder.hint, name))
+        if len(self._heap) > 2 * len(self._hints):
+            self._heap = [(hint, each) for each, hint in self._hints.items()]
+            heapify(self._heap)
+
+    def earliest(self) -> Hint | None:
+        while self._heap and self._hints.get(self._heap[0][1]) != self._heap[0][0]:
+            heappop(self._heap)
+        return self._heap[0][0] if self._heap else None
+
+
+def _reminder_in(journal: Journal, name: str) -> Reminder | None:
+    if (row := journal.parts.get(part_of(name))) is None:
+        return None
+    reminder = decode_row(journal.key, name, row)
+    reminder.runs = reminder.begun  # a start ends the deliveries of earlier processes
+    return reminder
