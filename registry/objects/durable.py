@@ -18,6 +18,11 @@ from quorate.core.scheduling.task_driver import awaiting
 from quorate.core.servers.control import SystemTask
 from quorate.core.servers.generators import Producer
 from quorate.core.servers.inline_cell import InlineServerCell
+from quorate.registry.due import rows as reminder_rows
+from quorate.registry.due.agenda import Agenda
+from quorate.registry.due.delivery import Due, remind
+from quorate.registry.due.state_reminders import StateReminders
+from quorate.registry.due.waker import WAKE
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import LOGGER
 from quorate.registry.models.schema import Schema
@@ -44,6 +49,7 @@ from quorate.registry.transactions.parts import LIFE, VERSION
 from .conversion import Conversion, before_own_checkpoint, makes_checkpoints, mark_of, verbatim
 from .former_arguments import former_digests
 from .kept_replies import KeptReplies, KeyedCaller
+from .reminder_moves import into_state, out_of_state
 from .singleton import LastSave, Singleton
 from .stored_state import PlainView, StoredState
 from .typed_state import ModelView, declared_model, is_open
@@ -142,6 +148,7 @@ class Durable(Singleton[Any], Generic[Model]):
     _quorate_raw: ClassVar[dict[str, Method]] = {}  # the methods without their transactions
     _quorate_journal: Journal | None = None
     _quorate_stored: StoredState | None = None
+    _quorate_due: Agenda | None = None
     _quorate_kept: KeptReplies | None = None
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
@@ -160,7 +167,7 @@ class Durable(Singleton[Any], Generic[Model]):
         cls._quorate_set_methods(
             {name: _saving(method, own=name in (DELETE, RECONCILE)) for name, method in raw.items()}
             | {name + ONCE: _keyed(name, method) for name, method in raw.items() if name.isidentifier()}
-            | {REMINDER: raw[REMINDER]}  # it calls one of the others
+            | {REMINDER: _remind, WAKE: _wake}
         )
 
     @property
@@ -241,15 +248,23 @@ class Durable(Singleton[Any], Generic[Model]):
     async def _quorate_take_over(self, state: object) -> None:
         takes_back = self._quorate_journal is not None and self._quorate_hands_over
         journal = await self._quorate_load()
+        has_reminders = reminder_rows.TABLE in journal.parts.own_tables
+        shared = self._quorate_host().reminders(self.fence) if journal.typed or has_reminders else None
+        adopted = await shared.all_of(journal.key) if shared is not None and journal.typed else ()
 
         async def begin() -> None:
             take_over, conversion = super(Durable, self)._quorate_take_over, None
             if state is not None and unmarked(state) is not None and not takes_back:
                 conversion = Conversion(self, journal, has_own=self._quorate_checkpoints)
             await self._quorate_upgrade(journal)
+            if shared is not None and (has_reminders or adopted):
+                own = self._quorate_state_reminders()
+                await (out_of_state(journal, shared) if own is None else into_state(journal, own, adopted))
             await (take_over(state) if conversion is None else conversion.take_over(state, take_over))
 
         await handle(journal, begin, contained=False)
+        if shared is not None and adopted:
+            await shared.forget(journal.key, adopted)
 
     async def _quorate_load(self) -> Journal:
         keeper, kernel, schema = self._quorate_host(), self._quorate_cell.kernel, self._quorate_schema
@@ -276,9 +291,28 @@ class Durable(Singleton[Any], Generic[Model]):
         self._quorate_journal = journal
         if self._quorate_kept is not None:
             self._quorate_kept = None
+        if self._quorate_reminders is not None:
+            self._quorate_reminders.stop()
+        if self._quorate_due is not None:
+            self._quorate_due = self._quorate_reminders = None
         if KeptReplies.any_in(journal):
             await self._quorate_keep_replies().load()
         return journal
+
+    def _quorate_agenda(self) -> Agenda:
+        if self._quorate_due is None:
+            self._quorate_due = Agenda(self._quorate_loaded())
+        return self._quorate_due
+
+    def _quorate_state_reminders(self) -> StateReminders | None:
+        if self._quorate_model is None:
+            return None
+        deliveries = self._quorate_host("have reminders").reminders(self.fence).deliveries
+        if self._quorate_reminders is None:
+            self._quorate_reminders = StateReminders(
+                self._quorate_loaded(), self._quorate_agenda(), deliveries
+            )
+        return self._quorate_reminders
 
     def _quorate_keep_replies(self) -> KeptReplies:
         self._quorate_kept = KeptReplies(self._quorate_loaded(), self.once_for_s, self.once_limit)
@@ -416,6 +450,17 @@ def _saving(method: Method, *, own: bool = False) -> Method:
 def _saving_callback(server: Durable[Any], callback: Callable[[], Any]) -> object:
     result = callback()
     return result if type(result) is CoroutineType else awaiting(result) if isawaitable(result) else None
+
+
+async def _remind(server: Durable[Any], delivery: Due) -> None:
+    """Without a model, only the call of the method is a transaction."""
+    own = server._quorate_reminders
+    await (remind(server, delivery) if own is None else own.handle(server, delivery))
+
+
+@_saving
+def _wake(server: Durable[Any]) -> None:
+    server._quorate_agenda().review()
 
 
 def _keyed(name: str, method: Method) -> Method:

@@ -20,6 +20,7 @@ from quorate.registry.transactions.journal import Host, Journal
 from quorate.registry.transactions.parts import Changes
 from quorate.registry.transactions.transaction_machine import Transaction
 
+from .awaitables import Done
 from .stored_state import StoredState
 
 LOOK_S = 60.0  # at most, between two comparisons of a reader's instance
@@ -177,7 +178,7 @@ class ModelView:
         if isinstance(value, CallerError):
             detached(value.error)
             return value
-        return detached(value)
+        return None if type(value) is Done else detached(value)  # from `return self.set_reminder(...)`
 
 
 def declared_model(kind: type, root: type) -> Any:
