@@ -3,8 +3,9 @@
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Container, Iterator
 from contextlib import suppress
-from dataclasses import dataclass, fields, is_dataclass
+from dataclasses import Field, dataclass, fields, is_dataclass
 from enum import Enum
+from inspect import get_annotations
 from typing import Annotated, Any, get_args, get_origin, get_type_hints
 
 from quorate.core import Ref
@@ -71,6 +72,10 @@ class Types:
         self._visited: set[tuple[str, bool]] = set()
         self.root = self._resolved(node.get("schema", node)["items_schema"])
         self.record = self._below(self.root, "model", "dataclass")
+        node = self.root
+        while node["type"] in ("function-after", "model", "dataclass") and not node.get("custom_init"):
+            node = self._resolved(node["schema"])
+        self.sees_unknown_fields = "fields" not in node  # a validator of the model does
         self._visit_record(
             self.record, model.__qualname__, is_root=True, entangled=self.root is not self.record
         )
@@ -105,11 +110,7 @@ class Types:
         entangled |= bool(node.get("post_init") or node.get("custom_init")) or "fields" not in node["schema"]
         if self.nodes.setdefault(kind, node) is not node or entangled:
             self.entangled.add(kind)
-        if private := getattr(kind, "__private_attributes__", None):
-            raise _refusal(
-                f"{path}.{next(iter(private))}",
-                "a private attribute would be lost. Make it a field, or a cached_property",
-            )
+        _require_only_fields(kind, path)
         for hint in _hints(kind):
             self._note_annotations(hint)
         if node.get("root_model"):
@@ -167,6 +168,8 @@ class Types:
     def _why_not(self, node: Node, converted: bool) -> str | None:
         if _is_table(node):
             return "a Table must be a field of the state's model itself, and cannot be optional. Move it there, with a tuple as its key, or use a dict"
+        if node.get("now_op") == "future":
+            return "a time that must be in the future could not be loaded once it has passed. Declare a plain datetime or date"
         for one in node.get("expected", ()):
             if isinstance(one, Enum) and one != one.value:
                 return f"Literal[{one}] does not accept the member's stored value. Make the enum a StrEnum or an IntEnum"
@@ -197,15 +200,40 @@ class Types:
 
 def _adapter_of_list(hint: Any) -> Any:
     """Pydantic takes no configuration for a dataclass, but passes that of a list on to it."""
-    from pydantic import PydanticUndefinedAnnotation, TypeAdapter  # only programs with a model load pydantic
+    import pydantic  # only programs with a model load it
 
-    adapter = TypeAdapter(list[hint], config={"arbitrary_types_allowed": True})
     try:
+        adapter = pydantic.TypeAdapter(list[hint], config={"arbitrary_types_allowed": True})
         adapter.rebuild()
-    except PydanticUndefinedAnnotation as error:
+    except pydantic.PydanticUserError as error:
+        raise _refusal(hint.__qualname__, error.message) from error
+    except pydantic.PydanticUndefinedAnnotation as error:
         why = f"its annotations use {error.name}, which is not defined. Define or import that in the model's module, before the Durable class"
         raise _refusal(hint.__qualname__, why) from None
     return adapter
+
+
+def _require_only_fields(kind: Any, path: str) -> None:
+    """Refuses attributes that look like data, but whose changes would not be saved."""
+    for name in getattr(kind, "__private_attributes__", ()):
+        raise _refusal(
+            f"{path}.{name}", "a private attribute would be lost. Make it a field, or a cached_property"
+        )
+    if not hasattr(kind, "__dataclass_fields__"):
+        return
+    for base in kind.__mro__:
+        for name, value in vars(base).items():
+            is_declared = name in kind.__dataclass_fields__ or "ClassVar" in str(
+                get_annotations(base).get(name)
+            )
+            if isinstance(value, list | dict | set | deque | Table | Field) and not (
+                is_declared or name.startswith("__")
+            ):
+                raise _refusal(
+                    f"{path}.{name}",
+                    f"it belongs to the class, and is not a field. Give it an annotation, and {base.__qualname__} the decorator "
+                    "@dataclass. If it is a constant, annotate it as a ClassVar",
+                )
 
 
 def _is_known(kind: type) -> bool:

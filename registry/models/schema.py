@@ -47,6 +47,15 @@ class Schema:
                 f"the default of {self.model.__qualname__}{error.path} cannot be stored: {error}"
             ) from error
 
+    def require_tables(self, loaded: object, tables: dict[str, Any]) -> None:
+        """Raises `Unstorable` unless validation has left these tables in their fields."""
+        for name, table in tables.items():
+            if getattr(loaded, name, None) is not table:
+                raise Unstorable(
+                    "a validator or __post_init__ replaces this Table, so each load would delete its rows. Leave it in place",
+                    f".{name}",
+                )
+
     def _require_defaults(self) -> None:
         for name, field in self.fields.items():
             where, node = f"{self.model.__qualname__}.{name}", field.node
@@ -65,7 +74,8 @@ class Schema:
         """The defaults as plain data. Pydantic does not validate a default until it has been stored."""
         unknown = UnknownFields(self.types, Codec(), lambda _: None)
         tables: dict[str, Any] = {name: Table() for name in self.rows}
-        values = checked_fields(self.whole(dict(tables)), self.shape)
+        self.require_tables(new := self.whole(dict(tables)), tables)
+        values = checked_fields(new, self.shape)
         trip, defaults = RoundTrip([], lambda one: flatten(one, unknown)[0]), {}
         for name in self.values:
             with Unstorable.below(f".{name}"):

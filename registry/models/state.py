@@ -192,7 +192,7 @@ class ModelState:
         paths = [
             path[0].encode() for field in schema.fields.values() for path in field.paths if len(path) > 1
         ]
-        values = [] if schema.independent else [name for name in parts.names() if parts.get(name) is not None]
+        values = parts.names() if schema.types.sees_unknown_fields else []
         others = [
             name.decode()
             for name in (*paths, *values)
@@ -202,7 +202,13 @@ class ModelState:
             [*others, *(names[name].decode() for name in schema.values if has_field(parts, names[name]))]
         )
         loaded = schema.whole(data)
-        self._others = [name for name in others if name in data]
+        schema.require_tables(loaded, {name: one.table for name, one in self._tables.items()})
+        # An unknown table may be large, so it is not decoded again for each change.
+        self._others = [
+            name
+            for name in others
+            if name in data and (name.encode() in paths or not parts.rows(name.encode()))
+        ]
         self._consumed = [name for name in others if name not in data]
         fields = {}
         for name, own in stored.items():

@@ -129,6 +129,22 @@ class ConvertedInACopy(BaseModel):
         return data
 
 
+def test_a_validator_can_rename_a_dict():
+    class Renamed(BaseModel):
+        y: dict[str, int] = {}
+
+        @model_validator(mode="before")
+        @classmethod
+        def renamed(cls, data):
+            if "x" in data:
+                data["y"] = data.pop("x")
+            return data
+
+    with (new := storing(dict[str, int], {"a": 1}).deployed(Renamed)).message() as state:
+        state.y["b"] = 2
+    assert (new.loaded().y, new.parts.names()) == ({"a": 1, "b": 2}, [b"y"])
+
+
 def test_a_validator_that_hides_its_renaming_fails_with_the_cure():
     new = storing(Credit, Credit(credit=5)).deployed(holding(ConvertedInACopy))
     with pytest.raises(EncodeError, match="must pop the old name"), new.message() as state:

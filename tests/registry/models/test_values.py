@@ -403,6 +403,14 @@ class Seeded:
 
 
 @dataclass
+class Emptied:
+    rows: Table[int, int]
+
+    def __post_init__(self):
+        self.rows = Table()
+
+
+@dataclass
 class Early:
     later: "Missing | None" = None  # noqa: F821
 
@@ -414,6 +422,10 @@ class Early:
         (Foreign, "Add @dataclass"),
         (Tag, r"Tag\.text needs a default"),
         (Open, "declare a dict field"),
+        (Emptied, "would delete its rows"),
+        (dataclass(type("Loose", (), {"items": []})), r"Loose\.items .*Give it an annotation"),
+        (type("Heir", (Cat,), {"toys": field(default_factory=list)}), "Heir the decorator"),
+        (holding(pydantic.FutureDatetime), "once it has passed"),
         (Early, "Missing, which is not defined"),
         (holding(int, "none"), r"default of Holder\.x"),
         (holding(list[Foreign]), r"Holder\.x .*attribute of the object"),
