@@ -1,0 +1,97 @@
+"""Decides which messages of one outbox are sent. Pure: `sender.py` is its shell.
+
+The messages for one receiver form a *lane*. Only the first of a lane is ever sent, and lanes do not wait for each other.
+
+    UNSAVED -> READY -> SENT -> (removed)
+                 ^       | \\
+                 |       v  `-> LEAVING -> (removed)
+                 `--- RESTING
+
+Invariants:
+
+* A message is sent only when it is durable.
+* A refused or dropped message holds its lane until its removal is durable, because a receiver remembers only its last answer.
+"""
+
+from collections import OrderedDict
+from dataclasses import dataclass
+from enum import Enum, auto
+from itertools import takewhile
+
+LANE_BYTES = 8  # at the end of a stream's identity
+
+
+class Stage(Enum):
+    UNSAVED = auto()
+    READY = auto()
+    SENT = auto()
+    RESTING = auto()  # after a failure
+    LEAVING = auto()  # refused or dropped
+
+
+@dataclass(slots=True)
+class _Entry:
+    stream: bytes
+    stage: Stage
+
+
+class SenderMachine:
+    """Messages are known by their numbers, which rise. An event returns the number of the message to send now, or None."""
+
+    __slots__ = ("_entries", "_lanes")
+
+    def __init__(self) -> None:
+        self._entries: dict[int, _Entry] = {}
+        self._lanes: dict[bytes, OrderedDict[int, _Entry]] = {}
+
+    def stage(self, number: int) -> Stage | None:
+        entry = self._entries.get(number)
+        return None if entry is None else entry.stage
+
+    def add(self, number: int, stream: bytes) -> None:
+        """A transaction has a new message. It takes its place now, in whichever order transactions are saved."""
+        entry = self._entries[number] = _Entry(stream, Stage.UNSAVED)
+        self._lanes.setdefault(stream[-LANE_BYTES:], OrderedDict())[number] = entry
+
+    def saved(self, number: int) -> int | None:
+        return self._move(number, Stage.UNSAVED, Stage.READY)
+
+    def failed(self, number: int) -> None:
+        self._move(number, Stage.SENT, Stage.RESTING)
+
+    def rested(self, number: int) -> int | None:
+        return self._move(number, Stage.RESTING, Stage.READY)
+
+    def leave(self, number: int) -> None:
+        """The message was refused or dropped. Call `remove` when that is durable."""
+        self._entries[number].stage = Stage.LEAVING
+
+    def remove(self, number: int) -> int | None:
+        """The message was delivered, has left, or was undone with its transaction."""
+        if (entry := self._entries.pop(number, None)) is None:
+            return None
+        lane = self._lanes[name := entry.stream[-LANE_BYTES:]]
+        del lane[number]
+        if lane:
+            return self._next(lane)
+        del self._lanes[name]
+        return None
+
+    def may_repeat(self, stream: bytes, number: int) -> bool:
+        """Whether the outbox has a message of this stream up to `number`. A no counts when all removals so far are durable."""
+        earlier = takewhile(number.__ge__, self._lanes.get(stream[-LANE_BYTES:], ()))
+        return any(self._entries[one].stream == stream for one in earlier)
+
+    def _move(self, number: int, before: Stage, after: Stage) -> int | None:
+        entry = self._entries.get(number)
+        if entry is None or entry.stage is not before:
+            return None
+        entry.stage = after
+        return self._next(self._lanes[entry.stream[-LANE_BYTES:]])
+
+    def _next(self, lane: OrderedDict[int, _Entry]) -> int | None:
+        number, first = next(iter(lane.items()))
+        if first.stage is not Stage.READY:
+            return None
+        first.stage = Stage.SENT
+        return number
