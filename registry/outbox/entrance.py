@@ -1,0 +1,102 @@
+"""`Ref.after_save`: checks a message while its sender can still fail, and adds it to the outbox of the running code."""
+
+from collections.abc import Callable
+from inspect import Signature, isasyncgenfunction, isfunction, isgeneratorfunction, ismethod, signature
+from typing import Any
+from weakref import WeakKeyDictionary
+
+from quorate.core import GenServer, TooLarge
+from quorate.core.processes.kernel import Kernel
+from quorate.registry.records.directory import Directory
+from quorate.registry.records.keys import PartitionName, decode_name, entities_partition
+from quorate.registry.transactions.journal import Journal, running_journal
+from quorate.registry.transactions.messages import detached_arguments
+
+from .protocol import DELIVER
+from .rows import Address, describe, is_entity
+
+ARGUMENTS_LIMIT_BYTES = 256 * 1024
+
+
+class Entrance:
+    """That of one node."""
+
+    def __init__(self, kernel: Kernel, directory: Directory, identity: Callable[[str], str]) -> None:
+        """`identity(name)` is the name under which the entities of a class are stored."""
+        self._kernel = kernel
+        self._directory = directory
+        self._identity = identity
+        self._signatures = WeakKeyDictionary[Callable[..., object], Signature]()
+
+    def after_save(self, to: Address, method: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        journal, server = self._sender()
+        name = self._checked(method.__func__ if ismethod(method) else method, args, kwargs)
+        to = self._receiver(to, name)
+        arguments = journal.codec.encode_call(*detached_arguments(journal, args, kwargs))
+        if (size_bytes := len(arguments)) > ARGUMENTS_LIMIT_BYTES:
+            raise TooLarge(
+                f"the arguments of {name} have {size_bytes:,} bytes, and after_save takes {ARGUMENTS_LIMIT_BYTES:,}, so nothing "
+                "was added. Keep the data in a state or a file, and send its key",
+                size_bytes=size_bytes,
+                limit_bytes=ARGUMENTS_LIMIT_BYTES,
+            )
+        sender = server._quorate_need_mail().sender
+        sender.require_room(size_bytes)
+        sender.add(to, name, arguments)
+
+    def _sender(self) -> tuple[Journal, Any]:
+        journal = running_journal()
+        cell: Any = None if journal is None else self._kernel.find(journal.host.pid)
+        if journal is None or cell is None:
+            raise RuntimeError(
+                "after_save saves a message with the state of a running Durable, and this code belongs to none, so nothing was "
+                "sent. Use it from take_over on; elsewhere, use `await ref.once(key).call(...)` or ref.cast(...)"
+            )
+        if journal.retired is not None or journal.closed:
+            raise RuntimeError(
+                f"{journal.host} has retired or stopped, so nothing was sent. Call after_save before retire(), and not in terminate"
+            )
+        journal.require_writer("after_save")
+        return journal, cell.server
+
+    def _checked(self, method: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
+        """Returns the name of the method."""
+        if not isfunction(method):
+            raise TypeError(
+                f"the first argument must be a method, as in ref.after_save(Wallet.credit, 5), not {method!r:.100}"
+            )
+        name = method.__name__
+        if (known := self._signatures.get(method)) is None:
+            if name[0] in "_<" or isasyncgenfunction(method) or isgeneratorfunction(method):
+                raise TypeError(
+                    f"after_save needs a public method that is no generator, not {method.__qualname__}"
+                )
+            self._kernel.exports.infer(method)
+            known = self._signatures[method] = signature(method)
+        try:
+            known.bind(None, *args, **kwargs)
+        except TypeError as error:
+            raise TypeError(f"after_save({method.__qualname__}, ...): {error}; nothing was sent") from None
+        return name
+
+    def _receiver(self, to: Address, method: str) -> Address:
+        """The address to store. It is the same under each name of a class, because messages keep their order by it."""
+        if is_entity(to):
+            partition = decode_name(to[0])
+            assert isinstance(partition, PartitionName)
+            name = partition.kind
+            if (identity := self._identity(name)) != name:
+                to = entities_partition(identity, to[1]), to[1]
+        else:
+            spec = self._directory.spec(to[1] or to[0])
+            name = "" if spec is None else spec.kind
+        kind = self._kernel.exports.startable(name)
+        if (
+            isinstance(kind, type)
+            and issubclass(kind, GenServer)
+            and method + DELIVER not in kind._quorate_methods
+        ):
+            raise TypeError(
+                f"{describe(to)} has no public method {method!r}, so nothing was sent; name one of {kind.__qualname__}"
+            )
+        return to

@@ -1,0 +1,75 @@
+"""What all outboxes of a node share: the way to other objects, the tickets of receivers, and the list of failing senders."""
+
+from asyncio import Task
+from collections import OrderedDict
+from collections.abc import Callable, Coroutine
+from typing import Any, Protocol
+
+from quorate.consensus import Store
+from quorate.core import Backlog, NoProcess, NotCallable, ProcessNode, Ref
+from quorate.core.servers.late_calls import Variant
+from quorate.registry.records.keys import WANTS
+from quorate.registry.transactions.journal import Journal
+
+from .control import ask
+from .protocol import CONFIRM
+from .rows import Address, Row, is_entity
+
+TICKETS_LIMIT = 20_000  # a missing one costs a round trip
+CRASHES_LIMIT = 10_000
+
+
+class Failing(Protocol):
+    """An outbox that has `failed` messages, by number. Refused ones are among them."""
+
+    rows: dict[int, Row]
+    failed: set[int]
+
+
+class Post:
+    """`ref(*address)` makes a reference, and `task` starts a task of the node."""
+
+    def __init__(
+        self,
+        node: ProcessNode,
+        store: Store,
+        ref: Callable[[bytes, bytes], Ref[Any]],
+        task: Callable[[Coroutine[Any, Any, None]], Task[None]],
+    ) -> None:
+        self.ref = ref
+        self.task = task
+        self.token = node.runtime.entropy.token
+        self.backlog = Backlog(node.runtime.clock)
+        self.failing: dict[Address, Failing] = {}
+        self.tickets: OrderedDict[Address, bytes] = OrderedDict()
+        self.crashes: OrderedDict[str, Row] = (
+            OrderedDict()
+        )  # by key: messages that have crashed their own sender
+        self._store = store
+
+    def keep_crash(self, row: Row) -> None:
+        self.crashes[row.key] = row._replace(arguments=b"")
+        if len(self.crashes) > CRASHES_LIMIT:
+            self.crashes.popitem(last=False)
+
+    def keep_ticket(self, of: Address, ticket: bytes) -> None:
+        self.tickets[of] = ticket
+        if len(self.tickets) > TICKETS_LIMIT:
+            self.tickets.popitem(last=False)
+
+    def call(self, to: Address, timeout_s: float, method: str, *args: object) -> Coroutine[Any, Any, Any]:
+        variant: Any = Variant(method)
+        return self.ref(*to).within(timeout_s).call(variant, *args)
+
+    async def confirm(self, sender: Address, stream: bytes, number: int) -> bool:
+        """Whether a sender will never repeat its messages up to this one. Raises the errors of a call, and of the store."""
+        try:
+            return await ask(self.ref(*sender), CONFIRM, stream, number, absent=True) is True
+        except (NoProcess, NotCallable):
+            return not is_entity(sender) and await self._store.get(WANTS + (sender[1] or sender[0])) is None
+
+
+def can_save(journal: Journal) -> bool:
+    """Whether the object still speaks for its state. Code that runs outside of its process asks this after each `await`."""
+    ended = journal.closed or journal.retired is not None or journal.machine.failure is not None
+    return not ended and journal.owned.lasts() and journal.host.alive()

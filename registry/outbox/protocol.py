@@ -1,0 +1,39 @@
+"""The calls between the sender and the receiver of `Ref.after_save`.
+
+A *stream* is what one start of a sender saves for one receiver. Its identity is random, so no two lives of a sender, and no two
+restores of its state, share one.
+
+1. The sender saves a row with its state. Then it calls the variant `DELIVER` of the method, with the fields of an `Attempt`.
+2. A `Durable` without a mark for the stream may answer `TICKET`, and the sender repeats the attempt (`receiver_machine.py`).
+3. The receiver runs the method, saves a mark with its changes, and answers `DONE`, or with a declared error.
+4. The sender deletes the row with its next save. After a declared error, it first sends itself `REFUSED`, which runs its hook.
+5. A receiver that has many marks, or has retired, calls `CONFIRM`. If the row is deleted for good, it forgets the mark.
+
+So a message costs two saves. An answer is a kind and a body: one of the kinds below, or an encoded error.
+"""
+
+from typing import NamedTuple
+
+DELIVER = " (after a save)"  # after the name of a method
+REFUSED, CONFIRM = "(refused)", "(confirm)"
+LIST, RETRY, DROP = "(list unsent)", "(retry unsent)", "(drop unsent)"  # see `control.py`
+
+# Marks store these numbers.
+DONE = -1
+UNMARKED = -2  # done, by a receiver that would do it again
+TICKET = -3  # the body is the ticket
+BEGUN = -4  # the method has saved a part of its changes, and has not returned
+
+Answer = tuple[int, bytes]
+
+
+class Attempt(NamedTuple):
+    """`shard` and `entity` are the sender's address. With `again`, a method that has `BEGUN` runs once more."""
+
+    stream: bytes
+    number: int
+    shard: bytes
+    entity: bytes
+    ticket: bytes
+    again: bool
+    arguments: bytes

@@ -1,0 +1,151 @@
+"""The marks of one running `Durable`, by which it handles each message of an outbox once. The shell of `receiver_machine.py`.
+
+It keeps about `MARKS_LIMIT` marks. Beyond those, it has one only while the sender may repeat its message, or cannot be asked.
+"""
+
+from asyncio import Task
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import suppress
+from functools import partial
+
+from quorate.core import CallRejected, Exit, NotCallable, QuorateError, Timer
+from quorate.core.servers.repeats import STORED
+from quorate.registry.states.remains import LEFT, WANTED
+from quorate.registry.transactions.journal import Journal
+from quorate.registry.transactions.messages import Method, invoke
+from quorate.registry.transactions.transaction_machine import Transaction
+
+from .delivery import Delivery
+from .post import Post, can_save
+from .protocol import BEGUN, DONE, TICKET, Answer, Attempt
+from .receiver_machine import ReceiverMachine, Verdict
+from .rows import MARKS, Address, Mark, decode_mark, encode, is_entity, mark_part
+
+MARKS_LIMIT = 256
+ASKED_AT_ONCE = 32
+
+
+class Receiver:
+    """`confirm` is as in `Post`. `emptied` is called after the last mark."""
+
+    def __init__(
+        self,
+        journal: Journal,
+        post: Post,
+        confirm: Callable[[Address, bytes, int], Awaitable[bool]],
+        emptied: Callable[[], object],
+    ) -> None:
+        self._journal = journal
+        self._post = post
+        self._confirm = confirm
+        self._emptied = emptied
+        self._machine = ReceiverMachine(post.token(12))
+        self._limit = MARKS_LIMIT
+        self._running: dict[bytes, tuple[Transaction, Attempt]] = {}
+        # By stream. The least recently used is first, with the number of times that its sender was asked in vain.
+        self._unasked = OrderedDict.fromkeys(journal.parts.rows(MARKS), 0)
+        self._asking: dict[bytes, Task[None]] = {}
+        self._resting: dict[bytes, Timer] = {}
+
+    def close(self) -> None:
+        self._unasked.clear()
+        for task in self._asking.values():
+            task.cancel()
+        for timer in self._resting.values():
+            timer.cancel()
+
+    async def answer(
+        self, one: Transaction, attempt: Attempt, method: Method, server: object | None
+    ) -> Answer:
+        """Run the method in the transaction `one`, unless it has run. `server` is None while the object is dormant."""
+        journal, stream = self._journal, attempt.stream
+        if stream in self._running:  # the method is `@reentrant`
+            raise CallRejected(NotCallable("an earlier attempt is still running"))
+        mark = self._mark(stream)
+        verdict = self._machine.judge(
+            stream, attempt.number, attempt.ticket, None if mark is None else mark.number
+        )
+        if verdict is Verdict.NEEDS_TICKET:
+            return TICKET, self._machine.ticket
+        if verdict is Verdict.EARLIER:
+            return DONE, b""
+        if verdict is Verdict.LAST:
+            assert mark is not None
+            if mark.kind != BEGUN or not (attempt.again or hasattr(method, "_quorate_idempotent")):
+                return mark.kind, mark.body
+        if server is None:
+            if not is_entity((journal.owned.name, journal.key)):
+                raise CallRejected(NotCallable("the singleton has retired"))
+            journal.change_apart(LEFT, WANTED)
+            raise Exit(reply=(TICKET, b""))  # the next attempt starts a new life
+        self._running[stream] = one, attempt
+        one.before_write = partial(self._keep, journal.change_apart, attempt, (BEGUN, b""))
+        try:
+            call, keep = (
+                partial(invoke, journal, method, server),
+                partial(self._keep, journal.change, attempt),
+            )
+            return await Delivery(attempt).run(journal.codec, method, call, keep)
+        finally:
+            one.before_write = None
+            del self._running[stream]
+
+    def marks_of(self, retiring: Collection[Transaction]) -> dict[bytes, bytes]:
+        """A message that retires its receiver has had its effect by that, even if its method has not returned."""
+        attempts = [attempt for one, attempt in self._running.values() if one in retiring]
+        return {mark_part(attempt.stream): _encoded(attempt, (DONE, b"")) for attempt in attempts}
+
+    def _mark(self, stream: bytes) -> Mark | None:
+        data = self._journal.parts.rows(MARKS).get(stream)
+        return None if data is None else decode_mark(data)
+
+    def _keep(
+        self, change: Callable[[bytes, bytes], object], attempt: Attempt, answer: Answer | None
+    ) -> Answer:
+        stream, answer = attempt.stream, answer or (DONE, b"")
+        change(mark_part(stream), _encoded(attempt, answer))
+        if stream not in self._asking and stream not in self._resting:
+            self._unasked[stream] = 0
+            self._unasked.move_to_end(stream)
+            self._ask_some()
+        return answer
+
+    # Forgetting
+
+    def forget_all(self) -> None:
+        """From now on, keep no mark for longer than its sender needs it."""
+        self._limit = 0
+        self._ask_some()
+
+    def _ask_some(self) -> None:
+        while len(self._unasked) > self._limit and len(self._asking) < ASKED_AT_ONCE:
+            stream, failures = self._unasked.popitem(last=False)
+            self._asking[stream] = self._post.task(self._ask(stream, failures))
+
+    async def _ask(self, stream: bytes, failures: int) -> None:
+        journal = self._journal
+        with suppress(QuorateError):
+            asked = self._mark(stream)
+            if asked is not None and await self._confirm((asked.shard, asked.entity), stream, asked.number):
+                mark = self._mark(stream) if can_save(journal) else None
+                if mark is not None and self._machine.forget(stream, asked.number, mark.number):
+                    journal.change_apart(mark_part(stream), None)
+        del self._asking[stream]
+        if stream in journal.parts.rows(MARKS):
+            failures += 1
+            self._resting[stream] = journal.clock.call_later(
+                STORED.delay_s(failures), self._rested, stream, failures
+            )
+        elif not journal.parts.rows(MARKS):
+            self._emptied()
+        self._ask_some()
+
+    def _rested(self, stream: bytes, failures: int) -> None:
+        del self._resting[stream]
+        self._unasked[stream] = failures
+        self._ask_some()
+
+
+def _encoded(attempt: Attempt, answer: Answer) -> bytes:
+    return encode(Mark(attempt.number, *answer, attempt.shard, attempt.entity))

@@ -1,0 +1,270 @@
+"""The outbox of one running object. The shell of `sender_machine.py`.
+
+Attempts run in tasks of the node, so they take no turn of the object, and no stop waits for them.
+"""
+
+from asyncio import Task
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from hashlib import blake2b
+
+from quorate.core import CallRejected, CallTimeout, NotCallable, QuorateError, RemoteError, Timer, slices
+from quorate.core.servers.repeats import STORED
+from quorate.core.values.text import exception_parts
+from quorate.registry.due.agenda import Agenda
+from quorate.registry.errors import OutboxFull, PartlyDone
+from quorate.registry.routing.messages import decode_answer
+from quorate.registry.transactions.journal import Journal
+
+from .post import Post, can_save
+from .protocol import BEGUN, DELIVER, DONE, REFUSED, TICKET, UNMARKED, Answer
+from .rows import ROWS, Address, Row, decode_row, describe, encode, row_part
+from .sender_machine import LANE_BYTES, SenderMachine, Stage
+
+LIMIT, LIMIT_BYTES = 10_000, 16 * 1024 * 1024
+FIRST_TIMEOUT_S, MAX_TIMEOUT_S = 30.0, 3600.0  # it doubles after a timeout, so that a slow method can finish
+QUIET_FAILURES = 2  # are not logged, because each failover causes some
+ERROR_CHARS = 500
+AT_ONCE = 200
+
+
+class Sender:
+    """`rows` has its messages by number, oldest first. If it `has_hook`, refusals go to the object. `emptied` is called after the last row."""
+
+    def __init__(
+        self, journal: Journal, post: Post, agenda: Agenda, emptied: Callable[[], object], *, has_hook: bool
+    ) -> None:
+        self.rows: dict[int, Row] = {}
+        self.failed: set[int] = set()
+        self._journal = journal
+        self._post = post
+        self._agenda = agenda
+        self._emptied = emptied
+        self._has_hook = has_hook
+        self._address = journal.owned.name, journal.key
+        self._machine = SenderMachine()
+        self._start = post.token(12)
+        self._last = self._size_bytes = 0
+        self._pending: dict[int, Task[None] | Timer] = {}  # an attempt, or the wait for the next
+        self._forced: set[int] = set()  # see `Attempt.again`
+        self._closed = False
+        agenda.watch(lambda: journal.clock.wall() if journal.parts.rows(ROWS) else None)
+
+    async def load(self) -> None:
+        """Go on with the stored messages. Raises `DecodeError`."""
+        async for some in slices(sorted(self._journal.parts.rows(ROWS).items()), AT_ONCE):
+            for _, data in some:
+                self._enter(decode_row(data))
+        self._post.backlog.add(self._saved, self.rows)
+
+    def close(self) -> None:
+        self._closed = True
+        self._post.backlog.add(self._cancel, self._pending)
+        self._unlist()
+
+    def own_method_raised(self, key: str, error: Exception) -> None:
+        """If one of its own messages crashes the object, nothing can be saved. So the node tells the next start of that failure."""
+        for row in () if isinstance(error, CallRejected) else self.find(key):
+            self._post.keep_crash(_after_failure(row, error))
+
+    async def confirm(self, stream: bytes, number: int) -> bool:
+        """See `Post.confirm`."""
+        if self._machine.may_repeat(stream, number) or not can_save(self._journal):
+            return False
+        await self._journal.save_apart({})
+        return True
+
+    # In a transaction of the object
+
+    def require_room(self, size_bytes: int) -> None:
+        count = len(self._journal.parts.rows(ROWS))
+        if count >= LIMIT or self._size_bytes + size_bytes > LIMIT_BYTES:
+            first = next(iter(self.rows.values()))
+            why = f", and has failed with {first.error_type}" if first.attempts else ""
+            raise OutboxFull(
+                f"the outbox of {self._journal.host} is full, so nothing was added: it has {count:,} of {LIMIT:,} messages, and "
+                f"{self._size_bytes:,} of {LIMIT_BYTES:,} bytes. The oldest is {_named(first)}{why}. Try again when the receivers "
+                "have caught up; `quorate outbox` shows what fails"
+            )
+
+    def add(self, to: Address, method: str, arguments: bytes) -> None:
+        journal, number, now = self._journal, self._last + 1, self._journal.clock.wall()
+        stream = self._start + blake2b(to[0] + to[1], digest_size=LANE_BYTES).digest()
+        row = Row(stream, number, *to, method, arguments, now)
+        journal.change(row_part(number), encode(row))
+        self._agenda.need(now)
+        self._enter(row)
+        journal.on_undo(partial(self._remove, number))
+        journal.after_commit(partial(self._post.backlog.add, self._saved, (number,)))
+
+    def find(self, key: str | None) -> list[Row]:
+        """The message with this key. None: all that have failed."""
+        if key is None:
+            return [self.rows[number] for number in sorted(self.failed) if self._is_stored(number)]
+        number = key.rpartition("-")[2]
+        row = self.rows.get(int(number)) if number.isdecimal() else None
+        return [row] if row is not None and row.key == key and self._is_stored(row.number) else []
+
+    def take(self, row: Row) -> None:
+        """Remove a message. It holds its lane until that is durable."""
+        self._journal.change(row_part(row.number), None)
+        self._journal.after_commit(partial(self._post.backlog.add, self._remove, (row.number,)))
+
+    def drop(self, row: Row) -> None:
+        self._cancel(row.number)
+        if not row.refused:
+            self._machine.leave(row.number)
+        self.take(row)
+        self._journal.host.warn(f"drops its message {_named(row)}, as an operator has asked")
+
+    def retry(self, row: Row, *, named: bool) -> None:
+        if row.refused:
+            self.take(row)
+            self.add(row.to, row.method, row.arguments)
+            return
+        if named and row.error_type == PartlyDone.__name__:
+            self._forced.add(row.number)
+        if self._machine.stage(row.number) is Stage.RESTING:
+            self._cancel(row.number)
+            self._rested(row.number)
+
+    # The rows in memory
+
+    def _enter(self, row: Row) -> None:
+        self.rows[row.number], self._last = row, row.number
+        self._size_bytes += len(row.arguments)
+        if not row.refused:
+            self._machine.add(row.number, row.stream)
+        if row.attempts:
+            self._list(row.number)
+
+    def _remove(self, number: int) -> None:
+        if (row := self.rows.pop(number, None)) is None:
+            return
+        self._size_bytes -= len(row.arguments)
+        self._cancel(number)
+        if row.attempts:
+            self.failed.discard(number)
+            self._forced.discard(number)
+            if not self.failed:
+                self._unlist()
+        self._send(self._machine.remove(number))
+        if not self.rows:
+            self._emptied()
+
+    def _is_stored(self, number: int) -> bool:
+        return self._journal.parts.get(row_part(number)) is not None
+
+    def _list(self, number: int) -> None:
+        self.failed.add(number)
+        self._post.failing[self._address] = self
+
+    def _unlist(self) -> None:
+        if self._post.failing.get(self._address) is self:
+            del self._post.failing[self._address]
+
+    # Attempts
+
+    def _saved(self, number: int) -> None:
+        self._send(self._machine.saved(number))
+
+    def _rested(self, number: int) -> None:
+        self._send(self._machine.rested(number))
+
+    def _send(self, number: int | None) -> None:
+        if number is not None and not self._closed:
+            self._pending[number] = self._post.task(self._attempt(self.rows[number]))
+
+    def _cancel(self, number: int) -> None:
+        if (pending := self._pending.pop(number, None)) is not None:
+            pending.cancel()
+
+    async def _attempt(self, row: Row) -> None:
+        journal, number = self._journal, row.number
+        if self._post.crashes and (crash := self._post.crashes.pop(row.key, None)) is not None:
+            self._failed(crash._replace(arguments=row.arguments))
+            return
+        try:
+            kind, body = await self._deliver(row)
+            if not can_save(journal):
+                self._rest(number, STORED.max_delay_s)
+            elif kind in (DONE, UNMARKED):
+                del self._pending[number]
+                journal.change_apart(row_part(number), None)  # at the latest, the agenda's review saves it
+                self._remove(number)
+                if kind == UNMARKED:
+                    journal.save_later()
+            elif self._has_hook:
+                await self._post.call(self._address, MAX_TIMEOUT_S, REFUSED, row.key, kind, body)
+            else:
+                await self._set_aside(row, decode_answer(journal.codec, kind, body)[1])
+        except Exception as error:  # noqa: BLE001 -- whatever a receiver or the hook raises
+            self._failed(_after_failure(row, error))
+
+    async def _deliver(self, row: Row) -> Answer:
+        """A ticket proves something only if the object has its lease, and the row, when the attempt leaves."""
+        post, to, kind, body = self._post, row.to, TICKET, b""
+        doublings = min(row.attempts, 10) if row.error_type == CallTimeout.__name__ else 0
+        timeout_s = min(FIRST_TIMEOUT_S * 2**doublings, MAX_TIMEOUT_S)
+        again = to == self._address or row.number in self._forced
+        self._forced.discard(row.number)
+        while kind == TICKET and can_save(self._journal):
+            attempt = row.stream, row.number, *self._address, post.tickets.get(to, b""), again, row.arguments
+            kind, body = await post.call(to, timeout_s, row.method + DELIVER, *attempt)
+            if kind == TICKET:
+                post.keep_ticket(to, body)
+        if kind == BEGUN:
+            raise PartlyDone(
+                "the method has ended after a part of its changes was saved, and is not run again. Read the receiver's state, "
+                "then drop the message or retry it by its key; if the method can go on from there, mark it @idempotent"
+            )
+        return kind, body
+
+    def _failed(self, row: Row) -> None:
+        """`row` includes the failure."""
+        journal = self._journal
+        if can_save(journal) and self._is_stored(row.number):
+            before, self.rows[row.number] = self.rows[row.number], row
+            self._list(row.number)
+            # A long outage must not cost a write and a line of the log for each attempt.
+            if row.attempts.bit_count() == 1 or row.error_type != before.error_type:
+                journal.change_apart(row_part(row.number), encode(row))
+                if row.attempts > QUIET_FAILURES:
+                    journal.host.warn(
+                        f"cannot deliver its message {_named(row)} after {row.attempts} attempts, and keeps trying. Later ones "
+                        f"to that receiver wait; see `quorate outbox`. {row.error_type}: {row.error}"
+                    )
+        self._rest(row.number, STORED.delay_s(row.attempts))
+
+    def _rest(self, number: int, delay_s: float) -> None:
+        self._machine.failed(number)
+        self._pending[number] = self._journal.clock.call_later(delay_s, self._rested, number)
+
+    async def _set_aside(self, row: Row, error: Exception | None) -> None:
+        assert error is not None
+        row = self.rows[row.number] = _after_failure(row._replace(refused=True), error)
+        self._list(row.number)
+        self._machine.leave(row.number)
+        self._journal.host.warn(
+            f"keeps the refused message {_named(row)} until `quorate outbox` retries or drops it. To handle refusals, mark a "
+            f"method of the sender with @quorate.on_refused. {row.error_type}: {row.error}"
+        )
+        with suppress(QuorateError):  # the object starts again
+            await self._journal.save_apart({row_part(row.number): encode(row)})
+            del self._pending[row.number]
+            self._send(self._machine.remove(row.number))
+
+
+def _after_failure(row: Row, error: Exception) -> Row:
+    kind, text = type(error).__name__, exception_parts(error)[1]
+    if isinstance(error, RemoteError):
+        kind, text = error.type_name.rpartition(".")[2], error.text
+    elif isinstance(error, NotCallable) and error.reason == "no method":
+        text = f"the receiver has no public method {row.method!r}, or its node runs a release before 0.4.0"
+    text = text[:ERROR_CHARS].encode(errors="replace").decode()
+    return row._replace(attempts=row.attempts + 1, error_type=kind, error=text)
+
+
+def _named(row: Row) -> str:
+    return f"{row.method} to {describe(row.to)} ({row.key})"
