@@ -1,0 +1,123 @@
+"""Neither the end of a sender nor that of a receiver loses or doubles a message."""
+
+import pytest
+
+import quorate
+from tests.contract.stage import CLIENT, FIRST, KINDS, SECOND
+
+from .support import Typed, Untyped, refund, with_pair
+
+pytestmark = pytest.mark.long
+kinds, styles = pytest.mark.parametrize("kind", KINDS), pytest.mark.parametrize("style", [Typed, Untyped])
+singletons = pytest.mark.parametrize("kind", ["singleton", "partitioned"])
+
+
+async def delete(pair, one):
+    return await pair.sim.start(CLIENT, pair.sim.node(CLIENT).entities(one.cls).delete(one.key))
+
+
+@kinds
+@styles
+@with_pair()
+async def test_a_sender_that_has_retired_delivers_without_its_hooks_and_leaves_nothing(pair, kind, style):
+    pair.seen.broken.add(1)
+    await pair.call(pair.a, "send", pair.to, 1)
+    await pair.call(pair.a, "send_and_retire", pair.to, 2)
+    await pair.sim.run_for(2)
+    if kind != "entity":
+        with pytest.raises(quorate.NoProcess, match="retired"):
+            await pair.call(pair.a, "items")
+    assert len(await pair.operator("unsent")) == 2
+    pair.sim.kill(FIRST)
+    pair.seen.broken.clear()
+    assert await pair.items(pair.b, 20) == [1, 2]
+    assert not await pair.exists(pair.a)
+    assert pair.seen.starts.count(pair.a.key) == pair.seen.stops.count(pair.a.key) == 1
+
+
+@pytest.mark.parametrize("pause_s", [0, 2])
+@with_pair(state_version=2, upgrade=lambda self, old: 1 / 0)
+async def test_a_deleted_sender_starts_anew_and_keeps_the_order(pair, pause_s):
+    pair.seen.broken.add(1)
+    await pair.call(pair.a, "send", pair.back, "old")
+    await pair.call(pair.a, "send", pair.to, 1)
+    assert await pair.items(pair.a) == ["old"]
+    assert await delete(pair, pair.a)
+    await pair.sim.run_for(pause_s)
+    assert not await delete(pair, pair.a)
+    await pair.call(pair.a, "send", pair.to, 2)
+    pair.seen.broken.clear()
+    assert (await pair.items(pair.b, 10), await pair.items(pair.a)) == ([1, 2], [])
+
+
+@kinds
+@styles
+@with_pair()
+async def test_a_message_that_retires_its_receiver_is_not_repeated(pair, kind, style):
+    stage = pair.stage
+    await pair.sim.start(CLIENT, stage.singletons.move(stage.owned_as(pair.b), pair.sim.full(SECOND)))
+    await stage.until(lambda: stage.owner(pair.b) == SECOND)
+    await pair.call(pair.a, "send_by", pair.to, "receive_and_retire", 1)
+    await stage.until(lambda: pair.seen.tried, step_s=0.001)
+    pair.sim.kill(FIRST)
+    await pair.sim.run_for(25)
+    assert pair.seen.tried == [1] and await pair.operator("unsent") == []
+    assert not await pair.exists(pair.b) and pair.seen.starts.count(pair.b.key) == pair.seen.stops.count(
+        pair.b.key
+    )
+
+
+@with_pair(idle_after_s=0.2)
+async def test_an_idle_receiver_that_is_deleted_leaves_nothing(pair):
+    await pair.call(pair.a, "send", pair.to, 1)
+    await pair.stage.until(lambda: pair.b.key in pair.seen.stops)
+    assert await delete(pair, pair.b)
+    await pair.sim.run_for(10)
+    assert not await pair.exists(pair.b) and pair.seen.starts.count(pair.b.key) == 1
+
+
+@with_pair()
+async def test_a_new_message_begins_a_new_life_on_the_remains(pair):
+    pair.seen.broken.add(1)
+    await pair.call(pair.a, "send_and_retire", pair.to, 1)
+    await pair.sim.run_for(2)
+    await pair.call(pair.b, "send", pair.back, 2)
+    await pair.stage.until(lambda: 2 in pair.seen.tried, limit_s=1)
+    pair.seen.broken.clear()
+    assert (await pair.items(pair.a, 5), await pair.items(pair.b)) == ([2], [1])
+
+
+@with_pair(refund=refund)
+async def test_a_refusal_starts_an_entity_that_has_retired(pair):
+    pair.seen.unwanted.add(1)
+    await pair.call(pair.a, "send_and_retire", pair.to, 1)
+    await pair.stage.until(lambda: pair.seen.starts.count(pair.a.key) == 2)
+    assert await pair.items(pair.a) == ["back 1"]
+
+
+@singletons
+@with_pair()
+async def test_a_singleton_whose_messages_are_settled_frees_its_name_immediately(pair, kind):
+    await pair.call(pair.a, "send", pair.to, 1)
+    assert await pair.items(pair.b) == [1]
+    await pair.call(pair.b, "send_and_retire", pair.back)
+    assert await pair.items(pair.b, 0) == []
+
+
+@singletons
+@with_pair()
+async def test_a_singleton_retires_only_after_its_own_messages(pair, kind):
+    with pytest.raises(quorate.RemoteError, match="yet to handle its own message"):
+        await pair.call(pair.a, "send_and_retire", pair.back, 1)
+    await pair.call(pair.a, "send_by", pair.back, "receive_and_retire", 2)
+    await pair.sim.run_for(10)
+    assert pair.seen.tried == [2] and not await pair.exists(pair.a)
+
+
+@singletons
+@with_pair()
+async def test_the_removal_of_a_singleton_names_what_it_drops(pair, kind, caplog):
+    pair.seen.broken.add(1)
+    await pair.call(pair.a, "send", pair.to, 1)
+    await pair.sim.start(CLIENT, pair.stage.singletons.remove(pair.a.key))
+    await pair.stage.until(lambda: "removed with 1 unsent messages" in caplog.text)
