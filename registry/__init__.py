@@ -14,6 +14,7 @@ from .errors import (
     NameTaken,
     NotASingleton,
     NotLocal,
+    OutboxFull,
     OwnerExited,
     OwnerTimeout,
     OwnerUnreachable,
@@ -44,6 +45,8 @@ from .objects.only_one import only_one
 from .objects.singleton import Parked, Singleton, factory
 from .objects.stored_state import StoredState
 from .objects.versions import Versioned
+from .outbox.delivery import delivery_key
+from .outbox.refusals import Refused, on_refused
 from .records.job_statuses import JobStatus
 from .records.keys import MEMBERS, encode_name
 from .records.members import Labels, Where, decode_member
@@ -88,6 +91,7 @@ __all__ = [
     "Namespace",
     "NotASingleton",
     "NotLocal",
+    "OutboxFull",
     "Own",
     "OwnerExited",
     "OwnerTimeout",
@@ -95,6 +99,7 @@ __all__ = [
     "Page",
     "Parked",
     "PartlyDone",
+    "Refused",
     "Registered",
     "Registry",
     "RegistryError",
@@ -118,11 +123,13 @@ __all__ = [
     "commit",
     "cron",
     "decode_member",
+    "delivery_key",
     "encode_name",
     "every",
     "factory",
     "idempotent",
     "names_page",
+    "on_refused",
     "only_one",
     "state_store",
     "transaction",

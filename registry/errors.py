@@ -136,6 +136,10 @@ class TooManyKeys(SingletonError, Busy, CallError):
     """The object keeps as many keys of calls as its class allows, and none has expired. Nothing happened."""
 
 
+class OutboxFull(SingletonError, Busy):
+    """The outbox of the object has 10,000 unsent messages, or 16 MiB. `after_save` has added nothing."""
+
+
 class PartlyDone(SingletonError, CallError):
     """A call with a key has ended without a reply, after a part of its changes was saved. It is not run again."""
 

@@ -135,6 +135,26 @@ class Ref(Generic[S_co]):
         else:
             kernel.request(pid, Request(name, args, kwargs, None, (), trace))
 
+    def after_save(
+        self, method: Callable[Concatenate[S_co, P], object], /, *args: P.args, **kwargs: P.kwargs
+    ) -> None:
+        """In a `Durable`, save a message with the state, and have it delivered: `ref.after_save(Wallet.credit, 5)`.
+
+        If the sender's changes are undone, so is the message. Otherwise it is repeated until the method has returned, also after
+        the sender has retired. Messages of one sender to one receiver keep their order. A `Durable` saves the effect of each exactly
+        once. Other effects happen at least once: see `delivery_key`. A declared error is final: see `on_refused`.
+
+        A method of another `Durable` that has committed midway and failed waits for an operator, unless it is `@idempotent`.
+        `singletons.remove` deletes the outbox of a singleton with its state.
+
+        Raises `TypeError` for wrong arguments, and unless the ref is that of a singleton or an entity; `RuntimeError` outside of a
+        `Durable`; `EncodeError`, `TooLarge` (256 KiB) and `OutboxFull`.
+        """
+        raise TypeError(
+            f"after_save cannot store {self!r}, so nothing was sent. Use the ref from node.entity, node.singleton or "
+            "Ref.of(self), without once(); for any other process, use cast"
+        )
+
     def stream(
         self, method: Callable[Concatenate[S_co, P], AsyncIterator[R]], /, *args: P.args, **kwargs: P.kwargs
     ) -> ReplyStream[R]:

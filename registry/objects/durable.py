@@ -26,9 +26,14 @@ from quorate.registry.due.waker import WAKE
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import LOGGER
 from quorate.registry.models.schema import Schema
+from quorate.registry.outbox.delivery import Delivery
+from quorate.registry.outbox.mail import Mail, are_remains, has_mail
+from quorate.registry.outbox.methods import methods_for
+from quorate.registry.outbox.protocol import REFUSED
+from quorate.registry.outbox.refusals import hook_of
 from quorate.registry.routing.messages import DELETE, RECONCILE, REMINDER
 from quorate.registry.routing.once import ONCE
-from quorate.registry.states.owned import Pending
+from quorate.registry.states.remains import DORMANT, LEFT
 from quorate.registry.transactions.blocks import transaction
 from quorate.registry.transactions.callers import SavedCaller
 from quorate.registry.transactions.journal import EXCLUSIVE, Journal
@@ -86,7 +91,12 @@ class _Cell(InlineServerCell):
         server: Any = self.server
         if type(item) is Request or type(item) is SystemTask or server._quorate_journal is None:
             return super()._invoke(item)
-        return _saving_callback(server, partial(super()._invoke, item))
+        return None if server._quorate_dormant else _saving_callback(server, partial(super()._invoke, item))
+
+    def _run_terminate(self) -> Any:
+        server: Any = self.server
+        self._terminated |= server._quorate_dormant
+        return super()._run_terminate()
 
 
 class Durable(Singleton[Any], Generic[Model]):
@@ -149,6 +159,7 @@ class Durable(Singleton[Any], Generic[Model]):
     _quorate_journal: Journal | None = None
     _quorate_stored: StoredState | None = None
     _quorate_due: Agenda | None = None
+    _quorate_mail: Mail | None = None
     _quorate_kept: KeptReplies | None = None
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
@@ -168,6 +179,7 @@ class Durable(Singleton[Any], Generic[Model]):
             {name: _saving(method, own=name in (DELETE, RECONCILE)) for name, method in raw.items()}
             | {name + ONCE: _keyed(name, method) for name, method in raw.items() if name.isidentifier()}
             | {REMINDER: _remind, WAKE: _wake}
+            | methods_for(raw, hook_of(cls))
         )
 
     @property
@@ -201,6 +213,8 @@ class Durable(Singleton[Any], Generic[Model]):
 
     def _quorate_caller(self) -> From[Any]:
         caller, journal, kept = super()._quorate_caller(), self._quorate_loaded(), self._quorate_kept
+        if type(caller) is Delivery:
+            return caller
         call = None if kept is None else kept.call_of(journal.current())
         if call is not None and ONCE in caller._request.method:
             return KeyedCaller(caller, call, journal)
@@ -239,6 +253,8 @@ class Durable(Singleton[Any], Generic[Model]):
 
     async def _quorate_retire(self) -> None:
         self._quorate_host("retire")
+        if self._quorate_mail is not None:
+            await self._quorate_mail.before_retirement()
         await self._quorate_loaded().retire(super()._quorate_retire)
 
     def _quorate_retired(self) -> None:
@@ -248,6 +264,10 @@ class Durable(Singleton[Any], Generic[Model]):
     async def _quorate_take_over(self, state: object) -> None:
         takes_back = self._quorate_journal is not None and self._quorate_hands_over
         journal = await self._quorate_load()
+        if journal.parts.own_tables:
+            await self._quorate_load_mail(journal)
+        if self._quorate_dormant:
+            return
         has_reminders = reminder_rows.TABLE in journal.parts.own_tables
         shared = self._quorate_host().reminders(self.fence) if journal.typed or has_reminders else None
         adopted = await shared.all_of(journal.key) if shared is not None and journal.typed else ()
@@ -295,9 +315,34 @@ class Durable(Singleton[Any], Generic[Model]):
             self._quorate_reminders.stop()
         if self._quorate_due is not None:
             self._quorate_due = self._quorate_reminders = None
+        if self._quorate_mail is not None:
+            self._quorate_mail = None
+            keeper.keep_mail(None)
         if KeptReplies.any_in(journal):
             await self._quorate_keep_replies().load()
         return journal
+
+    async def _quorate_load_mail(self, journal: Journal) -> None:
+        """Go on with the outbox. On the remains of a state, stay dormant or begin a new life."""
+        remains = are_remains(journal.parts)
+        if remains and journal.parts.get(LEFT) == DORMANT and self._quorate_host().become_dormant():
+            vars(self).update(_quorate_dormant=True, _quorate_terminates=False, _quorate_hands_over=False)
+            wake = partial(self._quorate_cell.kernel.request, self.pid, Request(WAKE, (), {}, None))
+            self._quorate_need_mail().finish(wake)
+        elif journal.parts.get(LEFT):
+            version = {VERSION: b"%d" % self.state_version} if remains and self.state_version else {}
+            await journal.save_apart({LEFT: None, **version})
+        if has_mail(journal.parts):
+            await self._quorate_need_mail().sender.load()
+
+    def _quorate_need_mail(self) -> Mail:
+        if self._quorate_mail is None:
+            host, has_hook = self._quorate_host(), REFUSED in self._quorate_methods
+            self._quorate_mail = Mail(
+                self._quorate_loaded(), host.post(), self._quorate_agenda(), has_hook=has_hook
+            )
+            host.keep_mail(self._quorate_mail)
+        return self._quorate_mail
 
     def _quorate_agenda(self) -> Agenda:
         if self._quorate_due is None:
@@ -370,9 +415,6 @@ class Durable(Singleton[Any], Generic[Model]):
                 return LastSave(journal.codec.encode(versioned, limited=False))
             return Versioned(state, self.state_version)
         return state
-
-    def _quorate_erase(self) -> Pending[None]:
-        return self._quorate_loaded().owned.erase(self._quorate_host().key)
 
 
 class _Process:
@@ -459,8 +501,11 @@ async def _remind(server: Durable[Any], delivery: Due) -> None:
 
 
 @_saving
-def _wake(server: Durable[Any]) -> None:
+def _wake(server: Durable[Any]) -> object:
+    if server._quorate_dormant and not has_mail(server._quorate_loaded().parts):
+        return server._quorate_retire()
     server._quorate_agenda().review()
+    return None
 
 
 def _keyed(name: str, method: Method) -> Method:

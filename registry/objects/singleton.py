@@ -30,6 +30,7 @@ from quorate.core import (
     Exit,
     Exports,
     Factory,
+    From,
     GenServer,
     Process,
     ProcessControl,
@@ -47,9 +48,13 @@ from quorate.registry.due.reminder import Reminder, first_time
 from quorate.registry.due.state_reminders import StateReminders
 from quorate.registry.errors import NotASingleton
 from quorate.registry.logs import LOGGER
+from quorate.registry.outbox.delivery import Delivery, at_least_once
+from quorate.registry.outbox.mail import Mail
+from quorate.registry.outbox.post import Post
+from quorate.registry.outbox.protocol import DELIVER
 from quorate.registry.records.job_records import FUNCTION
 from quorate.registry.routing.messages import DELETE, MESSAGE, RECONCILE, REMINDER
-from quorate.registry.states.owned import Owned, Pending
+from quorate.registry.states.owned import Owned
 
 from .awaitables import Awaited, Done, WithModel
 from .children import Children
@@ -134,6 +139,13 @@ class HostServices(Protocol):
     async def not_retiring(self) -> None: ...
 
     def job_records(self) -> Records: ...
+
+    def post(self) -> Post: ...
+
+    def keep_mail(self, mail: Mail | None) -> None:
+        """The host closes it when it is replaced, or the object has stopped."""
+
+    def become_dormant(self) -> bool: ...
 
     def ref(self) -> Ref[Any]: ...
 
@@ -257,6 +269,7 @@ class Singleton(GenServer, Generic[State]):
     _quorate_keeper: HostServices | None = None
     _quorate_reminders: StateReminders | None = None
     _quorate_checkpoint_at: float | None = None
+    _quorate_dormant = False  # see `outbox/mail.py`
     _quorate_takes_over = False  # `take_over` is in progress
 
     def __init_subclass__(cls, *, name: str | None = None, **kwargs: Any) -> None:
@@ -295,6 +308,7 @@ class Singleton(GenServer, Generic[State]):
             RECONCILE: _reconcile,
             REMINDER: remind,
         }
+        own |= {name + DELIVER: at_least_once(one) for name, one in methods.items() if name.isidentifier()}
         cls._quorate_set_methods({**methods, **own})
 
     def take_over(self, state: State | None) -> Awaitable[None] | None:
@@ -571,9 +585,9 @@ class Singleton(GenServer, Generic[State]):
     def _quorate_retired(self) -> None:
         """Nothing may be saved any more."""
 
-    def _quorate_erase(self) -> Pending[None] | None:
-        """Begin to delete what an entity has in the state store."""
-        return None
+    def _quorate_caller(self) -> From[Any]:
+        caller = super()._quorate_caller()
+        return Delivery.instead_of(caller) or caller
 
     def _quorate_process(self) -> Process:
         work = self._quorate_work
@@ -751,6 +765,8 @@ async def _take_over(server: Singleton[Any], state: object, control: ProcessCont
     del server._quorate_takes_over
     if control.dependents is not None:
         control.dependents.used = bool(control.dependents)  # what has ended already was part of `take_over`
+    if server._quorate_dormant:
+        return
     tasks = Process(server._quorate_cell).tasks
     if type(server)._quorate_runs:
         await tasks.run(_run, server)

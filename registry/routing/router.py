@@ -135,6 +135,10 @@ class SingletonRef(Ref[S_co]):
                 self._proxy = self._proxy.router.proxy(self.name)
             return self._proxy.process.pid
 
+        def after_save(self, method, /, *args, **kwargs):
+            """See `Ref.after_save`."""
+            self._proxy.router.after_save((self.name, self.key), method, args, kwargs)
+
         def call(self, method, /, *args, **kwargs):
             """See `Ref.call` and `idempotent`."""
             if (gate := OUTPUT_GATE.get()) is not None:
@@ -585,6 +589,7 @@ class Router:
         self.transport = transport
         self._add_partition = add_partition
         self.find_local = find_local
+        self.after_save: Callable[..., None]  # its owner sets it, because the outbox needs the router
         self.local_arguments = LocalArguments(node.kernel)
         self.encoding = partial(Encoding, self.codec)
         self._proxies: dict[bytes, SingletonProxy] = {}

@@ -16,6 +16,8 @@ from quorate.core import (
     EncodeError,
     Exit,
     Factory,
+    NoProcess,
+    NotCallable,
     Pid,
     ProcessControl,
     QuorateError,
@@ -25,6 +27,7 @@ from quorate.core import (
 )
 from quorate.core.distribution.signals import LARGE_BYTES
 from quorate.core.goals import reachable
+from quorate.core.processes.refusals import NO_ENTITY
 from quorate.core.servers.generators import open_streams, retiring
 from quorate.core.servers.start import start_held
 from quorate.registry.errors import ClaimLost
@@ -32,7 +35,12 @@ from quorate.registry.objects.children import Children
 from quorate.registry.objects.reminders import Reminders
 from quorate.registry.objects.singleton import LastSave, Parked, Singleton, begin, gated
 from quorate.registry.objects.versions import marked, require_readable, version_of
+from quorate.registry.outbox.mail import Mail
+from quorate.registry.outbox.methods import suits_dormant
+from quorate.registry.outbox.post import Post
+from quorate.registry.outbox.rows import is_entity
 from quorate.registry.records.keys import decode_name
+from quorate.registry.routing.messages import DELETE
 from quorate.registry.states.owned import Owned, Pending
 
 from .job_keeper import JobKeeper
@@ -80,9 +88,11 @@ class Activation:
         "_retiring",
         "_returned",
         "control",
+        "dormant",
         "error",
         "fence",
         "key",
+        "mail",
         "record",
         "server",
         "shard",
@@ -98,6 +108,8 @@ class Activation:
         self.server: Singleton[Any] | None = None
         self.control: ProcessControl | None = None
         self.error: object = None
+        self.mail: Mail | None = None
+        self.dormant = False  # see `outbox/mail.py`
         self._acted = False  # see `used`
         self._children: Children | None = None
         self._jobs: JobKeeper | None = None
@@ -111,6 +123,10 @@ class Activation:
     @property
     def term(self) -> object:
         return decode_name(self.key or self.shard.lease.name)
+
+    @property
+    def is_entity(self) -> bool:
+        return is_entity((self.shard.lease.name, self.key))
 
     @property
     def log(self) -> SubjectLogger:
@@ -131,7 +147,8 @@ class Activation:
         """Whether it runs, has nothing to do, and has started nothing that goes on."""
         control = self.control
         idle = control is not None and control.at_rest and not control.dependents
-        return idle and self.stage is Stage.RUNNING and self._retiring is None
+        sends = self.mail is not None and bool(self.mail.sender.rows)
+        return idle and not sends and self.stage is Stage.RUNNING and self._retiring is None
 
     def step(self, event: Event) -> bool:
         """Pass an event to the state machine. Returns False if it comes too late."""
@@ -237,11 +254,31 @@ class Activation:
     # Messages and jobs
 
     def accept(self, message: Message) -> None:
-        if self.control is None or self._returned:
+        if self.dormant and not suits_dormant(message.request.method):
+            self._meet_dormant(message)
+        elif self.control is None or self._returned:
             self.returned(message)
         else:
             size_bytes = message.origin.size_bytes if message.origin.size_bytes >= LARGE_BYTES else 0
             self.shard.site.kernel.request(self.control.pid, message.give(self), size_bytes)
+
+    def _meet_dormant(self, message: Message) -> None:
+        if self._begins_life(message) or (self.is_entity and self.stage is Stage.DROPPED):
+            self.returned(message)
+            self.end("normal")
+            return
+        if not self.is_entity:
+            message.refuse(NoProcess(f"{self} has retired, so the call was not handled"))
+        elif message.request.method == DELETE:
+            message.reply(False)
+        else:
+            message.refuse(NotCallable(NO_ENTITY, reason="no entity"))
+        self.answered(message)
+
+    def _begins_life(self, message: Message) -> bool:
+        method = message.request.method
+        creates = self.is_entity and message.origin.creates and getattr(message.caller, "current", True)
+        return creates and method != DELETE and not suits_dormant(method)
 
     def returned(self, message: Message) -> None:
         """There is no process to handle this message."""
@@ -414,12 +451,19 @@ class Activation:
             failure = None if self.server is None else self.server._quorate_failure
             self.error = reason if self.stage is Stage.STARTING else failure
         self.step(Event.EXIT)
+        if self.mail is not None:
+            self._close_mail(self.mail)
         if self.server is not None and self.server._quorate_reminders is not None:
             self.server._quorate_reminders.stop()
         self.server = None  # which refers to it, so only the garbage collector could free both
         self.shard.gone(self)
         if self.control is not None:
             self.control.cell.drop_mailbox()
+
+    def _close_mail(self, mail: Mail) -> None:
+        spec = self.shard.site.directory.spec(self.key or self.shard.lease.name)
+        mail.close(removed=not self.is_entity and spec is None)
+        self.mail = None
 
     # What the object asks of its host (`HostServices`)
 
@@ -457,6 +501,25 @@ class Activation:
     def reminders(self, fence: int) -> Reminders:
         self._require(fence)
         return self.shard.reminders()
+
+    def post(self) -> Post:
+        return self.shard.site.post
+
+    def keep_mail(self, mail: Mail | None) -> None:
+        if self.mail is not None:
+            self.mail.close()
+        self.mail = mail
+
+    def remains(self) -> dict[bytes, bytes] | None:
+        return None if self.mail is None else self.mail.remains()
+
+    def become_dormant(self) -> bool:
+        """Its start has found the remains of a state. Returns False if a message waits that begins a new life."""
+        if self.dormant or not any(map(self._begins_life, self.unbegun())):
+            self.dormant = True
+            for message in sorted(self.take_unbegun(), key=lambda message: message.number):
+                self.accept(message)
+        return self.dormant
 
     def ref(self) -> Ref[Any]:
         return self.shard.site.ref(self.shard.lease.name, self.key)

@@ -148,15 +148,19 @@ class OnDemand(Keys):
         assert isinstance(states, StatesByKey)
         await states.delete(activation.key, activation.fence)
         activation.deleted()
-        await self._erase_stored(activation.key)
+        await self._erase_stored(activation.key, activation.remains())
 
-    async def _erase_stored(self, key: bytes) -> bool:
+    async def _erase_stored(self, key: bytes, kept: dict[bytes, bytes] | None = None) -> bool:
         """Delete the stored state and the reminders of a key. Returns whether it had a stored state.
 
         Reminders go last: if the node dies in between, one that makes the entity retire does so again.
         """
         shard, found = self.shard, list[bool]()
-        erased = shard.stored().erase(key, partial(found.append, True)) if shard.may_have_stored() else None
+        erased = (
+            shard.stored().erase(key, partial(found.append, True), kept=kept)
+            if shard.may_have_stored()
+            else None
+        )
         for pending in (erased, shard.reminders().cancel(key, None)):
             if pending is not None:
                 await pending.result()

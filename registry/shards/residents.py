@@ -152,7 +152,7 @@ class Residents(Keys):
         assert isinstance(shard.states, StatesByKey)
         self._forget_failures(key)
         await shard.states.delete(key, spec.revision)
-        erased = shard.stored().erase(key) if shard.may_have_stored() else None
+        erased = shard.stored().erase(key, kept={}) if shard.may_have_stored() else None
         for pending in (erased, shard.reminders().cancel(key, None)):
             if pending is not None:
                 await pending.result()

@@ -482,7 +482,7 @@ class Shard:
             return None
         self.used = True
         one = self.keys.called(key, self.active.get(key)) if key else self.active.get(key)
-        return None if one is None else one.control
+        return None if one is None or one.dormant else one.control
 
     def deliver(self, key: bytes, request: Request, origin: Origin = LIBRARY) -> None:
         """Pass on a message. Its caller gets the reply, or is among those of `take_unbegun`."""
@@ -778,7 +778,14 @@ class Shard:
         return self.keys.exists(one)
 
     async def erase(self, one: Activation) -> None:
-        await self.keys.erase(one)
+        """A singleton that leaves remains starts again, dormant, and retires once more when they are gone."""
+        if one.is_entity or not (kept := one.remains()):
+            await self.keys.erase(one)
+            return
+        one.deleted()
+        for pending in (self.stored().erase(one.key, kept=kept), self.reminders().cancel(one.key, None)):
+            if pending is not None:
+                await pending.result()
 
     def end_retired(self, one: Activation) -> None:
         one.end(self.policy.retired_reason)

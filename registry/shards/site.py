@@ -15,6 +15,7 @@ from quorate.registry.logs import log_about
 from quorate.registry.objects.children import Children
 from quorate.registry.objects.singleton import Singleton, state_types
 from quorate.registry.objects.versions import Versioned
+from quorate.registry.outbox.post import Post
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.job_watch import JobWatch
 from quorate.registry.records.keys import decode_name
@@ -72,6 +73,7 @@ class Site:
         self.drains: list[Deadline] = []  # of the drains in progress, which add and remove them
         self.pid = transport.pid
         self.ref = ref
+        self.post = Post(node, store, ref, transport.task)
         self.starts = Backlog(self.clock, STARTS_AT_ONCE)
         self.wakes = wakes_of_node(self.clock, self.starts)
         self.stops = Backlog(self.clock)

@@ -8,6 +8,7 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 
 from quorate.consensus import Store, StoreError
@@ -18,7 +19,9 @@ from quorate.registry.errors import RegistryError
 from quorate.registry.logs import log_about
 from quorate.registry.names.registration import Name
 from quorate.registry.objects.singleton import Singleton
+from quorate.registry.outbox.entrance import Entrance
 from quorate.registry.placement.controller import Controller
+from quorate.registry.placement.identities import identity_of
 from quorate.registry.placement.wants import Wants
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.eras import Eras
@@ -71,6 +74,7 @@ class Parts:
             Site(node, store, directory, renames, transport, config, self._ref, states), Parking(disk)
         )
         self.router = Router(node, directory, transport, self.wants.add_partition, self.host.find_local)
+        self.router.after_save = Entrance(node.kernel, directory, partial(identity_of, store)).after_save
         self.sweeper = Sweeper(self.host.site.stores)
         self._dropped_jobs = DroppedJobs(self.host.site)
         self.catalog = Catalog(self.host.site, self.host.shards)

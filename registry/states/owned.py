@@ -61,8 +61,9 @@ from .checked import Adapted, CheckedStore, checked, save_all_of
 from .coordination import REMINDERS, CoordinationStates
 from .hints import DUE, FLUSH, FLUSHED, FRONT, Front, Watcher
 from .key_index import KeyIndex, indexed_keys
-from .port import Changes, Erasure, Fence, SaveAll, StateStore, StateWrite
+from .port import Changes, Fence, SaveAll, StateStore, StateWrite
 from .records import Stored, fence_in
+from .remains import deletion, only_remains
 from .setting import Place, StatesSetting
 from .tenancy import Tenancy
 from .voters import VoterStates
@@ -316,14 +317,20 @@ class Owned:
 
         return self.run(attempt, patience_s=LOAD_S)
 
-    def erase(self, key: bytes, found: Callable[[], object] = lambda: None) -> Pending[None]:
-        """Delete a state. `found` is called if there is one."""
+    def erase(
+        self,
+        key: bytes,
+        found: Callable[[], object] = lambda: None,
+        *,
+        kept: Mapping[bytes, bytes] | None = None,
+    ) -> Pending[None]:
+        """Delete a state, except for what is `kept` (see `deletion`). `found` is called if there is one."""
 
         async def attempt() -> None:
             token, parts = await self._load(key)
-            if parts:
+            if parts and not only_remains(parts):
                 found()
-            await self._save(key, token, Erasure(dict.fromkeys(parts)))
+            await self._save(key, token, deletion(parts, kept, self._stores.clock.wall()))
 
         return self.run(attempt)
 
