@@ -5,7 +5,7 @@ one. So it arrives as an instance of both. If it is exported explicitly, or by a
 """
 
 from functools import lru_cache
-from typing import Any
+from typing import Any, cast
 
 from quorate.core.errors import RemoteError
 
@@ -32,7 +32,7 @@ class AlsoRemote(RemoteError):
 def also_remote(kind: type[Exception]) -> type[Exception]:
     """A subclass of `kind` and `RemoteError` with the name of `kind`. If it allows none, `kind` itself."""
     members = {"__module__": kind.__module__, "__qualname__": kind.__qualname__, "__doc__": kind.__doc__}
-    bases: tuple[type, ...] = kind, AlsoRemote
+    bases: tuple[Any, ...] = cast(Any, kind), AlsoRemote
     try:
         return type(kind.__name__, bases, members)
     except Exception:  # noqa: BLE001 -- the user's __init_subclass__ may raise anything
