@@ -19,7 +19,6 @@ from quorate.core.goals import reachable
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.servers.replies import for_the_caller
 from quorate.registry.records.keys import decode_name
-from quorate.registry.states.owned import Owned
 from quorate.registry.transactions.messages import Unsaved
 
 from .reminder import ATTEMPTS, Following, Reminder
@@ -159,7 +158,7 @@ class Deliveries:
 
     def __init__(
         self,
-        owned: Owned,
+        name: bytes,
         clock: Clock,
         backlog: Backlog,
         deliver: Callable[[Due], None],
@@ -167,10 +166,11 @@ class Deliveries:
         moves: Callable[[], bool],
     ) -> None:
         self.log = log  # for records about an entity
-        self._owned = owned
+        self._name = name  # of the shard
         self._clock = clock
         self._deliver = deliver
         self._moves = moves
+        self._stopped = False
         self._places: dict[Reminder, Place] = {}
         self._timetable = Timetable(clock, backlog, UNDER_WAY, self._send)
 
@@ -184,6 +184,7 @@ class Deliveries:
         self._timetable.remove(reminder)
 
     def stop(self) -> None:
+        self._stopped = True
         self._timetable.clear()
 
     def is_current(self, reminder: Reminder) -> bool:
@@ -227,11 +228,11 @@ class Deliveries:
         )
 
     def _term(self, key: bytes) -> object:
-        return decode_name(key or self._owned.name)
+        return decode_name(key or self._name)
 
     def _schedule(self, reminder: Reminder) -> None:
         reminder.sent = False
-        if self._owned.lasts():
+        if not self._stopped:
             self._timetable.add(reminder)
 
     def _send(self, reminder: Reminder) -> None:

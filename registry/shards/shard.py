@@ -816,7 +816,7 @@ class Shard:
         """Those of earlier owners are delivered from the first call on."""
         if self._reminders is None:
             deliveries = Deliveries(
-                self.stored(), self.site.clock, self.site.starts, self._remind, self.log, self._moves
+                self.lease.name, self.site.clock, self.site.starts, self._remind, self.log, self._moves
             )
             self._reminders = Reminders(self.stored(), self.site.clock, deliveries)
             if self.site.stores.has_reminders(self.lease.name):

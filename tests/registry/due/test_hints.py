@@ -237,6 +237,7 @@ def test_a_new_cluster_delivers_the_reminders_of_a_database_in_the_first_format(
 
     async def main():
         async with alone(database) as sim:
+            await sim.node("n1").ready()
             await sim.node("n1").singletons.accept_state_store()
             sim.jump("n1", 2 * 86_400)
             await bell(sim, "x").call(Bell.ring, "x")

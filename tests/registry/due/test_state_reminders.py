@@ -5,6 +5,7 @@ from datetime import UTC, datetime
 
 import pytest
 
+from quorate import transaction
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.due.reminder import ATTEMPTS
 from quorate.registry.due.rows import decode_row, part_of
@@ -242,3 +243,63 @@ def test_a_forgotten_await_is_logged_in_a_class_without_a_model(caplog):
 
     simulate(main)
     assert caplog.text.count("await self.set_reminder(") == 1
+
+
+def test_a_reminder_that_retires_its_entity_leaves_nothing():
+    async def main():
+        async with cluster(Bell, states=database, nodes=2) as sim:
+            ref = await find(sim, Bell, entity=True)
+            await ref.call(Bell.set, "ring", "never", after_s=5)
+            await ref.call(Bell.set, "finish", every_s=0.5)
+            await sim.run_for(12)
+
+    database = Database()
+    simulate(main)
+    assert (seen.rang, seen.starts) == ([], ["x"]) and database.is_empty()
+
+
+def test_a_reminder_waits_for_a_version_that_has_its_method(caplog):
+    class Renamed(Bell, name="bell"):
+        ring = None
+
+    async def main():
+        async with alone() as sim:
+            await (await find(sim, Bell, entity=True)).call(Bell.set, "ring", "a", after_s=1)
+            for kind in (Renamed, Bell):
+                await deploy(sim, kind)
+                await sim.run_for(10)
+
+    simulate(main)
+    assert seen.rang == ["a"] and caplog.text.count("there is no such public method") == 1
+
+
+def test_run_sets_reminders_only_inside_a_transaction():
+    class Running(Bell, name="running"):
+        async def run(self):
+            with pytest.raises(RuntimeError, match=r"quorate\.transaction"):
+                self.set_reminder(self.ring, "outside", after_s=0)
+            async with transaction():
+                await asyncio.gather(*(self.set_reminder(self.ring, note, after_s=0) for note in "ab"))
+
+    async def main():
+        async with alone(Running) as sim:
+            await find(sim, Running, entity=False)
+            await sim.run_for(3)
+
+    simulate(main)
+    assert sorted(seen.rang) == ["a", "b"]
+
+
+def test_a_reminder_that_is_cancelled_while_it_waits_in_the_mailbox_is_not_delivered():
+    class Busy(Bell, name="busy"):
+        async def work(self):
+            await asyncio.sleep(1)
+
+    async def main():
+        async with alone(Busy) as sim:
+            ref = await find(sim, Busy, entity=True)
+            await ref.call(Bell.set, "ring", "a", after_s=0.5)
+            assert await asyncio.gather(ref.call(Busy.work), ref.call(Bell.cancel, "ring")) == [None, None]
+            assert await ref.call(Bell.look) == ([], [])
+
+    simulate(main)

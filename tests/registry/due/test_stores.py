@@ -1,4 +1,4 @@
-"""Hints on each built-in state store, with a real node."""
+"""Hints on the built-in state stores other than the default, with a real node."""
 
 import asyncio
 import time
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.long
 DAY_S = 86_400
 
 
-@pytest.mark.parametrize("kind", [None, "voters", "sqlite", "redis", "postgres"])
+@pytest.mark.parametrize("kind", ["voters", "sqlite", "redis", "postgres"])
 def test_a_reminder_comes_back_from_its_page_after_a_restart_without_a_call(kind, monkeypatch):
     class Heard(Bell, name="bell"):
         def ring(self, note):
@@ -35,7 +35,7 @@ def test_a_reminder_comes_back_from_its_page_after_a_restart_without_a_call(kind
     @asynccontextmanager
     async def running():
         settings = {"cookie": COOKIE, "states": states, "exports": [Heard], "tune_gc": False}
-        async with Node(name, voters=[name], data_dir=folder / "node", **settings) as node:
+        async with Node(name, voters=[name], data_dir=folder / "node", preset="local", **settings) as node:
             await node.ready(timeout_s=60)
             yield node
 
@@ -54,5 +54,5 @@ def test_a_reminder_comes_back_from_its_page_after_a_restart_without_a_call(kind
     monkeypatch.setattr(pages, "FAR_LIMIT", 0)
     monkeypatch.setattr(waker, "TIDY_S", 0.01)
     with servers.folder() as folder, ExitStack() as stack:
-        states = kind if kind in (None, "voters") else start(kind, folder, stack)
+        states = kind if kind == "voters" else start(kind, folder, stack)
         run(main())
