@@ -13,12 +13,13 @@ import typer
 
 from . import calls, evidence, report
 from .harness import TURN_LIMIT_MS, Result, Row, measure
-from .rows import failover, messages, names, pools, scale, simulation, sql, writes
+from .rows import failover, messages, models, names, pools, scale, simulation, sql, writes
 from .site import TINY, Size
 
 ROW_LIMIT_S = 300.0
 GROUPS: dict[str, Callable[[], list[Row]]] = {
     "writes": writes.rows,
+    "models": models.rows,
     "names": names.rows,
     "remote": messages.remote_rows,
     "local": messages.local_rows,

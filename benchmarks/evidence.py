@@ -43,6 +43,7 @@ LINES = (
     Line("durable-one", "Raft", ONE),
     Line("postgres-writes", "PostgreSQL", MANY, headline=True),
     Line("postgres-writes-one", "PostgreSQL", ONE, headline=True),
+    Line("transfers", "PostgreSQL", "Transfers by `after_save`, 64 clients"),
     Line("sqlite-writes", "SQLite", MANY, headline=True),
     Line("sqlite-writes-one", "SQLite", ONE, headline=True),
     Line("many-entities", "Raft", "`Durable` writes among 100,000 entities"),

@@ -115,13 +115,20 @@ async def _sqlite(site: Site) -> str:
     return f"sqlite://{site.folder()}/store.db"
 
 
-async def _durable_without_voters(site: Site, store: Callable[[Site], Awaitable[str]], clients: int) -> Round:
+async def without_voters(
+    site: Site, store: Callable[[Site], Awaitable[str]], exports: Sequence[type]
+) -> list[Worker]:
+    """Start three nodes on a database, and open the accounts."""
     url = await site.shared(store)
-    nodes = [await site.node([Account], store=url) for _ in range(3)]
+    nodes = [await site.node(exports, store=url) for _ in range(3)]
     for node in nodes:
         await node.run(know_members, len(nodes))
     await nodes[0].run(open_accounts, 0, ENTITIES)
-    return writers(site, nodes, clients)
+    return nodes
+
+
+async def _durable_without_voters(site: Site, store: Callable[[Site], Awaitable[str]], clients: int) -> Round:
+    return writers(site, await without_voters(site, store, [Account]), clients)
 
 
 async def _sqlite_updates(site: Site) -> Round:
