@@ -220,7 +220,7 @@ class Home(Shard):
 
     name, fence, now_s, clock, waiting, keys = KEY, FENCE, 0.0, None, {}, Keys(None)
     is_open = over = _quiescing = _jobs_held = False
-    _change = _on_end = None
+    _change = _on_end = _waker = None
     lease = site = kernel = pacer = states = property(lambda self: self)
 
     def __init__(self, *, alone: bool) -> None:
