@@ -113,6 +113,10 @@ class Waker:
         self._put(key, due, certain=True)
         self._tidy_later()
 
+    def is_due(self, key: bytes) -> bool:
+        wake = self._wakes.get(key)
+        return wake is not None and wake.left_s(self._clock.wall()) <= 0
+
     def gone(self, key: bytes) -> None:
         """An object has stopped, and its timers with it."""
         wake = self._wakes.get(key)

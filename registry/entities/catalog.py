@@ -3,6 +3,7 @@
 An entity exists while it runs, or has a checkpoint, a stored state or a reminder. Only the owner of a partition knows which ones run.
 For a partition without an owner, any node with the right state store can answer. `coverage.py` asks.
 Only the owner may trust its copy of the store, because nobody else writes the records of its partition.
+The outbox that a deleted entity has left does not count. But a listing tells it from a state only by what the owner knows.
 
 The stores order keys in different ways. So a page has the lowest keys after a given one, and each page reads all keys of its partition.
 Up to some five million entities of a class, one page is enough for each partition.
@@ -18,6 +19,7 @@ from quorate.core import RemoteError, Request, exception_parts, slices, timeout,
 from quorate.registry.due import rows
 from quorate.registry.due.reminder import Reminder
 from quorate.registry.errors import SingletonError, StateUnavailable
+from quorate.registry.models.layout import ORDERS
 from quorate.registry.objects.durable import Durable
 from quorate.registry.records.keys import (
     OWNERS,
@@ -30,18 +32,20 @@ from quorate.registry.records.keys import (
 )
 from quorate.registry.records.singleton_records import decode_owner
 from quorate.registry.shards.by_key import state_in
-from quorate.registry.shards.lifecycle import MAY_SAVE
+from quorate.registry.shards.lifecycle import MAY_SAVE, Stage
 from quorate.registry.shards.merges import waits_for
 from quorate.registry.shards.shard import Shard
 from quorate.registry.shards.site import Site
 from quorate.registry.states.owned import LOAD_S, reminders_of
 from quorate.registry.states.records import Stored
+from quorate.registry.states.remains import only_remains
 from quorate.registry.transactions.parts import VERSION
 
 SERVICE = "quorate.entities"
 ANSWER_S = 60.0  # after which a node stops working on the question of another one
 PAGE_KEYS, PAGE_BYTES = 5000, 1024 * 1024
 AT_ONCE = 250  # records that one turn of the loop looks at, for each partition that is being read
+DOUBTS_LIMIT = 32  # states that are read for one page, because they may be those of deleted entities
 PART_BYTES = 32  # added to the size of each part that is shown, which also limits their number
 
 
@@ -68,8 +72,9 @@ class Look(NamedTuple):
     parts: Sequence[bytes]
     omitted: int
     version: int
-    reminders: Sequence[Sequence[Any]]  # name, method, due, every_s, tries
+    reminders: Sequence[Sequence[Any]]  # name, method, due, every_s, tries, error
     problem: str
+    dicts: Sequence[bytes] = ()  # the names of such fields of a model, because an empty one has no parts
 
 
 class Lowest:
@@ -158,7 +163,7 @@ class Catalog:
         await self._add_checkpoints(name, found)
         problem = await self._read_states(name, shard, add_states)
         await self._add_running(shard, found)
-        keys = found.page()
+        keys = found.page() if shard is None else await self._without_deleted(name, shard, found.page())
         running = 0 if shard is None else sum(_fence_of(shard, key) > 0 for key in shard.active.keys() & keys)
         return KeyPage([] if counts else keys, len(keys), running, found.last, problem)
 
@@ -174,10 +179,10 @@ class Catalog:
         checkpoint = state_in(await self.site.store.get(entity_key(name, key)))
         problem = await self._read_states(name, shard, load)
         own = await _reminders_of(key, parts, await self._reminders(name, shard))
-        reminders = [[one.title, one.method, one.due, one.every_s, one.tries] for one in own]
+        reminders = [[one.title, one.method, one.due, one.every_s, one.tries, one.error] for one in own]
         fence = 0 if shard is None else _fence_of(shard, key)
-        exists = bool(fence or checkpoint or parts or reminders)
-        shown, omitted = await _users_parts(parts, limit_bytes)
+        exists = bool(fence or checkpoint or (parts and not only_remains(parts)) or reminders)
+        shown, omitted, dicts = await _users_parts(parts, limit_bytes)
         if checkpoint is not None and len(checkpoint) > limit_bytes:
             checkpoint, omitted = None, omitted + 1
         owner, version = self.site.directory.owners.get(name), int(parts.get(VERSION, 0))
@@ -191,6 +196,7 @@ class Catalog:
             version,
             reminders,
             problem,
+            [] if omitted else dicts,
         )
 
     # The sources
@@ -211,6 +217,27 @@ class Catalog:
         if shard is not None:
             async for some in slices(list(shard.active), AT_ONCE):
                 found.add([key for key in some if _fence_of(shard, key)])
+
+    async def _without_deleted(self, name: bytes, shard: Shard, keys: list[bytes]) -> list[bytes]:
+        """Leave out the keys that have only remains. Such an entity is dormant, or due to become so."""
+        deleted, doubtful = set[bytes](), list[bytes]()
+        async for some in slices(keys, 4 * AT_ONCE):
+            for key in some:
+                if (one := shard.active.get(key)) is not None and one.dormant:
+                    deleted.add(key)
+                elif (one is None or one.stage is not Stage.RUNNING) and shard.is_due(key):
+                    doubtful.append(key)
+
+        async def read() -> bool:
+            for key in doubtful[:DOUBTS_LIMIT]:
+                parts = await self._stores.states.load(name, key)
+                if only_remains(parts):
+                    deleted.add(key)
+            return True
+
+        if doubtful:
+            await self._read_states(name, shard, read)
+        return [key for key in keys if key not in deleted]
 
     async def _reminders(self, name: bytes, shard: Shard | None) -> dict[bytes, bytes]:
         if shard is not None and not self._stores.has_reminders(name):
@@ -267,7 +294,7 @@ class Catalog:
 def _fence_of(shard: Shard, key: bytes) -> int:
     """The fence of an entity that runs, or 0."""
     one = shard.active.get(key)
-    return one.fence if one is not None and one.stage in MAY_SAVE else 0
+    return one.fence if one is not None and one.stage in MAY_SAVE and not one.dormant else 0
 
 
 async def _reminders_of(
@@ -288,17 +315,20 @@ async def _reminders_of(
     return list(found.values())
 
 
-async def _users_parts(parts: Mapping[bytes, bytes], room_bytes: int) -> tuple[list[bytes], int]:
-    """The names and values of the parts that fit, and the number of the others."""
+async def _users_parts(parts: Mapping[bytes, bytes], room_bytes: int) -> tuple[list[bytes], int, list[bytes]]:
+    """The names and values of the parts that fit, the number of the others, and `Look.dicts`."""
+    dicts: list[bytes] = []
     shown: list[bytes] = []
     omitted = 0
     async for some in slices(parts.items(), 10 * AT_ONCE):
         for part, value in some:
             if part.startswith(b"\0"):
+                if part.startswith(order := ORDERS + b"\0"):
+                    dicts.append(part.removeprefix(order))
                 continue
             if (size_bytes := len(part) + len(value) + PART_BYTES) <= room_bytes:
                 shown += part, value
                 room_bytes -= size_bytes
             else:
                 omitted += 1
-    return shown, omitted
+    return shown, omitted, dicts

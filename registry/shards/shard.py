@@ -804,6 +804,10 @@ class Shard:
             )
         return self._stored
 
+    def is_due(self, key: bytes) -> bool:
+        """Whether the time of an object's hint has come."""
+        return self._waker is not None and self._waker.is_due(key)
+
     def _watcher(self) -> Waker:
         if self._waker is None:
             site = self.site
