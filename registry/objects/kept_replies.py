@@ -23,6 +23,7 @@ from quorate.core.values.pid import NO_REPLY
 from quorate.registry.routing.messages import encode_failure
 from quorate.registry.routing.once import BEGUN, DIGEST_BYTES, FORGOTTEN, FULL, REUSED
 from quorate.registry.states.buckets import REPLY
+from quorate.registry.transactions.callers import undo_for
 from quorate.registry.transactions.journal import Journal
 from quorate.registry.transactions.parts import AT_ONCE
 from quorate.registry.transactions.transaction_machine import Phase, Transaction
@@ -65,6 +66,7 @@ class KeyedCaller(From[Any]):
     def fail(self, error: Exception) -> None:
         told = as_raised_in_caller(CallerError(error).error)  # raises `TypeError` for any other value
         if self.waiting:
+            undo_for(self._journal, self._call.message, error)
             self._answer(encode_failure(self._journal.codec, told))
 
     def _answer(self, answer: Answer | None) -> None:

@@ -44,6 +44,7 @@ class SavedCaller(From[Any]):
     def fail(self, error: Exception) -> None:
         CallerError(error)  # raises `TypeError` for any other value
         if self.waiting and (journal := self._journal()) is not None:
+            undo_for(journal, self._message, error)
             self._hold(journal, partial(super().fail, error))
 
     def _hold(self, journal: Journal, answer: Callable[[], None]) -> None:
@@ -51,7 +52,7 @@ class SavedCaller(From[Any]):
         one = journal.current() or machine.background
         journal.collect(one)
         self._held = True
-        if not journal.typed and one is machine.background and one not in machine.unsaved and not one.depends:
+        if not journal.typed and one not in machine.unsaved and not machine.depends(one):
             journal.when_written(lambda error: error or answer())
             return
         journal.after_commit(answer)
@@ -64,6 +65,13 @@ class SavedCaller(From[Any]):
 
     def _let_go(self) -> None:
         self._held = False
+
+
+def undo_for(journal: Journal, message: Transaction | None, error: Exception) -> None:
+    """With a model, a message that fails its own caller is undone, as if it had raised the error."""
+    journal.view.detached(error)
+    if message is not None and message is journal.writer():
+        journal.undo(message)
 
 
 def _write_if_unsaved(journal: Journal, one: Transaction) -> None:

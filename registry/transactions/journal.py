@@ -193,8 +193,7 @@ class Journal:
         one, retires = self.current() or self.machine.background, self.machine.life is not Life.LIVING
         if self.typed:
             self.collect(one)
-        one.depends = not self.typed
-        self.write(one)
+        self._write_all(one)
         await self.written()
         if retires:
             await self.host.not_retiring()
@@ -227,7 +226,7 @@ class Journal:
         if midway and self.host.alive():  # the changes of a message belong together
             self.save_later()
         else:
-            self.write(self.machine.background)
+            self._write_all(self.machine.background)
 
     # The steps of a transaction, for `messages.py`
 
@@ -285,10 +284,15 @@ class Journal:
         if self._timer is not None and not machine.unsaved:
             self._timer.cancel()
             self._timer = None
-        if self._next_write is not None and not machine.unsaved:
+        if self._next_write is not None:
             self._next_write.set()
             self._next_write = None
         self._carry_out(write)
+
+    def _write_all(self, one: Transaction) -> None:
+        if not self.typed:
+            self.machine.read(one, None)
+        self.write(one)
 
     def undo(self, one: Transaction, since: Savepoint | None = None) -> None:
         """Take its work back. It stays open."""
@@ -322,11 +326,12 @@ class Journal:
         except BaseException:
             if self.typed:
                 self.undo(one)
+            self.save_later()
             raise
         finally:
             self.machine.settle(one)
             self.end(one)
-        self.write(self.machine.background)
+        self._write_all(self.machine.background)
         self.closed = True
 
     # Writes
@@ -370,16 +375,17 @@ class Journal:
             raise error
 
     async def write_when_whole(self, one: Transaction) -> None:
-        """Like `write`, but without a model, a message that is midway decides when."""
-        machine = self.machine
-        if self.typed or not machine.is_midway(EXCLUSIVE):
-            self.write(one)
-            return
-        for each in machine.unsaved:
-            each.depends = True
-        self.save_later()
-        self._next_write = self._next_write or Event()
-        await self._next_write.wait()
+        """Like `write`. Without a model, all unsaved changes go along, so a message that is midway decides when."""
+        machine, sign = self.machine, Transaction(Kind.ENDLESS)
+        while not self.typed and (midway := [each for each in machine.unsaved if each.kind is EXCLUSIVE]):
+            machine.read(sign, None)
+            machine.read(midway[0], None)
+            self.save_later()
+            self._next_write = self._next_write or Event()
+            await self._next_write.wait()
+            if not machine.depends(sign):
+                return
+        self._write_all(one)
 
     # Retirement
 

@@ -61,6 +61,7 @@ async def handle(
         if one.phase is Phase.WAITING:
             _refuse_cycle(journal)
             await journal.turn(one)
+            await journal.require_kept(one)
         try:
             result = await work()
         except Exit:
@@ -197,9 +198,7 @@ def _after_error(
     journal.abort(one)
     if declared:
         return error
-    goes_on = (
-        journal.typed and contained and journal.machine.failure is None and one.phase is not Phase.WAITING
-    )
+    goes_on = journal.typed and contained and journal.machine.failure is None and journal.owned.lasts()
     if not (goes_on and isinstance(error, Exception)):
         return None
     journal.host.failed(error)
@@ -258,7 +257,7 @@ class StreamCommits:
             await journal.require_kept(one)
         if self._life and parts.get(LIFE) is None and self._has_content():
             journal.change_apart(LIFE, self._life)
-            self._waits = one.depends = True  # a life that a crash has lost would look like a deletion
+            self._waits = True  # a life that a crash has lost would look like a deletion
         if self._waits:
             await journal.write_when_whole(one)
             await journal.written()

@@ -5,7 +5,7 @@ Writes end in order, and several may be under way. An effect or a reply waits fo
 
 In a class with a model, transactions are *isolated*: only the one that has the *turn* changes the user's state, and others read
 what is committed. In a class without, all code sees all changes. A transaction that has used an unsaved change of another
-*depends* on it, so its commit saves everything.
+*depends* on it, so its commit saves the work of both.
 
 * No effect leaves before the store has the changes that precede it, and none leaves after an undo.
 * A commit that depends on nothing has no change of another message.
@@ -45,6 +45,7 @@ class Work:
     names: set[bytes] = field(default_factory=set)  # of their values and tables
     effects: list[Effect] = field(default_factory=list)
     undos: list[Effect] = field(default_factory=list)
+    users: dict["Transaction", None] = field(default_factory=dict)  # that depend on it
 
 
 @dataclass(eq=False, slots=True)
@@ -54,7 +55,6 @@ class Transaction:
     kind: Kind
     serves: tuple["Transaction", ...] = ()  # reentrant calls whose work it does
     phase: Phase = Phase.OPEN
-    depends: bool = False
     undoable: bool = True  # no other transaction has overwritten or saved its changes
     edits: int = 0  # since its last commit, other than marks
     before_write: Effect | None = None  # called if changes for it are saved before it is over
@@ -138,26 +138,30 @@ class TransactionMachine:
             self.turns = self.turns[:at] + self.turns[at + 1 :]
             if self.turns and not at:
                 self.turns[0].phase = Phase.OPEN
+                self._drops |= self.life is not Life.LIVING
                 return self.turns[0]
         return None
 
     # Changes
 
     def read(self, one: Transaction, name: bytes | None) -> None:
-        """It reads a value or a table without isolation. None: it lists the names."""
+        """It reads a value or a table without isolation. None: all of them."""
         for other, work in self.unsaved.items():
             if other is not one and (name is None or name in work.names):
-                one.depends = True
+                work.users[one] = None
+
+    def depends(self, one: Transaction) -> bool:
+        return any(one in work.users for work in self.unsaved.values())
 
     def change(self, one: Transaction, part: bytes, data: bytes | None) -> None:
         if self.life is not Life.LIVING and one not in self._retirers:
             self._drops = True
         before, name = self.parts.set(part, data), table_and_key(part)[0] if 0 in part else part
-        for other, theirs in self.unsaved.items():
+        for other, theirs in list(self.unsaved.items()):
             if other is not one and (name in theirs.names or part in theirs.before):
-                one.depends = True
+                theirs.users[one] = None
                 if part in theirs.before:
-                    other.depends, other.undoable = True, False
+                    self.work_of(one).users[other], other.undoable = None, False
         if before != data:
             work = self.unsaved.get(one) or self.unsaved.setdefault(one, Work())
             work.before.setdefault(part, before)
@@ -206,18 +210,21 @@ class TransactionMachine:
             for part, before in work.before.items():
                 later.before.setdefault(part, before)
             later.names |= work.names
-            one.depends = True
+            later.users |= work.users | {one: None}
+            for used in self.unsaved.values():
+                if one in used.users:
+                    used.users[self.background] = None
 
     def saved_with(self, one: Transaction) -> list[Transaction]:
         """The transactions whose work a commit of this one saves."""
         unsaved, background = self.unsaved, self.background
         alone = len(unsaved) == (one in unsaved) + (one is not background and background in unsaved)
-        if not self.isolated and (alone or one.depends or one is background):
+        if alone and (not self.isolated or len(unsaved) < 2):
             return list(unsaved)
-        own = [one] if one in unsaved else []
-        return (
-            [background, *own] if self.isolated and one is not background and background in unsaved else own
-        )
+        needed = list(dict.fromkeys((background, one))) if self.isolated else [one]
+        for each in () if self.isolated else needed:
+            needed += [other for other, work in unsaved.items() if each in work.users and other not in needed]
+        return [each for each in needed if each in unsaved]
 
     def commit(self, one: Transaction | None, saved: list[Transaction]) -> Write:
         """Commit the result of `saved_with`. If the result has no changes, its effects may leave now."""
@@ -233,7 +240,7 @@ class TransactionMachine:
             else:
                 effects += work.effects
         if one is not None:
-            one.depends, one.undoable = False, True
+            one.undoable = True
         if self.failure is not None:
             return Write({}, [])
         if changes and self.life is not Life.RETIRED:

@@ -6,6 +6,8 @@ change as an id on one side only.
 
 import asyncio
 from collections import Counter, defaultdict
+from contextlib import suppress
+from dataclasses import dataclass
 
 import quorate
 
@@ -188,6 +190,31 @@ class DurableByReminderThatGoesOn(DurableByReminder):
         await self._enter(id_)
 
 
+@dataclass
+class Books:
+    debits: quorate.Table[object, str]
+    credits: quorate.Table[object, str]
+
+
+class TypedByCall(DurableByCall, quorate.Durable[Books]):
+    def read(self):
+        self._act()
+        return sorted(self.state.debits), sorted(self.state.credits)
+
+    def _put(self, side, id_):
+        getattr(self.state, side)[id_] = self.world.padding
+
+
+class TypedByRun(TypedByCall, DurableByRun):
+    async def run(self):
+        while True:
+            id_ = await self.queue.get()
+            with suppress(quorate.QuorateError):
+                async with quorate.transaction():
+                    await self._enter(id_)
+                self.world.told[self.name].add(id_)
+
+
 STYLES = (
     Stateless,
     Checkpoints,
@@ -199,4 +226,6 @@ STYLES = (
     DurableByJob,
     DurableByReminder,
     DurableByReminderThatGoesOn,
+    TypedByCall,
+    TypedByRun,
 )

@@ -356,7 +356,7 @@ MUTANTS = (
     Mutant(
         "changes of tasks not saved before a move",
         "transactions/journal.py",
-        "        self.write(self.machine.background)\n        self.closed = True",
+        "        self._write_all(self.machine.background)\n        self.closed = True",
         "        self.closed = True",
         first="states/test_durable.py::test_changes_of_tasks_are_saved_soon_and_before_a_move",
     ),

@@ -44,10 +44,11 @@ async def test_changes_in_place_are_one_write(bench, way):
     ("code", "raised"),
     [
         (failing(Refusal), Refusal),
+        (lambda self: (change(self), self.caller().fail(Refusal())), Refusal),
         (failing(KeyError), RemoteError),
         (lambda self: (change(self), self.state.tags.append(object())), RemoteError),
     ],
-    ids=["declared", "undeclared", "unstorable"],
+    ids=["declared", "told", "undeclared", "unstorable"],
 )
 @on_bench(Typed)
 async def test_an_error_undoes_its_message_and_other_callers_go_on(bench, way, code, raised, caplog):
@@ -290,6 +291,21 @@ async def test_retire_belongs_to_the_transaction(bench, how):
     assert await bench.stored() == CHANGED
     assert await bench.do(close, False, how=how) == "closed"
     assert await bench.stored() == {} and await ear.call(Ear.heard) == [False]
+
+
+@on_bench(Typed)
+async def test_a_message_that_waits_for_a_block_that_retires_does_not_run(bench):
+    async def close(self):
+        async with quorate.transaction():
+            await self.retire()
+            await asyncio.sleep(1)
+
+    ran = []
+    closing = bench.do(close, how="beside")
+    with pytest.raises(quorate.CalleeExited, match="retired"):
+        await bench.do(ran.append)
+    await closing
+    assert not ran
 
 
 @on_bench(Typed)

@@ -1,0 +1,38 @@
+"""A message is saved whole in every order of events, and the search finds the bugs of `TransactionMachine`."""
+
+import pytest
+
+from .plants import assert_found, edited
+from .search import explore
+from .transaction_world import SMALL
+
+TYPED, UNTYPED = SMALL
+EDITS = {
+    "two transactions have the turn": (
+        TYPED,
+        "Phase.WAITING if self.turns else Phase.OPEN",
+        "Phase.OPEN",
+        "uncommitted",
+    ),
+    "the turn is not passed on": (TYPED, "if self.turns and not at:", "if False:", "waits for ever"),
+    "an undo that keeps the changes": (
+        TYPED,
+        "for part in list(work.before):",
+        "for part in ():",
+        "uncommitted",
+    ),
+    "an effect of a refused write": (TYPED, "write.effects = []", "pass", "before it is stored"),
+    "a reply saves another's half": (UNTYPED, "if each in work.users and other", "if other", "uncommitted"),
+}
+
+
+@pytest.mark.parametrize("world", SMALL, ids=str)
+def test_a_message_is_saved_whole(world):
+    result = explore(world)
+    assert result.passed, str(result)
+
+
+@pytest.mark.parametrize("name", EDITS)
+def test_the_search_finds_a_bug(name):
+    world, old, new, violation = EDITS[name]
+    assert_found(world, edited("registry/transactions/transaction_machine.py", old, new), violation)
