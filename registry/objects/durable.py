@@ -216,7 +216,7 @@ class Durable(Singleton[Any], Generic[Model]):
         if type(caller) is Delivery:
             return caller
         call = None if kept is None else kept.call_of(journal.current())
-        if call is not None and ONCE in caller._request.method:
+        if call is not None and (call.message is journal.current() or ONCE in caller._request.method):
             return KeyedCaller(caller, call, journal)
         cell = self._quorate_cell  # a reference to the server would make a cycle that outlives the process
         return SavedCaller(caller, lambda: getattr(cell.server, "_quorate_journal", None), journal.current())
