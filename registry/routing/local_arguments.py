@@ -6,9 +6,9 @@ objects, as it always has, with a warning if a call changes them. Arguments that
 
 from asyncio import Future
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import Any
 
-from quorate.core import DecodeError
 from quorate.core.processes.calls import PendingCall
 from quorate.core.processes.kernel import Kernel
 from quorate.core.values.inferred_types import has_model
@@ -18,10 +18,10 @@ WATCHED_CALLS = 100  # of each method, because they encode their arguments twice
 
 
 class LocalArguments:
-    """Each node has one."""
+    """Each node has one. `copy` returns a deep copy of a value."""
 
-    def __init__(self, kernel: Kernel) -> None:
-        self._codec = kernel.codec
+    def __init__(self, kernel: Kernel, copy: Callable[[Any], Any]) -> None:
+        self._copy = copy
         self._types = kernel.call_types
         self._watched: dict[str, int] = {}
         self._unsendable: set[str] = set()  # methods that have had their warning
@@ -29,24 +29,28 @@ class LocalArguments:
     def passed(
         self, kind: Any, method: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]
     ) -> tuple[tuple[Any, ...], Any, Callable[[object], None] | None]:
-        """Return the arguments for an object of the class `kind`, and perhaps a function to call with the reply or its `PendingCall`."""
-        if kind is None or method not in kind._quorate_methods:
-            return args, kwargs, None
-        called, copies = f"{kind.__qualname__}.{method}", has_model(kind)
-        if called in self._unsendable and not copies:
-            return args, kwargs, None
-        if (before := self._types.encoded(called, args, kwargs)) is None:
-            self._unsendable.add(called)
-        elif copies:
-            try:
-                values, kwargs = self._codec.decode_attached(*before)
-                args = tuple(values)
-            except DecodeError as error:
-                self._types.warn(called, "would fail", error)
-        elif (count := self._watched.get(called, 0)) < WATCHED_CALLS:
-            self._watched[called] = count + 1
-            return args, kwargs, self._watcher(called, args, kwargs, before)
+        """Return the arguments for an object of the class `kind`, and perhaps a function to call with the reply or its `PendingCall`.
+
+        If `kind` is None, the class cannot run here. Then the message waits for an owner elsewhere, with copies.
+        """
+        if kind is None or has_model(kind):
+            if kind is not None:
+                self._encoded(f"{kind.__qualname__}.{method}", args, kwargs)
+            with suppress(RecursionError):  # they cannot be sent either
+                args, kwargs = self._copy((args, dict(kwargs)))
+        elif method in kind._quorate_methods:
+            before = self._encoded(called := f"{kind.__qualname__}.{method}", args, kwargs)
+            if before is not None and (count := self._watched.get(called, 0)) < WATCHED_CALLS:
+                self._watched[called] = count + 1
+                return args, kwargs, self._watcher(called, args, kwargs, before)
         return args, kwargs, None
+
+    def _encoded(self, called: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> object:
+        """None if the arguments of this or an earlier call of the method could not be sent."""
+        encoded = None if called in self._unsendable else self._types.encoded(called, args, kwargs)
+        if encoded is None:
+            self._unsendable.add(called)
+        return encoded
 
     def _watcher(
         self, called: str, args: tuple[Any, ...], kwargs: Mapping[str, Any], before: object

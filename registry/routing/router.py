@@ -579,6 +579,7 @@ class Router:
         transport: SingletonTransport,
         add_partition: Callable[[bytes], Coroutine[Any, Any, bytes]],
         find_local: FindLocal,
+        local_arguments: LocalArguments,
     ) -> None:
         """`add_partition(name)` has a partition run from now on, or returns the name of the one to use instead."""
         self.node = node
@@ -590,7 +591,7 @@ class Router:
         self._add_partition = add_partition
         self.find_local = find_local
         self.after_save: Callable[..., None]  # its owner sets it, because the outbox needs the router
-        self.local_arguments = LocalArguments(node.kernel)
+        self.local_arguments = local_arguments
         self.encoding = partial(Encoding, self.codec)
         self._proxies: dict[bytes, SingletonProxy] = {}
         self.removed: dict[bytes, float] = {}  # removed singletons with a proxy, and when to free it

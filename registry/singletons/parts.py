@@ -17,6 +17,7 @@ from quorate.registry.custody.unlisted import offer_unlisted
 from quorate.registry.entities.catalog import Catalog
 from quorate.registry.errors import RegistryError
 from quorate.registry.logs import log_about
+from quorate.registry.models.copies import detached
 from quorate.registry.names.registration import Name
 from quorate.registry.objects.singleton import Singleton
 from quorate.registry.outbox.entrance import Entrance
@@ -28,6 +29,7 @@ from quorate.registry.records.eras import Eras
 from quorate.registry.records.parking import Parking
 from quorate.registry.records.renames import Renames
 from quorate.registry.records.singleton_records import OwnerRecord
+from quorate.registry.routing.local_arguments import LocalArguments
 from quorate.registry.routing.router import Router
 from quorate.registry.routing.transport import REPLIES, SingletonTransport
 from quorate.registry.shards.site import HostConfig, Site
@@ -73,7 +75,14 @@ class Parts:
         self.host = Host(
             Site(node, store, directory, renames, transport, config, self._ref, states), Parking(disk)
         )
-        self.router = Router(node, directory, transport, self.wants.add_partition, self.host.find_local)
+        self.router = Router(
+            node,
+            directory,
+            transport,
+            self.wants.add_partition,
+            self.host.find_local,
+            LocalArguments(node.kernel, detached),
+        )
         self.router.after_save = Entrance(node.kernel, directory, partial(identity_of, store)).after_save
         self.sweeper = Sweeper(self.host.site.stores)
         self._dropped_jobs = DroppedJobs(self.host.site)

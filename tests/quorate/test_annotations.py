@@ -194,3 +194,51 @@ def test_a_class_without_a_model_shares_a_local_argument_and_warns_if_it_changes
     run(story)
     [text] = warnings(caplog)
     assert f"Cart.{method.__name__} would get copies" in text
+
+
+class Basket(pydantic.BaseModel):
+    receipts: list[Receipt] = []
+    history: quorate.Table[int, Item]
+
+
+class Typed(quorate.Durable[Basket]):
+    def keep(self, receipt):
+        receipt.items.append(Item())
+        self.state.receipts.append(receipt)
+        self.state.history[len(self.state.history)] = Item()
+
+    def read(self):
+        return self.state
+
+    def rows(self, basket):
+        return basket.history
+
+    @quorate.raises(SoldOut)
+    def refuse(self):
+        raise SoldOut(Item())
+
+
+@pytest.mark.parametrize("is_entity", [True, False])
+def test_a_class_with_a_model_shares_nothing_with_any_caller(is_entity, caplog):
+    async def story(*nodes):
+        for node in nodes:
+            ref = (
+                node.entity(Typed, node.name)
+                if is_entity
+                else await node.singleton(quorate.Name(Typed, node.name))
+            )
+            for send in (ref.cast, ref.call, ref.call, ref.once("k").call):
+                if calling := send(Typed.keep, receipt := Receipt([])):
+                    await calling
+                assert receipt == Receipt([])
+                receipt.items.append("the caller's")
+            (await ref.call(Typed.read)).receipts.clear()
+            expected = Basket(receipts=[Receipt([Item()])] * 4, history=dict.fromkeys(range(4), Item()))
+            assert await ref.call(Typed.read) == expected
+            assert await ref.call(Typed.rows, expected) == expected.history
+            with pytest.raises(SoldOut) as raised:
+                await ref.call(Typed.refuse)
+            assert raised.type is SoldOut
+
+    run(story, [Typed], callers=1)
+    assert warnings(caplog) == []
