@@ -20,6 +20,7 @@ from .members import members_app
 from .node_options import NodeOptions
 from .once import once
 from .options import ACCESS, Access, At, Json, WithCleanedVariables, with_options
+from .outbox import outbox
 from .overview import overview
 from .singletons import (
     accept_states,
@@ -64,6 +65,7 @@ for command in (
     recover,
     singletons,
     entities,
+    outbox,
     ensure,
     move,
     unpin,

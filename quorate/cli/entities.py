@@ -25,6 +25,11 @@ ANSWER_S = 120.0  # partitions that do not answer are waited for
 PAGE_KEYS = 10_000
 STATE_BYTES = 1024 * 1024
 TRIED_NODES = 3
+NEED_A_NODE = {
+    "delete_entity": "nothing was deleted",
+    "outbox": "the outbox was not read",
+    "change_outbox": "nothing was done",
+}
 
 
 def entities(
@@ -57,11 +62,11 @@ def entities(
         raise typer.BadParameter("--show and --delete need a CLASS, and no PREFIX")
     node = connect.chosen_node(at, access)
     if kind is None:
-        _print_classes(run_command(_ask(node, access, "entity_classes", True)), json)
+        _print_classes(run_command(ask(node, access, "entity_classes", True)), json)
     elif key is None:
         _require_complete(run_command(_print_keys(node, access, kind, prefix, json)))
     elif show is not None:
-        _print_entity(run_command(_ask(node, access, "entity", [kind, key, STATE_BYTES])), kind, key, json)
+        _print_entity(run_command(ask(node, access, "entity", [kind, key, STATE_BYTES])), kind, key, json)
     else:
         _delete(node, access, kind, key, yes=yes, json=json)
 
@@ -128,13 +133,14 @@ def _reminder(one: Mapping[str, Any]) -> str:
         f"{one['name']}: {one['method']}() at {datetime.fromtimestamp(one['at'], UTC):%Y-%m-%d %H:%M:%S} UTC"
     )
     text += f", then every {one['every_s']:g} s" if one["every_s"] else ""
-    return text + (f"; has failed {one['tries']} times" if one["tries"] else "")
+    text += f"; has failed {one['tries']} times" if one["tries"] else ""
+    return text + (f", last with {one['error']}" if one.get("error") else "")
 
 
 def _delete(node: str | None, access: Access, kind: str, key: str, *, yes: bool, json: bool) -> None:
     if not yes and not output.confirms(f"Delete the state and the reminders of {key} ({kind})?"):
         raise CommandFailed("nothing was deleted")
-    if not run_command(_ask(node, access, "delete_entity", [kind, key])):
+    if not run_command(ask(node, access, "delete_entity", [kind, key])):
         raise CommandFailed(_no_entity(kind, key))
     if json:
         output.print_json({"class": kind, "key": key, "deleted": True})
@@ -165,12 +171,10 @@ def _with_json_escapes(text: str) -> str:
     return "".join(one if one.isprintable() else json_module.dumps(one)[1:-1] for one in text)
 
 
-async def _ask(node: str | None, access: Access, op: str, args: object) -> Any:
+async def ask(node: str | None, access: Access, op: str, args: object) -> Any:
     async with _client(node, access) as (client, unreached):
-        if unreached and op == "delete_entity":
-            raise LinkError(
-                f"nothing was deleted, because that needs a link with a running node: {unreached}"
-            )
+        if unreached and op in NEED_A_NODE:
+            raise LinkError(f"{NEED_A_NODE[op]}, because that needs a link with a running node: {unreached}")
         return await _request(client, op, args)
 
 
@@ -180,7 +184,7 @@ async def _request(client: Client, op: str, args: object) -> Any:
     except RemoteError as error:
         if error.type_name == "ConfigError" and "has no operation" in error.text:
             raise ConfigError(
-                "that node runs an earlier release, which cannot list entities: ask another with --node"
+                "that node runs an earlier release, which lacks this command: ask another with --node"
             ) from None
         raise
 

@@ -17,6 +17,7 @@ GROUPS = {
         "singletons": "List where each singleton runs, or why it does not.",
         "jobs": "List periodic jobs; run, pause, resume or reset one.",
         "entities": "Count entities, list their keys, show or delete one.",
+        "outbox": "List saved messages that fail; retry or drop them.",
         "names": "List the names in the cluster, with their owners.",
         "whereis": "Show which process has a name.",
         "processes": "List processes of a node, the longest mailboxes first.",

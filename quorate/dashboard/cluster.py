@@ -182,6 +182,8 @@ class Cluster:
                 "text": f"No node that answers has a quorum. {self.short(self.source['node'])} says: {why}",
             }
         parts = [self._majority(), self._singletons(), *self._jobs(), *self._pools()]
+        if senders := sum(pulse.get("failing_senders", 0) for pulse in self.pulses.values()):
+            parts.append((f"{counted(senders, 'object')} with undelivered messages", False))
         parts += self._troubles(utc_offset_s)
         of_nodes = [(node, self.row(node)) for node in self.nodes]
         of_view = [(row["name"] or row["class"], row) for row in rows]

@@ -42,9 +42,8 @@ class Entities:
         """The `data` of the view."""
         found = await self.search(counts, query) | {"classes": counts["classes"], "open": None}
         found["open_problem"] = None
-        if target := self._pair(query.open):
-            kind, key = target[0], target[1].decode(errors="replace")
-            answer = await self._peer.ask("entity", kind, key, STATE_BYTES * self._states, fresh_s=FRESH_S)
+        if target := self.target(query.open):
+            answer = await self._peer.ask("entity", *target, STATE_BYTES * self._states, fresh_s=FRESH_S)
             found["open"] = answer.value and self._entity(answer.value)
             waiting = answer.request is not None and not answer.took_s
             found["open_problem"] = self._problem(answer.error) or ("Asking its owner…" if waiting else None)
@@ -74,10 +73,14 @@ class Entities:
 
     def find(self, id: str) -> tuple[object, str | None]:
         """The target of an action, and the key that confirms it. Raises `ConfigError`."""
-        if (target := self._pair(id)) is None:
+        if (target := self.target(id)) is None:
             raise ConfigError("that entity is not known, so nothing was done")
-        kind, key = target[0], target[1].decode(errors="replace")
-        return [kind, key], self._names.shown(key)
+        return list(target), self._names.shown(target[1])
+
+    def target(self, id: str) -> tuple[str, str] | None:
+        """The class and the key of the entity with this id, or None."""
+        pair = self._pair(id)
+        return pair and (pair[0], pair[1].decode(errors="replace"))
 
     def _row(self, kind: str, key: str) -> Row:
         return {"id": self._id(kind, key.encode()), "class": kind, "key": self._names.shown(key)}

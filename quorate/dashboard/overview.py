@@ -19,6 +19,7 @@ from .entities import Entities
 from .jobs import ACTIONS, find_job, read_jobs
 from .names import Names
 from .node_names import node_called
+from .outbox import MESSAGE_ACTIONS, find_message, read_messages
 from .peers import FRESH_S, Peer, Peers
 from .pools import read_pools
 from .query import Query
@@ -88,7 +89,7 @@ class Overview:
         cluster = replace(cluster, jobs=jobs["census"], pools=pools["census"], entities=counts["classes"])
         data: Document | None = {"jobs": jobs, "pools": pools}.get(query.view)
         if query.view == "entities":
-            data = await entities.view(counts, query)
+            data = await self._with_messages(cluster, await entities.view(counts, query), query)
         elif data is None:
             data = await getattr(self, f"_view_{query.view}")(cluster, query)
         if data and query.view == "singletons" and query.filter and counts["classes"]:
@@ -123,6 +124,8 @@ class Overview:
             target, name = await find_job(self._peer(node := _searcher(cluster)), id, self._names)
         elif action == "delete-entity":
             node, (target, name) = _searcher(cluster), self._entities(cluster).find(id)
+        elif action in MESSAGE_ACTIONS:
+            node, (target, name) = _searcher(cluster), find_message(id, self._names)
         elif node not in cluster.nodes:
             raise ConfigError(f"there is no node {node!r:.200}, so nothing was done")
         elif why_not := cluster.unreached(node):
@@ -146,6 +149,10 @@ class Overview:
         self._peer(node).outdate()
         if action == "delete-entity":
             return f"{name} is deleted" if result else f"{name} did not exist any more"
+        if action in MESSAGE_ACTIONS:
+            return (
+                f"the message {name} is {MESSAGE_ACTIONS[action] if result else 'not in the outbox any more'}"
+            )
         if action != "drain":
             return f"{action} {name}: done"
         count = result["handed_over"]
@@ -241,6 +248,15 @@ class Overview:
         nodes = [cluster.summary(node) for node in cluster.nodes[:ASKED_LIMIT]]
         counts = {"census": cluster.facts["census"], "jobs": cluster.jobs, "entities": cluster.entities}
         return counts | {"pools": cluster.pools, "nodes": nodes, "events": events}
+
+    async def _with_messages(self, cluster: Cluster, data: Document, query: Query) -> Document:
+        """Add the failing messages of the entity that is open, or else of all objects."""
+        node, sender = _searcher(cluster), self._entities(cluster).target(query.open)
+        if "failing_senders" not in cluster.pulses.get(node, cluster.source):  # an earlier release
+            return data | {"outbox": None}
+        return data | {
+            "outbox": await read_messages(self._peer(node), sender, self._names, states=self._states)
+        }
 
     async def _view_singletons(self, cluster: Cluster, query: Query) -> Document | None:
         args = query.filter, query.order, query.offset, query.limit, not self._names.hidden
@@ -428,6 +444,7 @@ class Overview:
 def _searcher(cluster: Cluster) -> str:
     """The node that is asked about jobs and entities. In a rolling upgrade, the best informed one may be too old for that."""
     able = [pulse for pulse in cluster.pulses.values() if pulse.get("searches") and pulse["session"]]
+    able = [pulse for pulse in able if "failing_senders" in pulse] or able
     return str((best_informed(able) if able else cluster.source)["node"])
 
 

@@ -74,11 +74,14 @@ class EntityOperations:
         return sorted({*used, *(identity_of(site.store, kind) for kind in exported | site.kinds())})
 
     async def _coverage(self, name: object) -> Coverage:
-        """Raises `NotASingleton`."""
-        catalog, kinds = self._singletons().catalog, await self._kinds()
+        return Coverage(self._singletons().catalog, await self.identity(name))
+
+    async def identity(self, name: object) -> str:
+        """The identity of the class that an operator has named. Raises `NotASingleton`."""
+        kinds = await self._kinds()
         for given in (str(name), str(name).replace(":", ".")):
             if (kind := await self._singletons().confirmed_identity(given)) in kinds:
-                return Coverage(catalog, kind)
+                return kind
         raise NotASingleton(
             f"the cluster knows no class {name!r:.200}; it knows {', '.join(map(repr, kinds[:50])) or 'none'}"
         )
@@ -112,7 +115,7 @@ class EntityOperations:
         if look is None:
             return None
         state, version = await plain_state(look)
-        fields = ("name", "method", "at", "every_s", "tries")
+        fields = ("name", "method", "at", "every_s", "tries", "error")
         return {
             "class": coverage.kind,
             "key": text_of_key(key),

@@ -16,6 +16,7 @@ from quorate.registry.records.keys import WANTS, encode_name
 
 from . import inspection
 from .entities import EntityOperations
+from .outbox import OutboxOperations
 from .reports import Reporting, Reports
 from .typed_names import name_meant
 
@@ -46,6 +47,7 @@ class Operations:
         self._why_not_ready = why_not_ready
         self._backups = Backups(node.runtime.clock, self._take_backup)
         self._reports: Reports | None = None
+        self._outbox: OutboxOperations | None = None
         self.entities = EntityOperations(node, lambda: parts.singletons)
         node.admin.add("backup", self._backups.part)
         node.admin.add("status", self._status)
@@ -69,9 +71,12 @@ class Operations:
     def open(self, links: Links) -> None:
         """The node has all its parts now."""
         self._reports = Reports(self._node, self._parts, links)
+        self._outbox = OutboxOperations(self._node, self._parts.singletons, self.entities.identity)
 
     def close(self) -> None:
         self._backups.drop()
+        if self._outbox is not None:
+            self._outbox.close()
         if self._reports is not None:
             self._reports.close()
 

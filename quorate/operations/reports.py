@@ -84,6 +84,7 @@ class Reports:
             "entity_counts": entities.counts,
             "entity_keys": entities.keys,
             "entity": entities.one,
+            "outbox": lambda *args: node.admin.run("failing_messages", args),
             "act": self._act,
         }
         for name, operation in operations.items():
@@ -117,6 +118,7 @@ class Reports:
             "voters": status.voters,
             "searches": True,  # earlier versions know neither jobs nor entities
             "pools": count_pools(self._survey.directory.members.values()),
+            "failing_senders": len(self._parts.singletons.catalog.site.post.failing),
             "runner": is_runner(self._survey.directory.members.get(self._node.name)),
             "vitals": self._vitals if with_vitals else {},
             "hears": self._hears(links),
@@ -176,7 +178,8 @@ class Reports:
     async def _act(self, action: str, target: Any, to: str | None, who: str, why: str) -> object:
         """Log an action of an operator, and carry it out.
 
-        `target` is an encoded name, the id of a job, the class and key of an entity, a pid as text, or None for this node.
+        `target` is an encoded name, the id of a job, the class and key of an entity, a sender with its message, a pid as text,
+        or None for this node.
         """
         node, singletons, job = self._node, self._parts.singletons, None
         if action.endswith("-job"):
@@ -198,6 +201,10 @@ class Reports:
             case "delete-entity":
                 kind, key = cast("list[Any]", target)
                 return await self._entities.delete(str(kind), str(key))
+            case "retry-message" | "drop-message":
+                return await node.admin.run(
+                    "change_outbox", [action.removesuffix("-message"), *cast("list[Any]", target)]
+                )
             case "cordon" | "uncordon":
                 singletons.cordoned = action == "cordon"
             case "drain":

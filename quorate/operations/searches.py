@@ -125,4 +125,7 @@ class EntitySearch:
     async def one(self, kind: str, key: str, limit_bytes: int) -> Any:
         """Describe an entity. With `limit_bytes` 0, nothing of its state leaves the node."""
         found: Any = await self._admin.run("entity", [kind, key, limit_bytes])
-        return found if limit_bytes or found is None else found | {"state": None, "omitted": 0}
+        if limit_bytes or found is None:
+            return found
+        reminders = [one | {"error": None} for one in found["reminders"]]  # an error may quote the state
+        return found | {"state": None, "omitted": 0, "reminders": reminders}

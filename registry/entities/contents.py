@@ -35,14 +35,14 @@ async def typed_state(look: Look, codec: Codec) -> tuple[object, int]:
 
 async def plain_state(look: Look) -> tuple[object, int]:
     """The state as values that JSON has, and its version."""
-    return await _state(look, _plain, text_of_key)
+    return await _state(look, plain_value, text_of_key)
 
 
 async def _state(
     look: Look, value_of: Callable[[bytes], object], key_of: Callable[[bytes], object]
 ) -> tuple[object, int]:
     """The values and tables of a `Durable`, or else the checkpoint."""
-    if not look.parts:
+    if not (look.parts or look.dicts):
         stored = None if look.checkpoint is None else value_of(look.checkpoint)
         return unmarked(stored), version_of(stored) or look.version
     state: dict[str, Any] = {}
@@ -53,10 +53,12 @@ async def _state(
                 state.setdefault(name.decode(), {})[key_of(key)] = value_of(data)
             else:
                 state[name.decode()] = value_of(data)
+    for name in look.dicts:
+        state.setdefault(name.decode(), {})
     return dict(sorted(state.items())), look.version
 
 
-def _plain(data: bytes) -> object:
+def plain_value(data: bytes) -> object:
     try:
         value = _json(_unpacked(data))
     except (ValueError, TypeError, RecursionError):

@@ -144,7 +144,7 @@ class Coverage:
         try:
             return None if own in self._given_up else await self._call(own, question, name, *args, True)
         except Exception as error:  # noqa: BLE001 -- whatever the client of a database raises
-            self._given_up[own] = _why(own, error)
+            self._given_up[own] = why_no_answer(own, error)
             return None
 
     async def _ask(self, name: bytes | None, *question: object) -> Sequence[Any] | str:
@@ -159,7 +159,7 @@ class Coverage:
                 return await self._call(node, *question)
             except Exception as error:  # noqa: BLE001 -- whatever the client of a database raises
                 if site.now() - began >= (NO_SERVICE_S if isinstance(error, NoProcess) else self._patience_s):
-                    self._given_up[node] = _why(node, error)
+                    self._given_up[node] = why_no_answer(node, error)
                 else:
                     await sleep(site.clock, RETRY_S)
 
@@ -203,7 +203,7 @@ class Coverage:
         return encode_name(PartitionName(self.kind, number))
 
 
-def _why(node: str, error: Exception) -> str:
+def why_no_answer(node: str, error: Exception) -> str:
     text = str(error)
     if isinstance(error, TimeoutError | CallTimeout):
         text = "no reply in time"

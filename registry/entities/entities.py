@@ -61,6 +61,7 @@ class EntityInfo:
     `owner` is the node that owns its partition, and `fence` is None unless it is `running`. `state` is the last one that was saved, under
     the `state_version` in `version`: the checkpoint, or a dict with the values and tables of a `Durable`. Beyond 4 MiB, `omitted` counts
     the values and rows that are left out. If this node cannot decode the state, `error` says why, and `state` has only values that JSON has.
+    A model is shown as it is stored: as plain data by the names of its fields, without empty tables.
     `reminders` has the next time of each one, by name.
     """
 
@@ -109,7 +110,7 @@ class Entities(Generic[S]):
       Without a quorum, it raises `NoQuorum`.
 
     Saved replies to `Ref.once` count as a state, even after they have expired: only a later call with a key removes them. A
-    prefix matches only `str` keys.
+    prefix matches only `str` keys. While its partition moves or is overloaded, a deleted entity may be listed until its outbox is done.
 
     If a `StateStore` lacks `entity_keys`, recording a key costs a write at an entity's first save and at its deletion. A
     partition stops recording for good when its keys pass 8 KiB, after `quorate accept-states`, or if a version before 0.3.0
@@ -189,7 +190,7 @@ class Entities(Generic[S]):
         """Delete the state and the reminders of an entity, and stop it. Returns False if there was no such entity.
 
         The deletion takes its turn among the entity's messages, as a call of `retire` would. An entity that does not run is not started, so
-        its state need not be readable. A later message starts a new entity, with a higher fence.
+        its state need not be readable. A later message starts a new entity, with a higher fence. Its outbox is still delivered.
 
         Raises `NotASingleton` if no running node exports the class, and the errors of a call. If their outcome is unknown, a part may
         be left: delete it again.

@@ -2,6 +2,7 @@
 
 import { h } from "./dom.js";
 import { age, counted, number, time } from "./format.js";
+import { messages } from "./outbox.js";
 import { action, card, facts, figure, heading, href, link, nodeName, note, panel, search, table } from "./parts.js";
 
 const OLD_S = 30; // from which on the age of the counts is shown
@@ -32,14 +33,16 @@ export function entities(page, data) {
   });
   const step = (text, to, possible) => (possible ? link(page, { after: to }, text) : h("span", text));
   const steps = h("span.choice", step("First", "", after), step("Next", data.next, data.next));
+  const failing = messages(page, data.outbox);
   return [
     heading(page, search(page, "A key, or its beginning")),
     data.classes?.length > 0 && h("div.figures.classes", data.classes.map(one)),
     data.classes?.[0]?.age_s > OLD_S && h("p.note.counted", `Counted ${age(data.classes[0].age_s)} ago.`),
+    !open && failing && h("div.undelivered", card("Undelivered messages", failing)),
     h(
       open ? "div.split.open.even" : "div",
       card(null, list, problems(data), (after || data.next) && h("span.pager", h("span.dim", "In the order of partitions"), steps)),
-      open && (data.open ? entity(page, data.open, data.open_problem) : absent(page, data.open_problem)),
+      open && (data.open ? entity(page, data.open, data.open_problem, failing) : absent(page, data.open_problem)),
     ),
   ];
 }
@@ -54,16 +57,16 @@ export function matchingEntities(page, found) {
 
 const absent = (page, problem) => (problem ? panel(page, "Not known", note(problem)) : panel(page, "Gone", note("There is no such entity.")));
 
-function entity(page, one, problem) {
+function entity(page, one, problem, failing) {
   const details = (each) =>
-    [each.method !== each.name && `calls ${each.method}`, each.every_s != null && `every ${age(each.every_s)}`, each.tries > 0 && `tried ${counted(each.tries, "time")}`];
+    [each.method !== each.name && `calls ${each.method}`, each.every_s != null && `every ${age(each.every_s)}`, each.tries > 0 && `tried ${counted(each.tries, "time")}`, each.error];
   const reminder = (each) =>
     h(
       "li.plain",
       h("time", time(each.at, page.doc.at)),
       h("div", h("strong", each.name), h("div.dim", details(each).filter(Boolean).join(", "))),
     );
-  const warning = `The ${one.class} ${one.key} stops, and its state and its reminders are deleted for good. A later message starts it again, empty.`;
+  const warning = `The ${one.class} ${one.key} stops, and its state and its reminders are deleted for good. Its outbox is still delivered. A later message starts it again, empty.`;
   const more = one.reminder_count - one.reminders.length;
   return panel(
     page,
@@ -78,6 +81,7 @@ function entity(page, one, problem) {
       one.version > 0 && ["State version", one.version],
     ]),
     h("div.actions", action(page, "Delete", { action: "delete-entity", id: one.id, confirm: one.key, warning })),
+    failing && [h("h3", "Undelivered messages"), failing],
     h("h3", "Reminders"),
     one.reminders.length ? h("ol.events", one.reminders.map(reminder)) : note("None."),
     more > 0 && note(`and ${number(more)} later ones`),

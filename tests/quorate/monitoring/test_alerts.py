@@ -68,6 +68,7 @@ FAILOVER = {
     "quorate_singletons_unowned": "0x58 500 0",
     "quorate_ownership_changes_total": "0x58 500 900",
     "quorate_store_term": "3x58 4 4",
+    "quorate_outboxes_failing": "0x58 40 0",
     "quorate_job_late_seconds": "0x58 70 0",
     "quorate_replica_running": "1x56 0 0 1 1",
     "quorate_loop_delay_seconds": "0x58 4 0",
@@ -82,6 +83,7 @@ CASES: list[tuple[dict[str, str], list[str]]] = [
     ({"quorate_singletons_failing": "2x60"}, ["SingletonsFailing"]),
     ({"quorate_job_late_seconds": "0+60x60"}, ["JobLate"]),
     ({"quorate_job_failed": "1x60"}, ["JobFailed"]),
+    ({"quorate_outboxes_failing": "1x60"}, ["OutboxFailing"]),
     ({"quorate_pool_failing": "1x60"}, ["PoolFailing"]),
     ({"quorate_pool_failing": "1 0 0 0 " * 16}, ["PoolFailing"]),  # its calls are rare
     ({"quorate_pool_failing": "0x30 1 1 0x27"}, []),

@@ -1,0 +1,180 @@
+"""What a node does for `quorate outbox` and for the operator's page: it finds the messages that fail, and retries or drops them.
+
+An object with unsent messages is kept running, so its owner knows those that fail, and no state store is searched.
+A sender is given as text: the class and the key of an entity, or None and the name of a singleton.
+Arguments and the texts of errors may hold private data, so they leave their node only with `values`.
+"""
+
+import asyncio
+import heapq
+from collections.abc import Awaitable, Callable
+from itertools import islice
+from typing import Any, TypeVar
+
+from quorate.core import NotCallable, ProcessNode, QuorateError, Ref, Request, node_itself
+from quorate.registry import NotASingleton, SingletonError, Singletons
+from quorate.registry.entities.contents import plain_value
+from quorate.registry.entities.coverage import ATTEMPT_S, why_no_answer
+from quorate.registry.entities.literals import key_in, text_of_key, text_of_name
+from quorate.registry.outbox import control
+from quorate.registry.outbox.post import Post
+from quorate.registry.outbox.rows import Address, Unsent, describe, is_entity
+from quorate.registry.records.keys import decode_name, encode_name, entities_partition, partition_named
+
+from .pools import is_runner
+from .typed_names import name_meant
+
+SERVICE = "quorate.outbox"
+LIMIT = 200  # messages in one answer
+PER_SENDER = 10  # of them, in a list of all senders
+ARGUMENTS_BYTES = 1024  # larger ones are not shown
+CALL_S = 30.0
+
+T = TypeVar("T")
+Plain = dict[str, Any]
+
+
+class OutboxOperations:
+    """Adds the operations to an open node. `identity` finds the class that an operator has named."""
+
+    def __init__(
+        self, node: ProcessNode, singletons: Singletons, identity: Callable[[object], Awaitable[str]]
+    ) -> None:
+        self._node = node
+        self._singletons = singletons
+        self._site = singletons.catalog.site
+        self._identity = identity
+        node.kernel.services[SERVICE] = self._serve
+        node.admin.add("failing_messages", self._failing)
+        node.admin.add("outbox", self._unsent)
+        node.admin.add("change_outbox", self._change)
+
+    def close(self) -> None:
+        self._node.kernel.services.pop(SERVICE, None)
+
+    async def _failing(self, args: Any) -> object:
+        """The messages that fail or were refused, of all objects or of one entity. This starts nothing."""
+        kind, key, values = args
+        directory, missing = self._site.directory, list[str]()
+        if kind is None:
+            address = None
+            nodes = {one.node for one in directory.members.values() if one.exports and not is_runner(one)}
+            tally = self._singletons.tally
+            if not nodes:
+                missing.append("no node that runs objects is up")
+            elif count := len(tally.unowned) + len(tally.failing):
+                missing.append(
+                    f"singletons and partitions without a working owner cannot be asked ({count:,})"
+                )
+        else:
+            address = await self._address(kind, key)
+            owner = directory.owners.get(address[0])
+            nodes = {owner.node} if owner else set[str]()
+        if not directory.up_to_date:
+            missing.append(
+                f"{self._node.name} may not know all nodes, because its copy of the store is behind"
+            )
+
+        async def ask(node: str) -> Any:
+            if node == self._node.name:
+                return failing_here(self._site.post, address, values)
+            try:
+                return await self._node.kernel.call(
+                    node_itself(node), SERVICE, (address, values), {}, ATTEMPT_S
+                )
+            except QuorateError as error:
+                missing.append(why_no_answer(node, error))
+                return {"senders": 0, "messages": [], "more": False}
+
+        answers = await asyncio.gather(*map(ask, sorted(nodes)))
+        messages = sorted(
+            (one for each in answers for one in each["messages"]), key=lambda one: one["saved_at"]
+        )
+        return {
+            "senders": sum(each["senders"] for each in answers),
+            "messages": messages[:LIMIT],
+            "more": len(messages) > LIMIT or any(each["more"] for each in answers),
+            "missing": sorted(missing),
+        }
+
+    def _serve(self, request: Request) -> None:
+        request.reply(failing_here(self._site.post, *request.args[:2]))
+
+    async def _unsent(self, args: Any) -> object:
+        """All messages of one object, those that have failed first."""
+        address = await self._address(*args)
+        found = sorted(await self._call(address, control.unsent), key=lambda one: not one.attempts)
+        messages = [_described(address, one, values=True) for one in found[:LIMIT]]
+        return {
+            "senders": min(1, len(found)),
+            "messages": messages,
+            "more": len(found) > LIMIT,
+            "missing": [],
+        }
+
+    async def _change(self, args: Any) -> object:
+        """Retry or drop a message, or with None all that have failed. Returns their number."""
+        action, kind, key, message = args
+        change = {"retry": control.retry, "drop": control.drop}[action]
+        return await self._call(await self._address(kind, key), lambda ref: change(ref, message))
+
+    async def _call(self, address: Address, call: Callable[[Ref[Any]], Awaitable[T]]) -> T:
+        try:
+            return await call(self._site.post.ref(*address).within(CALL_S))
+        except NotCallable as error:
+            if error.reason != "no method":
+                raise
+            raise SingletonError(
+                f"{describe(address)} has no outbox: it is not a Durable, or its node runs a release before 0.4.0"
+            ) from None
+
+    async def _address(self, kind: str | None, text: str) -> Address:
+        """Raises `NotASingleton`."""
+        if kind is not None:
+            if not self._site.directory.is_exported(kind := await self._identity(kind)):
+                raise NotASingleton(f"no running node exports {kind}, so its outboxes cannot be reached")
+            return entities_partition(kind, key := key_in(text)), key
+
+        async def exists(name: object) -> bool:
+            return self._singletons.status_of(name) is not None
+
+        name = encode_name(await name_meant(text, exists))
+        if (spec := self._site.directory.spec(name)) is None:
+            raise NotASingleton(f"there is no singleton {text}. For an entity, give its class and its key")
+        partition = spec.partition(name)
+        return (name, b"") if partition is None else (partition, name)
+
+
+def failing_here(post: Post, address: Address | None, values: bool) -> Plain:
+    """The first failed messages of one sender of this node, or of all."""
+    senders = post.failing
+    if address is not None:
+        senders = {address: senders[address]} if address in senders else {}
+    messages: list[Plain] = []
+    count = 0
+    for of, sender in islice(senders.items(), LIMIT + 1):
+        count += len(sender.failed)
+        room = min(LIMIT if address else PER_SENDER, LIMIT - len(messages))
+        first = heapq.nsmallest(room, sender.failed)
+        messages += [_described(of, sender.rows[number].described(), values=values) for number in first]
+    return {"senders": len(senders), "messages": messages, "more": count > len(messages)}
+
+
+def _described(address: Address, one: Unsent, *, values: bool) -> Plain:
+    (shard, key), entity = address, is_entity(address)
+    shown: Any = plain_value(one.arguments) if values and len(one.arguments) <= ARGUMENTS_BYTES else None
+    args, kwargs = shown if isinstance(shown, list) else (None, None)
+    return {
+        "class": partition_named(shard).kind if entity else None,
+        "sender": text_of_key(key) if entity else text_of_name(decode_name(key or shard)),
+        "message": one.key,
+        "to": one.to,
+        "method": one.method,
+        "args": args,
+        "kwargs": kwargs,
+        "saved_at": one.saved_at.timestamp(),
+        "state": "refused" if one.refused else "failing" if one.attempts else "waiting",
+        "attempts": one.attempts,
+        "error_type": one.error_type,
+        "error": one.error if values else None,
+    }
