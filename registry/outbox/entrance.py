@@ -1,14 +1,15 @@
 """`Ref.after_save`: checks a message while its sender can still fail, and adds it to the outbox of the running code."""
 
 from collections.abc import Callable
-from inspect import Signature, isasyncgenfunction, isfunction, isgeneratorfunction, ismethod, signature
+from functools import lru_cache
+from inspect import isasyncgenfunction, isfunction, isgeneratorfunction, ismethod, signature
 from typing import Any
 from weakref import WeakKeyDictionary
 
 from quorate.core import GenServer, TooLarge
 from quorate.core.processes.kernel import Kernel
 from quorate.registry.records.directory import Directory
-from quorate.registry.records.keys import PartitionName, decode_name, entities_partition
+from quorate.registry.records.keys import entities_partition, partition_named
 from quorate.registry.transactions.journal import Journal, running_journal
 from quorate.registry.transactions.messages import detached_arguments
 
@@ -16,6 +17,7 @@ from .protocol import DELIVER
 from .rows import Address, describe, is_entity
 
 ARGUMENTS_LIMIT_BYTES = 256 * 1024
+PARTITIONS_LIMIT = 4096
 
 
 class Entrance:
@@ -26,7 +28,9 @@ class Entrance:
         self._kernel = kernel
         self._directory = directory
         self._identity = identity
-        self._signatures = WeakKeyDictionary[Callable[..., object], Signature]()
+        # By method: the number of positional arguments, and the keywords, of its last message. Checking a signature is slow.
+        self._shapes = WeakKeyDictionary[Callable[..., object], tuple[object, ...]]()
+        self._partition = lru_cache(PARTITIONS_LIMIT)(partition_named)
 
     def after_save(self, to: Address, method: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         journal, server = self._sender()
@@ -65,26 +69,25 @@ class Entrance:
             raise TypeError(
                 f"the first argument must be a method, as in ref.after_save(Wallet.credit, 5), not {method!r:.100}"
             )
-        name = method.__name__
-        if (known := self._signatures.get(method)) is None:
-            if name[0] in "_<" or isasyncgenfunction(method) or isgeneratorfunction(method):
-                raise TypeError(
-                    f"after_save needs a public method that is no generator, not {method.__qualname__}"
-                )
-            self._kernel.exports.infer(method)
-            known = self._signatures[method] = signature(method)
-        try:
-            known.bind(None, *args, **kwargs)
+        name, shape = method.__name__, (len(args), *kwargs)
+        if self._shapes.get(method) == shape:
+            return name
+        if name[0] in "_<" or isasyncgenfunction(method) or isgeneratorfunction(method):
+            raise TypeError(
+                f"after_save needs a public method that is no generator, not {method.__qualname__}"
+            )
+        try:  # a decorator may supply arguments of the function that it wraps
+            signature(method, follow_wrapped=False).bind(None, *args, **kwargs)
         except TypeError as error:
             raise TypeError(f"after_save({method.__qualname__}, ...): {error}; nothing was sent") from None
+        self._kernel.exports.infer(method)
+        self._shapes[method] = shape
         return name
 
     def _receiver(self, to: Address, method: str) -> Address:
         """The address to store. It is the same under each name of a class, because messages keep their order by it."""
         if is_entity(to):
-            partition = decode_name(to[0])
-            assert isinstance(partition, PartitionName)
-            name = partition.kind
+            name = self._partition(to[0]).kind
             if (identity := self._identity(name)) != name:
                 to = entities_partition(identity, to[1]), to[1]
         else:

@@ -58,6 +58,10 @@ class Mail:
         self._finished = None
         self.sender.close()
         self.receiver.close()
+        del (
+            self.sender,
+            self.receiver,
+        )  # they refer to this, so only the garbage collector could free the state
 
     def finish(self, then: Callable[[], object]) -> None:
         """Call `then` when no message and no mark is left."""

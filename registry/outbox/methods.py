@@ -62,6 +62,8 @@ def _telling(hook: Method) -> Method:
                 refused = _refused(mail, row, kind, body)
                 mail.sender.take(row)
                 await invoke(mail.journal, hook, server, (refused,), {})
+                if mail.sender.find(key):  # the hook has discarded its changes
+                    mail.sender.take(row)
 
         try:
             await handle(mail.journal, work)
@@ -75,6 +77,7 @@ def _telling(hook: Method) -> Method:
 def _refused(mail: Mail, row: Row, kind: int, body: bytes) -> Refused:
     codec = mail.journal.codec
     try:
+        codec.decode(body)  # `decode_answer` would put another error in the place of an unknown one
         (args, kwargs), (_, error) = codec.decode_call(row.arguments), decode_answer(codec, kind, body)
     except QuorateError as why:
         raise CallRejected(

@@ -50,10 +50,10 @@ class Receiver:
 
     def close(self) -> None:
         self._unasked.clear()
-        for task in self._asking.values():
-            task.cancel()
-        for timer in self._resting.values():
-            timer.cancel()
+        while self._asking:
+            self._asking.popitem()[1].cancel()
+        while self._resting:
+            self._resting.popitem()[1].cancel()
 
     async def answer(
         self, one: Transaction, attempt: Attempt, method: Method, server: object | None

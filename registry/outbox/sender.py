@@ -25,6 +25,7 @@ from .sender_machine import LANE_BYTES, SenderMachine, Stage
 LIMIT, LIMIT_BYTES = 10_000, 16 * 1024 * 1024
 FIRST_TIMEOUT_S, MAX_TIMEOUT_S = 30.0, 3600.0  # it doubles after a timeout, so that a slow method can finish
 QUIET_FAILURES = 2  # are not logged, because each failover causes some
+LEASE_WAIT_S = 1.0
 ERROR_CHARS = 500
 AT_ONCE = 200
 
@@ -188,7 +189,7 @@ class Sender:
         try:
             kind, body = await self._deliver(row)
             if not can_save(journal):
-                self._rest(number, STORED.max_delay_s)
+                self._rest(number, LEASE_WAIT_S)
             elif kind in (DONE, UNMARKED):
                 del self._pending[number]
                 journal.change_apart(row_part(number), None)  # at the latest, the agenda's review saves it

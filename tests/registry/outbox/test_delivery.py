@@ -200,3 +200,27 @@ def test_a_class_has_one_hook_that_takes_the_refusal():
         type("Two", (Typed,), {"one": refund, "other": refund})
     with pytest.raises(TypeError, match="must take"):
         quorate.on_refused(lambda self: None)
+
+
+@pytest.mark.parametrize("style", [Untyped])
+@with_pair(ignore=quorate.on_refused(lambda self, refused: self.state.discard()))
+async def test_a_hook_that_discards_its_changes_still_ends_the_message(pair, style):
+    pair.seen.unwanted.add(1)
+    await pair.call(pair.a, "send", pair.to, 1, 2)
+    assert await pair.items(pair.b) == [2]
+
+
+async def send_from_run(self):
+    own = quorate.Ref.of(self)
+    try:
+        own.after_save(Methods.receive, "outside")
+    except RuntimeError:
+        async with quorate.transaction():
+            own.after_save(Methods.receive, "inside")
+
+
+@styles
+@with_pair(run=send_from_run)
+async def test_run_sends_as_it_changes_the_state(pair, style):
+    await pair.call(pair.a, "items")
+    assert await pair.items(pair.a) == ["inside" if style is Typed else "outside"]
