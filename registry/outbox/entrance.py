@@ -1,7 +1,6 @@
 """`Ref.after_save`: checks a message while its sender can still fail, and adds it to the outbox of the running code."""
 
 from collections.abc import Callable
-from functools import lru_cache
 from inspect import isasyncgenfunction, isfunction, isgeneratorfunction, ismethod, signature
 from typing import Any
 from weakref import WeakKeyDictionary
@@ -17,7 +16,6 @@ from .protocol import DELIVER
 from .rows import Address, describe, is_entity
 
 ARGUMENTS_LIMIT_BYTES = 256 * 1024
-PARTITIONS_LIMIT = 4096
 
 
 class Entrance:
@@ -30,7 +28,6 @@ class Entrance:
         self._identity = identity
         # By method: the number of positional arguments, and the keywords, of its last message. Checking a signature is slow.
         self._shapes = WeakKeyDictionary[Callable[..., object], tuple[object, ...]]()
-        self._partition = lru_cache(PARTITIONS_LIMIT)(partition_named)
 
     def after_save(self, to: Address, method: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         journal, server = self._sender()
@@ -78,6 +75,7 @@ class Entrance:
             )
         try:  # a decorator may supply arguments of the function that it wraps
             signature(method, follow_wrapped=False).bind(None, *args, **kwargs)
+            signature(method).bind_partial(None, *args, **kwargs)
         except TypeError as error:
             raise TypeError(f"after_save({method.__qualname__}, ...): {error}; nothing was sent") from None
         self._kernel.exports.infer(method)
@@ -87,7 +85,7 @@ class Entrance:
     def _receiver(self, to: Address, method: str) -> Address:
         """The address to store. It is the same under each name of a class, because messages keep their order by it."""
         if is_entity(to):
-            name = self._partition(to[0]).kind
+            name = partition_named(to[0]).kind
             if (identity := self._identity(name)) != name:
                 to = entities_partition(identity, to[1]), to[1]
         else:
