@@ -15,6 +15,7 @@ import argparse
 import asyncio
 import json
 from collections.abc import AsyncIterator
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated
 
@@ -80,7 +81,12 @@ class Services:
         return f"[{name}: done]"
 
 
-class Session(quorate.Durable, name="session"):
+@dataclass
+class Transcript:
+    tokens: quorate.Table[tuple[str, int], str]  # by turn and position
+
+
+class Session(quorate.Durable[Transcript], name="session"):
     """One conversation. It takes one turn at a time, and its state has the tokens of each."""
 
     def __init__(self, services: Services) -> None:
@@ -90,7 +96,7 @@ class Session(quorate.Durable, name="session"):
     async def answer(self, turn: str, question: str, seen: int) -> AsyncIterator[str]:
         """The tokens of an answer after the first `seen`: those that are saved, and then new ones."""
         print(f"answering: {question}", flush=True)
-        tokens, written = self.state["tokens"], list[str]()
+        tokens, written = self.state.tokens, list[str]()
         while (turn, len(written)) in tokens:
             written.append(tokens[turn, len(written)])
         for token in written[seen + quorate.stream_position() :]:

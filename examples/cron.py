@@ -11,7 +11,7 @@ the next one. Kill the server that prints them: another one goes on, and makes u
 """
 
 import argparse
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 
 import uvicorn
@@ -21,46 +21,35 @@ import quorate
 from quorate.asgi import lifespan
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass
 class Sales:
     """The number of orders since the last report, and the last ten reports: their times and numbers."""
 
     orders: int = 0
-    reports: tuple[tuple[str, int], ...] = ()
+    reports: list[tuple[str, int]] = field(default_factory=list[tuple[str, int]])
 
 
-class Reporter(quorate.Singleton[Sales]):
-    """Only its handlers change the state, so no two changes overlap."""
-
-    def take_over(self, state: Sales | None) -> None:
-        self.sales = state or Sales()
-
-    def hand_over(self) -> Sales:
-        return self.sales
+class Reporter(quorate.Durable[Sales]):
+    """Counts orders, and reports them each minute."""
 
     @quorate.cron("* * * * *", missed="all")
-    async def each_minute(self, at: datetime) -> None:
-        await quorate.Ref.of(self).within(None).call(Reporter.report, f"{at:%Y-%m-%d %H:%M}")
+    async def report(self, at: datetime) -> None:
+        time = f"{at:%Y-%m-%d %H:%M}"
+        async with quorate.transaction():  # a job runs concurrently with the calls
+            if time in dict(self.state.reports):  # after a crash, the job may run again for the same time
+                return
+            orders, self.state.orders = self.state.orders, 0
+            self.state.reports.append((time, orders))
+            del self.state.reports[:-10]
+        print(f"report of {time}: {orders} orders", flush=True)
 
-    async def report(self, time: str) -> None:
-        if time not in dict(self.sales.reports):  # after a crash, the job may run again for the same time
-            await self._save(Sales(0, (*self.sales.reports[-9:], (time, self.sales.orders))))
-            print(f"report of {time}: {self.sales.reports[-1][1]} orders", flush=True)
-
-    async def order(self) -> int:
-        await self._save(Sales(self.sales.orders + 1, self.sales.reports))
-        return self.sales.orders
+    def order(self) -> int:
+        self.state.orders += 1
+        return self.state.orders
 
     @quorate.idempotent
     def read(self) -> Sales:
-        return self.sales
-
-    def reconcile(self, parked: quorate.Parked[Sales]) -> None:
-        """Every change is in a checkpoint, so a node that was cut off has nothing to add."""
-
-    async def _save(self, sales: Sales) -> None:
-        await self.checkpoint(sales)
-        self.sales = sales
+        return self.state
 
 
 REPORTER = quorate.Name(Reporter, "reporter")

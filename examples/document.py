@@ -13,6 +13,7 @@ Kill any one server: the pages of the others go on after some seconds, with ever
 import argparse
 import asyncio
 from contextlib import suppress
+from dataclasses import dataclass
 
 import uvicorn
 from fastapi import FastAPI, Request
@@ -39,21 +40,22 @@ form.onsubmit = () => { ask({id: crypto.randomUUID(), text: line.value}, "POST")
 </script>"""
 
 
-class Document(quorate.Singleton[dict[str, str]]):
-    """Its lines, by the ids that the browsers have given them."""
+@dataclass
+class Text:
+    lines: quorate.Table[int, str]
+    numbers: quorate.Table[str, int]  # of the lines, by the ids that the browsers have given them
 
-    def take_over(self, state: dict[str, str] | None) -> None:
-        self.lines = state or {}
+
+class Document(quorate.Durable[Text]):
+    """Keeps the lines, and wakes the browsers that wait for a new one."""
+
+    def take_over(self, state: None) -> None:
         self.changed = asyncio.Event()
 
-    def hand_over(self) -> dict[str, str] | None:
-        return self.lines or None
-
     @quorate.idempotent
-    async def add(self, line_id: str, text: str) -> None:
-        lines = {**self.lines, line_id: text}
-        await self.checkpoint(lines)  # first durable, then visible
-        self.lines = lines
+    def add(self, line_id: str, text: str) -> None:
+        number = self.state.numbers.setdefault(line_id, len(self.state.lines))
+        self.state.lines[number] = text
         self.changed.set()
         self.changed = asyncio.Event()
 
@@ -61,10 +63,11 @@ class Document(quorate.Singleton[dict[str, str]]):
     @quorate.reentrant
     async def after(self, count: int) -> list[str]:
         """The lines after the first `count`. If there are none, wait a while for one."""
-        if len(self.lines) <= count:
+        if len(self.state.lines) <= count:
             with suppress(TimeoutError):
                 await asyncio.wait_for(self.changed.wait(), POLL_S)
-        return list(self.lines.values())[count:]
+        lines = self.state.lines
+        return [lines[number] for number in range(len(lines))[count:]]
 
 
 def application(letter: str, port: int) -> FastAPI:

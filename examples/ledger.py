@@ -12,7 +12,7 @@ Each node posts 1 every second, and prints the balance and the node that runs th
 The same nodes without this `main`, started by the `quorate` command:
 
     quorate node --name a@127.0.0.1:9101 --voters a@127.0.0.1:9101,b@127.0.0.1:9102,c@127.0.0.1:9103 \
-        --data-dir ledger-data/a --export ledger:Ledger --export ledger:Entry --preset local
+        --data-dir ledger-data/a --export ledger:Ledger --preset local
 """
 
 import argparse
@@ -24,7 +24,7 @@ from pathlib import Path
 import quorate
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass
 class Entry:
     """The result of a posting."""
 
@@ -33,22 +33,17 @@ class Entry:
     fence: int
 
 
-class Ledger(quorate.Singleton[int]):
+@dataclass
+class Books:
+    balance: int = 0
+
+
+class Ledger(quorate.Durable[Books]):
     """The cluster runs exactly one of it."""
 
-    balance = 0
-
-    def take_over(self, state: int | None) -> None:
-        self.balance = state or 0
-
-    def hand_over(self) -> int:
-        return self.balance
-
-    async def post(self, amount: int) -> Entry:
-        balance = self.balance + amount
-        await self.checkpoint(balance)  # first durable, then visible, then acknowledged
-        self.balance = balance
-        return Entry(balance, self.pid.node, self.fence)
+    def post(self, amount: int) -> Entry:
+        self.state.balance += amount  # saved before the reply
+        return Entry(self.state.balance, self.pid.node, self.fence)
 
 
 LEDGER = quorate.Name(Ledger, "billing/ledger")
@@ -61,7 +56,7 @@ async def main(letter: str, base_port: int) -> None:
         cookie="only-for-an-example",
         voters=list(nodes.values()),
         data_dir=Path("ledger-data") / letter,
-        exports=[Ledger, Entry],
+        exports=[Ledger],
         preset="local",
     ) as node:
         print(

@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 import quorate
 
 
-@dataclass(frozen=True)
+@dataclass
 class Books:
     balance: int = 0
     payments: list[int] = field(default_factory=list)  # those that were credited

@@ -1,3 +1,4 @@
+from dataclasses import dataclass
 from datetime import datetime
 
 from django.conf import settings
@@ -12,10 +13,15 @@ def clear_sessions(at: datetime) -> None:  # it may block, because it runs in a 
     print(f"cleared {deleted} sessions for {at:%X}", flush=True)
 
 
-class Visits(quorate.Durable):
+@dataclass
+class Count:
+    n: int = 0
+
+
+class Visits(quorate.Durable[Count]):
     def add(self) -> int:
-        self.state["n"] = self.state.get("n", 0) + 1
-        return self.state["n"]
+        self.state.n += 1
+        return self.state.n
 
 
 cluster = quorate.start(exports=[clear_sessions, Visits], store=settings.QUORATE_STORE)
