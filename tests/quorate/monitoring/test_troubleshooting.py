@@ -224,6 +224,22 @@ async def a_job_is_late_or_has_failed(cluster: Cluster, patch: pytest.MonkeyPatc
         await cluster.type_next_block()
 
 
+async def a_message_is_not_delivered(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
+    class Wallet(quorate.Durable, name="wallet"):
+        def pay(self) -> None:
+            self.node.entity(Wallet, "bob").after_save(Wallet.credit, 40)
+
+        @quorate.raises(ValueError)
+        def credit(self, cents: int) -> None:
+            raise ValueError("over the limit")
+
+    voters = list(cluster.voters.values())
+    async with quorate.Node("w@127.0.0.1", cookie=COOKIE, cluster=voters, exports=[Wallet]) as node:
+        await node.ready(timeout_s=PATIENCE_S)
+        await node.entity(Wallet, "ada").once("pay").within(PATIENCE_S).call(Wallet.pay)
+        await cluster.type_next_block()
+
+
 async def runners_do_not_boot(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
     refuse = ["sh", "-c", "echo quota exceeded >&2; exit 1", "{id}", "{env}"]
     backend = quorate.pools.Command(start=refuse, stop=["true", "{id}"], list=["true", "{group}"])
