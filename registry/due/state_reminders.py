@@ -121,7 +121,7 @@ class StateReminders:
         journal = self._journal
         if journal.host.alive() and not journal.closed:
             later = following(journal.clock.wall())
-            journal.change_apart(part_of(reminder.name), later and encode_row(reminder.name, later))
+            journal.change_apart(part_of(reminder.name), encode_row(reminder.name, later) if later else None)
             journal.save_later()
             self._times.follow(reminder.name)
             self._give(reminder.name)

@@ -48,7 +48,7 @@ class Unstorable(Exception):
 def checked_fields(record: Any, shape: Shape) -> dict[str, Any]:
     """A new dict of a record's data. Raises `Unstorable` if a field is missing, or if an attribute is not a field."""
     if shape.in_dict and tuple(own := vars(record)) == shape.names:
-        return own.copy()
+        return {**own}
     found = attributes(record, shape)
     for name in shape.names:
         if name not in found:
@@ -142,7 +142,7 @@ class Flattener:
 
     def _dict(self, value: dict[Any, Any], depth: int) -> dict[Any, Any]:
         self._note(value, self._snapshot.dicts)
-        plain = {}
+        plain: dict[Any, Any] = {}
         for key, one in value.items():
             try:
                 plain_key = key if type(key) in ATOMS else self._key(key, depth)
@@ -188,7 +188,8 @@ class Flattener:
                 mutable = bool(inner.objects())
             else:
                 plain = self._unknown.types.serialized(value)
-                mutable = kind.__hash__ in (None, object.__hash__)
+                hashes: object = kind.__hash__
+                mutable = hashes in (None, object.__hash__)
         except Exception:  # noqa: BLE001 -- a serializer may raise anything
             raise Unstorable(
                 f"a {kind.__qualname__} has no stored form. Use plain values, dataclasses or pydantic models"

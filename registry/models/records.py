@@ -1,5 +1,6 @@
 """One way to read and assign the attributes of records, which are dataclasses and pydantic models."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum
 from functools import cached_property, lru_cache
@@ -27,7 +28,11 @@ class Shape:
     in_dict: bool  # `vars` has all of its data
 
 
-@lru_cache(maxsize=4096)
+# mypy takes a class for unhashable if its instances are.
+_remembered: Callable[..., Callable[[Any], Shape | None]] = lru_cache(maxsize=4096)
+
+
+@_remembered
 def shape_of(kind: Any) -> Shape | None:
     """None if the class is not a record."""
     model = is_model(kind)

@@ -106,7 +106,7 @@ class RoundTrip:
         return loaded
 
     def _equal(self, value: Any, loaded: Any) -> bool:
-        kind = type(value)
+        kind: Any = type(value)
         if kind in ATOMS:
             return value is loaded or value == loaded or repr(value) == repr(loaded)  # NaN
         if kind.__eq__ is not object.__eq__ and isinstance(equal := value == loaded, bool):

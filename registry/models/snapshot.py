@@ -17,6 +17,7 @@ Assignment = tuple[
 ]  # the indexes of the member and of its record, the attribute, and its new value
 
 _values = methodcaller("values")
+_dict_values: Any = dict.values
 
 
 class Snapshot:
@@ -142,9 +143,14 @@ class Snapshot:
         """The sequences; the keys, then the values, of dicts and slotted records; the values of the other records."""
         if self.dicts or self.slotted:
             keyed = [*self.dicts, *map(_attributes, self.slotted)]
-            return [*self.sequences, *keyed, *map(_values, keyed), *map(dict.values, map(vars, self.records))]
+            return [
+                *self.sequences,
+                *keyed,
+                *map(_values, keyed),
+                *map(_dict_values, map(vars, self.records)),
+            ]
         return (
-            [*self.sequences, *map(dict.values, map(vars, self.records))] if self.records else self.sequences
+            [*self.sequences, *map(_dict_values, map(vars, self.records))] if self.records else self.sequences
         )
 
 

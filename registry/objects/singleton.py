@@ -423,7 +423,7 @@ class Singleton(GenServer, Generic[State]):
     def set_reminder(
         self, method: Callable[[Self, *Arguments], object], /, *args: *Arguments, **when: Unpack[_When]
     ) -> Coroutine[Any, Any, None]: ...
-    def set_reminder(
+    def set_reminder(  # type: ignore[misc]  # mypy does not match `_When` with the same keywords
         self: Any,
         method: Callable[..., object],
         /,

@@ -95,7 +95,7 @@ def _fields(data: bytes) -> list[Any]:
     version, *fields = unpack(data)
     if version != VERSION:
         raise DecodeError("the outbox was stored by a later version of Quorate; upgrade this node")
-    return fields
+    return [*fields]
 
 
 def row_part(number: int) -> bytes:
