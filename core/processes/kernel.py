@@ -88,6 +88,7 @@ class Kernel:
         self.parents: dict[int, ParentInfo] = {}  # of supervised processes, by serial
         self.mailboxes = MailboxMonitor(loop)
         self.quota = StartQuota(name, config.peer_processes)
+        self.occupants: dict[object, Cell] = {}  # tasks for which the messages of a server wait
         self.limited_log = LimitedLogger("quorate.process", clock)
         self.summaries = Summaries(clock)
         self._node_watchers: dict[int, Cell] = {}
