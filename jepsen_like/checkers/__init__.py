@@ -15,6 +15,7 @@ in a history:
     check_effects          acknowledged operations exactly once, unknown ones at most once, failed ones never
     check_fences           no effect of a lower fence after a higher one
     check_states           saved changes stay, deleted ones stay away, and each is there whole and once
+    check_transfers        the sum of all wallets stays, and each transfer is credited or refunded once
     check_claims           a name has at most one owner at any time
     check_order            messages between two processes arrive in the order sent
     check_downs            exactly one DOWN per monitor of a dead process
@@ -34,6 +35,7 @@ from .fences import check_fences
 from .liveness import check_liveness
 from .order import check_order
 from .states import check_states
+from .transfers import check_transfers
 from .unique import check_unique_ids
 from .vacuity import check_evidence, served_during
 
@@ -55,6 +57,7 @@ __all__ = [
     "check_liveness",
     "check_order",
     "check_states",
+    "check_transfers",
     "check_unique_ids",
     "claim_intervals",
     "served_during",

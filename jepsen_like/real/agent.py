@@ -213,7 +213,7 @@ class Agent:
                 tls=resolve_tls(env=os.environ) if setup.attached else None,
                 listen_host=setup.listen_host,
                 preset=setup.preset,
-                exports=self._workload.exports,
+                exports=self._workload.exports_at(self._context, setup.node, setup.boot),
                 **self._store_options(),
             )
             await node.open()

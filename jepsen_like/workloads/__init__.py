@@ -5,6 +5,7 @@ from operator import attrgetter
 
 from quorate.core import ConfigError
 
+from .bank import BankWorkload
 from .base import (
     WITNESS_S,
     PlannedOp,
@@ -48,6 +49,7 @@ WORKLOADS: dict[str, type[Workload]] = {
         DurableWorkload,
         KeyedWorkload,
         StoresWorkload,
+        BankWorkload,
         OperatedWorkload,
         ShapesWorkload,
         StreamsWorkload,
@@ -90,6 +92,7 @@ __all__ = [
     "CONTROLS",
     "WITNESS_S",
     "WORKLOADS",
+    "BankWorkload",
     "CrowdWorkload",
     "DurableWorkload",
     "EntitiesWorkload",

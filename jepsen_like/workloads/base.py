@@ -92,6 +92,10 @@ class Workload(ABC):
         """Make the choices that follow from the seed, such as `exports`. Called in a simulated run, before its nodes start."""
         return
 
+    def exports_at(self, context: RunContext, node: str, start: int) -> Sequence[Any]:
+        """Return the exports of a real node at its `start`-th start, from 1 on. A simulated node has `Simulation.configure` for that."""
+        return self.exports
+
     def command(self, context: RunContext, node: str) -> Sequence[str]:
         """Return the program that runs on a real machine, with the placeholders of `--node-command`. Empty: a `Node`."""
         return ()

@@ -119,6 +119,16 @@ class FullDatabase(Database):
         return await self._request(lambda: list(map(store, writes)))
 
 
+async def restart_with(context: RunContext, states: str | StateStore | None) -> None:
+    """Restart the simulated nodes one by one, with this state store."""
+    sim = context.sim
+    for name in sim.names:
+        sim.configure(name, states=states)
+        await sim.stop(name, drain_s=None)
+        sim.restart(name)
+        await sim.up(name)
+
+
 class StoresWorkload(KeyedWorkload):
     """The workload that the module docstring describes."""
 
@@ -135,11 +145,7 @@ class StoresWorkload(KeyedWorkload):
         states: str | StateStore = "voters"
         if sim.has_database or context.stream.chance(0.4):
             states = self._database = context.stream.choice([Database, FullDatabase])(context)
-        for name in sim.names:
-            sim.configure(name, states=states)
-            await sim.stop(name, drain_s=None)
-            sim.restart(name)
-            await sim.up(name)
+        await restart_with(context, states)
         context.started_s = context.now
 
     async def settle(self, context: RunContext) -> None:
