@@ -7,6 +7,7 @@ from typing import Any
 
 from quorate.jepsen_like.runs.spec import RunSpec
 
+from . import outbox_plants as outbox
 from . import pool_plants as pools
 from . import process_plants as process
 from . import store_plants as store
@@ -272,6 +273,24 @@ _ALL = (
         process.due_reminder_displaced,
         "durable",
         faults="kill,partition,pause",
+    ),
+    PlantedBug(
+        "sent-before-the-commit",
+        "a message of `after_save` leaves before its sender has saved it",
+        outbox.sent_before_the_commit,
+        "bank",
+    ),
+    PlantedBug(
+        "receiver-forgets-at-a-start",
+        "a `Durable` that starts again does not know which messages of `after_save` it has handled",
+        outbox.receiver_forgets_at_a_start,
+        "bank",
+    ),
+    PlantedBug(
+        "outbox-without-a-hint",
+        "an entity with unsent messages is not started until somebody calls it",
+        outbox.outbox_without_a_hint,
+        "bank",
     ),
     PlantedBug(
         "broken-stream-ends",
