@@ -9,6 +9,7 @@ from operator import indexOf
 from typing import Any
 
 from quorate.core.distribution.pending_calls import BY_DIGEST, PendingCalls, digest_of
+from quorate.core.errors import CallError
 from quorate.core.processes.calls import BY_NUMBER, PendingCall, Request, Ticket, ticket_of
 from quorate.core.processes.kernel import Kernel
 from quorate.core.scheduling.task_driver import TaskDriver
@@ -46,10 +47,13 @@ class Handlers:
             if call.number > up_to:
                 return
             cell = None if call.waiter is None else self._kernel.cells.get(call.waiter[1])
-            if isinstance(cell, ServerCell) and cell.mailbox and cell not in listed:
-                if cell in self._awaiting(call):
-                    listed.add(cell)
-                    yield from self._held(cell, self._handler(cell))
+            if self._kernel.occupants or (
+                isinstance(cell, ServerCell) and cell.mailbox and cell not in listed
+            ):
+                for one in list(self._awaiting(call)):
+                    if isinstance(one, ServerCell) and one not in listed and (one.mailbox or one.refuser()):
+                        listed.add(one)
+                        yield from self._held(one, self._handler(one))
                 yield None
             elif not index % STEP_ITEMS:
                 yield None
@@ -80,10 +84,14 @@ class Handlers:
                 if holds[handler]:
                     yield Awaits(handler, ticket)
 
-    def refuse(self, victim: Holds, error: Exception) -> Iterator[None]:
+    def refuse(self, victim: Holds, error: CallError) -> Iterator[None]:
         """Take a call out of its mailbox and fail it, if it is still there."""
         cell = self._kernel.find(victim.handler.pid)
         if not isinstance(cell, ServerCell):
+            return
+        current, refuse = cell.last_message(), cell.refuser()
+        if refuse is not None and type(current) is Request and self._ticket(current) == victim.ticket:
+            refuse(error)
             return
         for request in _calls_of_processes(cell):
             if request is not None and self._ticket(request) == victim.ticket and cell.mailbox:
@@ -112,11 +120,17 @@ class Handlers:
                 driver = task.get_coro()
                 if isinstance(driver, TaskDriver) and isinstance(driver.process, Running):
                     yield driver.process
+                if (
+                    isinstance(occupied := self._kernel.occupants.get(task), ServerCell)
+                    and occupied.refuser()
+                ):
+                    yield occupied
 
     def _held(self, running: Running, handler: Handler) -> Iterator[Holds | None]:
         current = _message_of(running)
         if type(current) is Request and current.chain and (ticket := self._ticket(current)):
-            yield Holds(handler, ticket, handler.method, begun=True)
+            waits = isinstance(running, ServerCell) and running.refuser() is not None
+            yield Holds(handler, ticket, _method_of(current) if waits else handler.method, begun=not waits)
         for request in _calls_of_processes(running) if isinstance(running, ServerCell) else ():
             if request is not None and (ticket := self._ticket(request)):
                 yield Holds(handler, ticket, _method_of(request), begun=False)
@@ -130,7 +144,9 @@ class Handlers:
         message, cell = _message_of(running), self._kernel.find(running.pid)
         if not isinstance(cell, ServerCell):  # it was abandoned
             return Handler(str(running.pid), "its exit", running.pid)
-        if type(message) is Request and not message.method.startswith("("):
+        if running is cell and cell.refuser() is not None:
+            method = "a transaction"
+        elif type(message) is Request and not message.method.startswith("("):
             method = _method_of(message)
         else:
             method = _running_method(type(cell.server), running.driver)
