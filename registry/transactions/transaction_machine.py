@@ -178,7 +178,7 @@ class TransactionMachine:
             work.before.pop(part, None)
 
     def change_with_next(self, part: bytes, data: bytes) -> None:
-        """Make a change when anything else is next stored. So an object that is only read stores nothing."""
+        """Make a change when a part of the user is next stored, so that a read stores nothing. `VERSION` goes with any part."""
         self.first[part] = data
 
     def work_of(self, one: Transaction) -> Work:
@@ -256,9 +256,10 @@ class TransactionMachine:
     def _mark(self, changes: Changes) -> None:
         """Add the marks that wait for a change. A state that was emptied loses its own, so that nothing is left of it."""
         parts, marks = self.parts, Changes()
-        if any(data is not None for data in changes.values()):
-            marks.update(self.first)
-            self.first = {}
+        stored = [part for part, data in changes.items() if data is not None] if self.first else []
+        for mark in list(self.first):
+            if any(part[0] or mark == VERSION for part in stored):
+                marks[mark] = self.first.pop(mark)
         for part, data in marks.items():
             parts.set(part, data)
         if not parts.has_content() and not self.unsaved:
