@@ -14,7 +14,7 @@ from inspect import isawaitable
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
-from quorate.core.errors import CalleeExited
+from quorate.core.errors import CalleeExited, CallError
 from quorate.core.processes.calls import Request, no_process
 from quorate.core.processes.cell import NOTHING, Cell, Gate
 from quorate.core.processes.crash_report import crash, report_late
@@ -281,6 +281,10 @@ class ServerCell(Cell):
     def current_request(self) -> Request | None:
         """The call or cast in progress."""
         return self._current if type(self._current) is Request else None
+
+    def refuser(self) -> Callable[[CallError], None] | None:
+        """If the current message has not begun, because it waits for one of the kernel's `occupants`: what fails it."""
+        return None
 
     def awaits_reply(self, request: Request) -> bool:
         return self.optional is not None and request in self.optional.pending_replies

@@ -3,15 +3,15 @@
 The store has everything that a caller was told. So nothing has to be handed over, parked or reconciled.
 """
 
-from asyncio import Future
-from collections.abc import Callable
-from contextlib import suppress
+from asyncio import Future, Task
+from collections.abc import Callable, Coroutine, Generator
+from contextlib import contextmanager, suppress
 from functools import partial, wraps
 from inspect import isasyncgenfunction, isawaitable, iscoroutinefunction
 from types import CoroutineType
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, overload
 
-from quorate.core import CalleeExited, Exit, From, Request, TooLarge, current_log
+from quorate.core import CalleeExited, CallError, Exit, From, Request, TooLarge, current_log
 from quorate.core.processes.crash_report import report_failure
 from quorate.core.scheduling.output_gate import OUTPUT_GATE
 from quorate.core.scheduling.task_driver import awaiting
@@ -51,6 +51,7 @@ from quorate.registry.transactions.messages import (
 from quorate.registry.transactions.outputs import GATE
 from quorate.registry.transactions.parts import LIFE, VERSION
 
+from .awaitables import Awaited, Done, WithModel
 from .conversion import Conversion, before_own_checkpoint, makes_checkpoints, mark_of, verbatim
 from .former_arguments import former_digests
 from .kept_replies import KeptReplies, KeyedCaller
@@ -97,6 +98,16 @@ class _Cell(InlineServerCell):
         server: Any = self.server
         self._terminated |= server._quorate_dormant
         return super()._run_terminate()
+
+    def refuser(self) -> Callable[[CallError], None] | None:
+        server: Any = self.server
+        journal: Journal | None = server._quorate_journal
+        if journal is not None:
+            for one in journal.machine.turns[1:]:
+                steps: object = one.task.get_coro() if isinstance(one.task, Task) else one
+                if steps is self.driver:
+                    return partial(journal.refuse_turn, one)
+        return None
 
 
 class Durable(Singleton[Any], Generic[Model]):
@@ -239,17 +250,29 @@ class Durable(Singleton[Any], Generic[Model]):
                 "again. Retire later, by a reminder: self.set_reminder(self.close, after_s=self.once_for_s)"
             )
 
-    async def retire(self) -> None:
-        """See `Singleton.retire`. With a model, the deletion happens at the commit, so an error before that calls it off."""
-        self._quorate_may_retire()
+    @overload
+    def retire(self: WithModel) -> Done: ...
+    @overload
+    def retire(self) -> Coroutine[Any, Any, None]: ...
+    def retire(self: Any) -> Coroutine[Any, Any, None]:  # pyright: ignore[reportIncompatibleMethodOverride]  # `Done` is no native coroutine
+        """See `Singleton.retire`. In a transaction of a class with a model, `await` is optional.
+
+        There, the deletion happens at the commit, so an error before that calls it off.
+        """
         journal = self._quorate_journal
-        if journal is None or not journal.typed:
-            await self._quorate_retire()
-        elif (one := journal.writer()) is not None:
+        if journal is None:
+            return Singleton.retire(self)
+        if (one := journal.writer()) is not None:
+            self._quorate_may_retire()
             one.retires = True
-        else:
+            return Done()
+
+        async def in_transaction() -> None:
             async with transaction():
                 await Durable.retire(self)
+
+        forgotten = partial(journal.host.warn, "has not awaited self.retire(), so nothing is deleted")
+        return Awaited(in_transaction if journal.typed else partial(Singleton.retire, self), forgotten).run()
 
     async def _quorate_retire(self) -> None:
         self._quorate_host("retire")
@@ -390,7 +413,7 @@ class Durable(Singleton[Any], Generic[Model]):
 
         upgrades = version is not None and version < self.state_version and upgrade is not None
         if isinstance(journal.view, ModelView):
-            await journal.view.start(journal, upgraded if upgrades else None)
+            await journal.view.start(journal, upgraded if upgrades and journal.parts.has_content() else None)
         elif upgrades and await upgraded(self.state) is not self.state:
             raise TypeError(f"{type(self).__qualname__}.upgrade must change old.state, not return a new one")
         if version is None and self.state_version:
@@ -435,6 +458,14 @@ class _Process:
 
     def alive(self) -> bool:
         return not self._cell.kernel.has_ended(self.pid)
+
+    @contextmanager
+    def occupied_by(self, task: object) -> Generator[None, None, None]:
+        self._cell.kernel.occupants[task] = self._cell
+        try:
+            yield
+        finally:
+            del self._cell.kernel.occupants[task]
 
     def has_background(self) -> bool:
         return bool(self._cell.need_control().dependents or self._cell.reentrant_calls())

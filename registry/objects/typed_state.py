@@ -26,7 +26,7 @@ from .stored_state import StoredState
 LOOK_S = 60.0  # at most, between two comparisons of a reader's instance
 OUTSIDE = (
     "has changed its state outside a transaction, so that change is dropped. In run, jobs, tasks and @reentrant methods, read "
-    "and change self.state inside `async with quorate.transaction():`"
+    "and change self.state inside `async with quorate.transaction():`. A value that was read before the block is a copy"
 )
 
 
@@ -86,6 +86,10 @@ class ModelView:
             self._upgrading = True
             data = await upgrade(await plain_state(self._schema, journal.parts, self._codec))
             self._upgrading = False
+            if not isinstance(data, dict):
+                raise TypeError(
+                    f"upgrade of {self._host} must change old.state, or return a dict, not a {type(data).__name__}"
+                )
             for part, value in (await upgraded_parts(self._schema, journal.parts, self._codec, data)).items():
                 journal.change(part, value)
         self._own.instance()

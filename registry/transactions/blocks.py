@@ -51,10 +51,11 @@ async def transaction() -> AsyncGenerator[None, None]:
     if call is not None:
         check_cycle(current_call_chain(), journal.host.pid)
     one = journal.begin(EXCLUSIVE, () if call is None else (call, *call.serves))
-    one.task, end = current_task(), None
+    end = None
     try:
         await (journal.turn(one) if outer is call else _turn_after_parent(journal, one))
-        with _occupying(journal.host.pid):
+        one.task = current_task()
+        with _occupying(journal.host.pid), journal.host.occupied_by(one.task):
             try:
                 yield
             except Exit as raised:

@@ -53,7 +53,7 @@ class SavedCaller(From[Any]):
         journal.collect(one)
         self._held = True
         if not journal.typed and one not in machine.unsaved and not machine.depends(one):
-            journal.when_written(lambda error: error or answer())
+            journal.when_written(lambda error: answer() if error is None else None)
             return
         journal.after_commit(answer)
         journal.on_undo(self._let_go)

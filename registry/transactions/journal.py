@@ -5,13 +5,13 @@ Methods that take no transaction act on that of the running code. Tasks that a m
 
 from asyncio import Event, Future, current_task, get_running_loop
 from collections.abc import Awaitable, Callable, Generator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import Context, ContextVar
 from functools import partial
 from typing import Any, Protocol
 from weakref import ref
 
-from quorate.core import CalleeExited, CallRejected, Clock, Codec, Pid, Timer, slices
+from quorate.core import CalleeExited, CallError, CallRejected, Clock, Codec, Pid, Timer, slices
 from quorate.core.scheduling.call_context import CURRENT_PID
 from quorate.core.servers.generators import DELETED
 from quorate.registry.errors import ClaimLost
@@ -45,6 +45,10 @@ class Host(Protocol):
     pid: Pid
 
     def alive(self) -> bool: ...
+
+    def occupied_by(self, task: object) -> AbstractContextManager[None]:
+        """Tells the search for deadlocks that its messages wait for this task."""
+        ...
 
     def has_background(self) -> bool:
         """Whether any of its code runs beside its messages."""
@@ -128,7 +132,7 @@ class Journal:
         self._token: Loaded
         self._timer: Timer | None = None
         self._next_write: Event | None = None  # if somebody waits for it
-        self._awaited_turns: dict[Transaction, Event] = {}
+        self._awaited_turns: dict[Transaction, Future[Exception | None]] = {}
 
     async def load(self) -> None:
         self._token, loaded = await self.owned.load(self.key).result()
@@ -243,12 +247,17 @@ class Journal:
 
     async def turn(self, one: Transaction) -> None:
         if one.phase is Phase.WAITING:
-            self._awaited_turns[one] = granted = Event()
+            self._awaited_turns[one] = granted = get_running_loop().create_future()
             try:
-                await granted.wait()
+                if (refusal := await granted) is not None:
+                    raise refusal
             finally:
                 del self._awaited_turns[one]
             self.view.began()
+
+    def refuse_turn(self, one: Transaction, error: CallError) -> None:
+        """Fail a message that waits for its turn."""
+        _resolve(self._awaited_turns[one], CallRejected(error))
 
     def collect(self, one: Transaction) -> None:
         """Take in what it has changed in place. Raises what `View.changes` raises."""
@@ -310,7 +319,7 @@ class Journal:
     def end(self, one: Transaction) -> None:
         self.view.ended(one)
         if (following := self.machine.end(one)) is not None and following in self._awaited_turns:
-            self._awaited_turns[following].set()
+            _resolve(self._awaited_turns[following], None)
 
     @contextmanager
     def last_transaction(self) -> Generator[None, None, None]:

@@ -9,7 +9,7 @@
 """
 
 from asyncio import current_task
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from types import CoroutineType
 from typing import Any
@@ -103,13 +103,16 @@ def handle_plainly(
     one, machine = journal.begin(EXCLUSIVE), journal.machine
     try:
         result = call_method(method, server, args, kwargs)
-        if type(result) is CoroutineType:
+        if type(result) is CoroutineType or one.retires:
             one.phase = STALLED
             return handle(journal, partial(_rest, journal, result), told, begun=one)
         result = journal.view.detached(result)
         if journal.typed:
             journal.collect(one)
     except BaseException as error:
+        if one.retires and isinstance(error, Exit):
+            one.phase = STALLED
+            return handle(journal, partial(_raise_when_written, journal, error, told), told, begun=one)
         if (answer := _after_error(journal, one, error, told, contained=True)) is not None:
             journal.write(one)
         journal.end(one)
@@ -207,8 +210,8 @@ def _after_error(
     return CallRejected(answer)
 
 
-async def _rest(journal: Journal, steps: Awaitable[Any]) -> Any:
-    return journal.view.detached(await steps)
+async def _rest(journal: Journal, result: Any) -> Any:
+    return journal.view.detached(await result if isinstance(result, Coroutine) else result)
 
 
 async def _raise_when_written(journal: Journal, error: BaseException, told: Told) -> None:

@@ -309,9 +309,43 @@ async def test_a_message_that_waits_for_a_block_that_retires_does_not_run(bench)
 
 
 @on_bench(Typed)
-async def test_a_task_retires_without_a_block(bench):
+async def test_a_reentrant_call_retires_without_a_block(bench):
     await bench.do(change)
-    await bench.do(lambda self: setattr(self, "task", asyncio.create_task(self.retire())))
+    await bench.do(lambda self: self.retire(), how="beside")
+    assert await bench.stored() == {}
+
+
+@pytest.mark.parametrize("exits", [False, True])
+@on_bench(Typed)
+async def test_a_def_method_retires_without_await(bench, exits):
+    def close(self):
+        self.retire()
+        if exits:
+            raise quorate.Exit("normal", reply=1)
+        return self.state.cents
+
+    await bench.do(change)
+    assert await bench.do(close, how="plain") == 1 and await bench.stored() == {}
+
+
+@on_bench(Typed)
+async def test_blocks_that_wait_for_each_other_end_by_a_refusal(bench):
+    async def block(self, other):
+        async with quorate.transaction():
+            await asyncio.sleep(0.5)
+            return await self.node.entity(Typed, other).within(1).call(Typed.read)
+
+    number = numbered(lambda self, other: asyncio.create_task(block(self, other)))
+    calls = [bench.node.entity(Typed, own).call(Typed.beside, number, other) for own, other in ("xy", "yx")]
+    done, refused = sorted(await asyncio.gather(*calls, return_exceptions=True), key=bool)
+    assert done == {} and "in a transaction waits for read" in str(refused)
+
+
+@on_bench(Typed)
+async def test_a_state_without_fields_is_not_upgraded(bench, monkeypatch):
+    await bench.do(lambda self: None, key="k")
+    monkeypatch.setattr(Typed, "state_version", 1)
+    monkeypatch.setattr(Typed, "upgrade", lambda self, old: old.state.pop("euros"), raising=False)
     assert await bench.stored() == {}
 
 
