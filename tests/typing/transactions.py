@@ -1,0 +1,37 @@
+"""What type checkers make of `self.state`. Never run: see `api.py`."""
+
+# pyright: strict
+
+from dataclasses import dataclass
+from typing import TypeVar, assert_type
+
+import quorate
+
+M = TypeVar("M")
+
+
+@dataclass
+class Purse:
+    cents: int = 0
+
+
+class Bare(quorate.Durable):
+    async def close(self) -> None:
+        assert_type(self.state, quorate.StoredState)
+        await self.retire()
+
+
+class Base(quorate.Durable[M]):
+    def show(self) -> M:
+        return self.state
+
+
+class Wallet(Base[Purse]):
+    async def run(self) -> None:
+        async with quorate.transaction():
+            assert_type(self.state.cents, int)
+            self.state = Purse()
+            await quorate.commit()
+
+    def close(self) -> None:
+        self.retire()
