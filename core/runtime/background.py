@@ -42,7 +42,8 @@ class BackgroundTasks:
 
     async def wait(self) -> None:
         """Wait for the end of the tasks that run now. If the caller is cancelled, so are they."""
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        if self._tasks:  # an empty `gather` would create an event loop if none runs, as in a finalizer
+            await asyncio.gather(*self._tasks, return_exceptions=True)
 
     async def close(self) -> None:
         """Cancel all tasks, and wait for their end."""
