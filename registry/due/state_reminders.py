@@ -36,6 +36,9 @@ class StateReminders:
         self._stopped = False
         agenda.watch(self._times.earliest)
 
+    def earliest(self) -> Hint | None:
+        return self._times.earliest()
+
     async def start(self, adopted: Sequence[Reminder]) -> None:
         """Go on with the stored reminders, and with those that were `adopted` from another place, which replace their namesakes."""
         now, ahead = self._journal.clock.wall(), None

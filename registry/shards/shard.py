@@ -511,7 +511,8 @@ class Shard:
             self.waiting.setdefault(key, []).append(message)
             self.settle(key)
         else:
-            self.keys.called(key, one)
+            if message.request.method != WAKE:  # it is repeated, and must not keep an idle entity running
+                self.keys.called(key, one)
             one.accept(message)
 
     def _has_room(self, message: Message) -> bool:
