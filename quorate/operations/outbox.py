@@ -1,6 +1,6 @@
 """What a node does for `quorate outbox` and for the operator's page: it finds the messages that fail, and retries or drops them.
 
-An object with unsent messages is kept running, so its owner knows those that fail, and no state store is searched.
+An owner starts each object that has unsent messages, and remembers those that fail. So no state store is searched.
 A sender is given as text: the class and the key of an entity, or None and the name of a singleton.
 Arguments and the texts of errors may hold private data, so they leave their node only with `values`.
 """
@@ -17,7 +17,7 @@ from quorate.registry.entities.contents import plain_value
 from quorate.registry.entities.coverage import ATTEMPT_S, why_no_answer
 from quorate.registry.entities.literals import key_in, text_of_key, text_of_name
 from quorate.registry.outbox import control
-from quorate.registry.outbox.post import Post
+from quorate.registry.outbox.post import SHOWN_BYTES, Post
 from quorate.registry.outbox.rows import Address, Unsent, describe, is_entity
 from quorate.registry.records.keys import decode_name, encode_name, entities_partition, partition_named
 
@@ -27,7 +27,6 @@ from .typed_names import name_meant
 SERVICE = "quorate.outbox"
 LIMIT = 200  # messages in one answer
 PER_SENDER = 10  # of them, in a list of all senders
-ARGUMENTS_BYTES = 1024  # larger ones are not shown
 CALL_S = 30.0
 
 T = TypeVar("T")
@@ -162,7 +161,7 @@ def failing_here(post: Post, address: Address | None, values: bool) -> Plain:
 
 def _described(address: Address, one: Unsent, *, values: bool) -> Plain:
     (shard, key), entity = address, is_entity(address)
-    shown: Any = plain_value(one.arguments) if values and len(one.arguments) <= ARGUMENTS_BYTES else None
+    shown: Any = plain_value(one.arguments) if values and 0 < len(one.arguments) <= SHOWN_BYTES else None
     args, kwargs = shown if isinstance(shown, list) else (None, None)
     return {
         "class": partition_named(shard).kind if entity else None,

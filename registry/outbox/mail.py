@@ -2,7 +2,7 @@
 
 Unsent messages and marks outlive a retirement or a deletion, as the *remains* of the state (`states/remains.py`). The object then
 starts *dormant*: none of its hooks or methods runs. It delivers its messages, has its marks confirmed, and ends.
-An entity that gets a message meanwhile starts anew, and takes the remains over. A singleton keeps its name until the end.
+An entity that gets a message meanwhile starts anew, and takes the remains over. So does a singleton that is created again.
 """
 
 from asyncio import Event

@@ -1,8 +1,9 @@
 """What all outboxes of a node share: the way to other objects, the tickets of receivers, and the list of failing senders."""
 
-from asyncio import Task
+from asyncio import Future, Task
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine
+from dataclasses import dataclass
 from typing import Any, Protocol
 
 from quorate.consensus import Store
@@ -12,11 +13,12 @@ from quorate.registry.records.keys import WANTS
 from quorate.registry.transactions.journal import Journal
 
 from .control import ask
-from .protocol import CONFIRM
+from .protocol import CONFIRM, Answer
 from .rows import Address, Row, is_entity
 
 TICKETS_LIMIT = 20_000  # a missing one costs a round trip
 CRASHES_LIMIT = 10_000
+SHOWN_BYTES = 1024  # larger arguments are not shown to the operator
 
 
 class Failing(Protocol):
@@ -24,6 +26,24 @@ class Failing(Protocol):
 
     rows: dict[int, Row]
     failed: set[int]
+
+
+@dataclass(eq=False, slots=True)
+class Stalled:
+    """What stays in memory of a failing outbox while its entity is stopped. The next start goes on with it.
+
+    `rows` are the failed ones, without large arguments. `calls` are the attempts under way, by the key of their message.
+    `until` is the monotonic time of the next attempt.
+    """
+
+    address: Address
+    rows: dict[int, Row]
+    failed: set[int]
+    calls: dict[str, Future[Answer | Exception]]
+    until: float
+
+    def left_s(self, now: float) -> float:
+        return 0.0 if any(call.done() for call in self.calls.values()) else self.until - now
 
 
 class Post:
@@ -34,7 +54,7 @@ class Post:
         node: ProcessNode,
         store: Store,
         ref: Callable[[bytes, bytes], Ref[Any]],
-        task: Callable[[Coroutine[Any, Any, None]], Task[None]],
+        task: Callable[[Coroutine[Any, Any, Any]], Task[Any]],
     ) -> None:
         self.ref = ref
         self.task = task
@@ -46,6 +66,13 @@ class Post:
             OrderedDict()
         )  # by key: messages that have crashed their own sender
         self._store = store
+
+    def release(self, stalled: Stalled) -> None:
+        """Its entity has started, or has left this node."""
+        if self.failing.get(stalled.address) is stalled:
+            del self.failing[stalled.address]
+        while stalled.calls:
+            stalled.calls.popitem()[1].cancel()
 
     def keep_crash(self, row: Row) -> None:
         self.crashes[row.key] = row._replace(arguments=b"")
@@ -69,7 +96,9 @@ class Post:
             return not is_entity(sender) and await self._store.get(WANTS + (sender[1] or sender[0])) is None
 
 
-def can_save(journal: Journal) -> bool:
+def can_save(journal: Journal | None) -> bool:
     """Whether the object still speaks for its state. Code that runs outside of its process asks this after each `await`."""
+    if journal is None:
+        return False
     ended = journal.closed or journal.retired is not None or journal.machine.failure is not None
     return not ended and journal.owned.lasts() and journal.host.alive()

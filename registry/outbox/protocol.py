@@ -8,6 +8,7 @@ restores of its state, share one.
 3. The receiver runs the method, saves a mark with its changes, and answers `DONE`, or with a declared error.
 4. The sender deletes the row with its next save. After a declared error, it first sends itself `REFUSED`, which runs its hook.
 5. A receiver that has many marks, or has retired, calls `CONFIRM`. If the row is deleted for good, it forgets the mark.
+   For an entity that does not run, its owner answers from the stored state.
 
 So a message costs two saves. An answer is a kind and a body: one of the kinds below, or an encoded error.
 """

@@ -80,7 +80,7 @@ class Receiver:
             journal.change_apart(LEFT, WANTED)
             raise Exit(reply=(TICKET, b""))  # the next attempt starts a new life
         self._running[stream] = one, attempt
-        one.before_write = partial(self._keep, journal.change_apart, attempt, (BEGUN, b""))
+        one.before_write = partial(self._begun, one, attempt)
         try:
             call, keep = (
                 partial(invoke, journal, method, server),
@@ -90,6 +90,12 @@ class Receiver:
         finally:
             one.before_write = None
             del self._running[stream]
+
+    def _begun(self, one: Transaction, attempt: Attempt) -> None:
+        """The method commits midway. If that changes nothing, it can still be repeated."""
+        unsaved = self._journal.machine.unsaved
+        if any(work.before for each, work in unsaved.items() if each is one or one in each.serves):
+            self._keep(self._journal.change_apart, attempt, (BEGUN, b""))
 
     def marks_of(self, retiring: Collection[Transaction]) -> dict[bytes, bytes]:
         """A message that retires its receiver has had its effect by that, even if its method has not returned."""

@@ -1,13 +1,17 @@
 """The outbox of one running object. The shell of `sender_machine.py`.
 
 Attempts run in tasks of the node, so they take no turn of the object, and no stop waits for them.
+An entity whose outbox is stalled may stop as idle. A repeated attempt goes on then, so that a slow method can finish.
 """
 
-from asyncio import Task
-from collections.abc import Callable
+from asyncio import Future, Task, shield
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
+from math import inf
+from typing import Any
+from weakref import ref
 
 from quorate.core import CallRejected, CallTimeout, NotCallable, QuorateError, RemoteError, Timer, slices
 from quorate.core.servers.repeats import STORED
@@ -17,7 +21,7 @@ from quorate.registry.errors import OutboxFull, PartlyDone
 from quorate.registry.routing.messages import decode_answer
 from quorate.registry.transactions.journal import Journal
 
-from .post import Post, can_save
+from .post import SHOWN_BYTES, Post, Stalled, can_save
 from .protocol import BEGUN, DELIVER, DONE, REFUSED, TICKET, UNMARKED, Answer
 from .rows import ROWS, Address, Row, decode_row, describe, encode, row_part
 from .sender_machine import LANE_BYTES, SenderMachine, Stage
@@ -48,20 +52,54 @@ class Sender:
         self._start = post.token(12)
         self._last = self._size_bytes = 0
         self._pending: dict[int, Task[None] | Timer] = {}  # an attempt, or the wait for the next
+        self._resting: dict[int, float] = {}  # until which monotonic time
+        self._calls: dict[str, Future[Answer | Exception]] = {}  # of repeated attempts, by key
         self._forced: set[int] = set()  # see `Attempt.again`
         self._closed = False
         agenda.watch(lambda: journal.clock.wall() if journal.parts.rows(ROWS) else None)
 
     async def load(self) -> None:
         """Go on with the stored messages. Raises `DecodeError`."""
+        earlier = self._post.failing.get(self._address)
         async for some in slices(sorted(self._journal.parts.rows(ROWS).items()), AT_ONCE):
             for _, data in some:
-                self._enter(decode_row(data))
+                row = decode_row(data)
+                self._enter(self._resumed(row, earlier) if isinstance(earlier, Stalled) else row)
         self._post.backlog.add(self._saved, self.rows)
+
+    def _resumed(self, row: Row, stalled: Stalled) -> Row:
+        """The store has only some of the failures."""
+        known = stalled.rows.get(row.number)
+        if known is None or known.stream != row.stream or known.refused or row.refused:
+            return row
+        if row.key in stalled.calls:
+            self._calls[row.key] = stalled.calls.pop(row.key)
+        return known._replace(arguments=row.arguments)
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether it has messages, and each is refused, has failed, or waits behind one that has."""
+        waiting = len(self._resting) + sum(not call.done() for call in self._calls.values())
+        return bool(self.failed) and not self._forced and waiting == self._machine.lanes
+
+    def suspend(self) -> Stalled:
+        """Close a stalled outbox, and keep it listed."""
+        failed = (self.rows[number] for number in self.failed)
+        rows = {
+            row.number: row if len(row.arguments) <= SHOWN_BYTES else row._replace(arguments=b"")
+            for row in failed
+        }
+        calls, self._calls = self._calls, {}
+        stalled = Stalled(self._address, rows, set(rows), calls, min(self._resting.values(), default=inf))
+        self.close()
+        self._post.failing[self._address] = stalled
+        return stalled
 
     def close(self) -> None:
         self._closed = True
         self._post.backlog.add(self._cancel, self._pending)
+        if self._calls:
+            self._post.backlog.add(lambda call: call.cancel(), list(self._calls.values()))
         self._unlist()
 
     def own_method_raised(self, key: str, error: Exception) -> None:
@@ -171,6 +209,7 @@ class Sender:
         self._send(self._machine.saved(number))
 
     def _rested(self, number: int) -> None:
+        self._resting.pop(number, None)
         self._send(self._machine.rested(number))
 
     def _send(self, number: int | None) -> None:
@@ -179,6 +218,7 @@ class Sender:
 
     def _cancel(self, number: int) -> None:
         if (pending := self._pending.pop(number, None)) is not None:
+            self._resting.pop(number, None)
             pending.cancel()
 
     async def _attempt(self, row: Row) -> None:
@@ -187,8 +227,8 @@ class Sender:
             self._failed(crash._replace(arguments=row.arguments))
             return
         try:
-            kind, body = await self._deliver(row)
-            if not can_save(journal):
+            kind, body = await (self._repeat(row) if row.attempts else self._deliver(row))
+            if kind == TICKET or not can_save(journal):
                 self._rest(number, LEASE_WAIT_S)
             elif kind in (DONE, UNMARKED):
                 del self._pending[number]
@@ -203,24 +243,24 @@ class Sender:
         except Exception as error:  # noqa: BLE001 -- whatever a receiver or the hook raises
             self._failed(_after_failure(row, error))
 
-    async def _deliver(self, row: Row) -> Answer:
-        """A ticket proves something only if the object has its lease, and the row, when the attempt leaves."""
-        post, to, kind, body = self._post, row.to, TICKET, b""
-        doublings = min(row.attempts, 10) if row.error_type == CallTimeout.__name__ else 0
-        timeout_s = min(FIRST_TIMEOUT_S * 2**doublings, MAX_TIMEOUT_S)
-        again = to == self._address or row.number in self._forced
+    async def _repeat(self, row: Row) -> Answer:
+        """Like `_deliver`, in a task that `suspend` can pass on to the next start."""
+        if row.key not in self._calls:
+            self._calls[row.key] = call = self._post.task(_outcome(steps := self._deliver(row)))
+            call.add_done_callback(lambda _: steps.close())  # it may be cancelled before it begins
+        try:
+            outcome = await shield(self._calls[row.key])
+        finally:
+            if row.key in self._calls:
+                self._calls.pop(row.key).cancel()
+        if isinstance(outcome, Exception):
+            raise outcome
+        return outcome
+
+    def _deliver(self, row: Row) -> Coroutine[Any, Any, Answer]:
+        again = row.number in self._forced
         self._forced.discard(row.number)
-        while kind == TICKET and can_save(self._journal):
-            attempt = row.stream, row.number, *self._address, post.tickets.get(to, b""), again, row.arguments
-            kind, body = await post.call(to, timeout_s, row.method + DELIVER, *attempt)
-            if kind == TICKET:
-                post.keep_ticket(to, body)
-        if kind == BEGUN:
-            raise PartlyDone(
-                "the method has ended after a part of its changes was saved, and is not run again. Read the receiver's state, "
-                "then drop the message or retry it by its key; if the method can go on from there, mark it @idempotent"
-            )
-        return kind, body
+        return _deliver(self._post, ref(self._journal), self._address, row, again=again)
 
     def _failed(self, row: Row) -> None:
         """`row` includes the failure."""
@@ -240,6 +280,7 @@ class Sender:
 
     def _rest(self, number: int, delay_s: float) -> None:
         self._machine.failed(number)
+        self._resting[number] = self._journal.clock.monotonic() + delay_s
         self._pending[number] = self._journal.clock.call_later(delay_s, self._rested, number)
 
     async def _set_aside(self, row: Row, error: Exception | None) -> None:
@@ -255,6 +296,34 @@ class Sender:
             await self._journal.save_apart({row_part(row.number): encode(row)})
             del self._pending[row.number]
             self._send(self._machine.remove(row.number))
+
+
+async def _deliver(post: Post, journal: "ref[Journal]", sender: Address, row: Row, *, again: bool) -> Answer:
+    """A ticket proves something only if the object has its lease, and the row, when the attempt leaves.
+
+    The attempt may outlive the object, so it refers to the state weakly.
+    """
+    to, kind, body = row.to, TICKET, b""
+    doublings = min(row.attempts, 10) if row.error_type == CallTimeout.__name__ else 0
+    timeout_s = min(FIRST_TIMEOUT_S * 2**doublings, MAX_TIMEOUT_S)
+    while kind == TICKET and can_save(journal()):
+        attempt = row.stream, row.number, *sender, post.tickets.get(to, b""), again, row.arguments
+        kind, body = await post.call(to, timeout_s, row.method + DELIVER, *attempt)
+        if kind == TICKET:
+            post.keep_ticket(to, body)
+    if kind == BEGUN:
+        raise PartlyDone(
+            "the method has ended after a part of its changes was saved, and is not run again. Read the receiver's state, "
+            "then drop the message or retry it by its key; if the method can go on from there, mark it @idempotent"
+        )
+    return kind, body
+
+
+async def _outcome(attempt: Coroutine[Any, Any, Answer]) -> Answer | Exception:
+    try:
+        return await attempt
+    except Exception as error:  # noqa: BLE001 -- `_repeat` raises it
+        return error
 
 
 def _after_failure(row: Row, error: Exception) -> Row:

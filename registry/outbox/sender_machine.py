@@ -44,6 +44,10 @@ class SenderMachine:
         self._entries: dict[int, _Entry] = {}
         self._lanes: dict[bytes, OrderedDict[int, _Entry]] = {}
 
+    @property
+    def lanes(self) -> int:
+        return len(self._lanes)
+
     def stage(self, number: int) -> Stage | None:
         entry = self._entries.get(number)
         return None if entry is None else entry.stage

@@ -97,6 +97,11 @@ class Wants:
         known = decode_spec(self._codec, item)
         if not self.names(known.kind, kind):
             await self._adopt(key, known, kind, timeout_s)
+        if known.retired:  # a new life takes the remains of its outbox over, so it stays with their owner
+            new = replace(want, kind=known.kind, partitioned=known.partitioned)
+            put = Put(item.key, encode_spec(self._codec, new))
+            await self._store.txn([unchanged(item.key, item.mod_revision)], [put], timeout_s=timeout_s)
+            return await self.add(key, term, kind, settings, timeout_s)
         if replace(known, **settings) != known:
             await self._change(term, lambda want: replace(want, **settings), timeout_s)
         return known

@@ -66,7 +66,7 @@ class SingletonSpec:
     """A singleton that should run, unless it is paused: the exported name of its class, its name, and the node it is pinned to.
 
     It runs on the nodes of `where`, away from other singletons with the same `apart`. If it is `partitioned`, it runs wherever its
-    partition does, and the record stays while it is being `removed`.
+    partition does, and the record stays while it is being `removed`. If it has `retired`, the record stays for its outbox.
     """
 
     kind: str
@@ -78,6 +78,7 @@ class SingletonSpec:
     apart: str | None = None
     partitioned: bool = False
     removed: bool = False
+    retired: bool = False
 
     @property
     def is_placed(self) -> bool:
@@ -183,25 +184,40 @@ class StartFailure:
 
 
 def encode_spec(codec: Codec, want: SingletonSpec) -> bytes:
+    retired = [True] if want.retired else []  # earlier releases ignore further fields
     if want.partitioned:  # an earlier version cannot decode this, so it does not start a second instance
-        return codec.encode([want.kind, want.key, True, want.paused, want.removed])
+        return codec.encode([want.kind, want.key, True, want.paused, want.removed, *retired])
     fields: list[object] = [want.kind, want.key, want.pin, want.paused]
-    if want.where != ANYWHERE or want.apart is not None:
-        fields += [want.apart, list(want.where.roles), list(want.where.zones), dict(want.where.tags)]
+    if want.where != ANYWHERE or want.apart is not None or retired:
+        fields += [
+            want.apart,
+            list(want.where.roles),
+            list(want.where.zones),
+            dict(want.where.tags),
+            *retired,
+        ]
     return codec.encode(fields)
 
 
 def decode_spec(codec: Codec, item: KeyValue) -> SingletonSpec:
     """Raises `DecodeError`."""
     match codec.decode(item.value):
-        case [str(kind), key, True, bool(paused), bool(removed), *_]:
+        case [str(kind), key, True, bool(paused), bool(removed), *later]:
             return SingletonSpec(
-                kind, key, None, item.mod_revision, paused, partitioned=True, removed=removed
+                kind,
+                key,
+                None,
+                item.mod_revision,
+                paused,
+                partitioned=True,
+                removed=removed,
+                retired=later[:1] == [True],
             )
         case [str(kind), key, (str() | None) as pin, *more]:
             want = SingletonSpec(kind, key, pin, item.mod_revision, paused=more[:1] == [True])
             match more[1:]:
-                case [(str() | None) as apart, list(roles), list(zones), dict(tags), *_]:
+                case [(str() | None) as apart, list(roles), list(zones), dict(tags), *later]:
+                    want = replace(want, retired=later[:1] == [True])
                     try:
                         return replace(want, apart=apart, where=Where(roles=roles, zones=zones, tags=tags))
                     except ConfigError:

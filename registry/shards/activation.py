@@ -9,7 +9,7 @@ from inspect import CORO_CREATED, getcoroutinestate, isawaitable, iscoroutine
 from operator import methodcaller
 from typing import Any, NamedTuple, Protocol
 
-from quorate.consensus import Compare
+from quorate.consensus import Compare, StoreError, Watch
 from quorate.core import (
     CalleeExited,
     Caller,
@@ -39,7 +39,7 @@ from quorate.registry.outbox.mail import Mail
 from quorate.registry.outbox.methods import suits_dormant
 from quorate.registry.outbox.post import Post
 from quorate.registry.outbox.rows import is_entity
-from quorate.registry.records.keys import decode_name
+from quorate.registry.records.keys import WANTS, decode_name
 from quorate.registry.routing.messages import DELETE
 from quorate.registry.states.owned import Owned, Pending
 
@@ -48,6 +48,7 @@ from .lease import GuardedRecord, Lease
 from .lifecycle import DELETED, MAY_HANDLE, MAY_SAVE, NEXT, Event, Stage
 from .message import Message
 from .pacer import Countdown
+from .retirement import is_wanted_again, mark_retired
 from .site import Site
 
 LOOK_S = 0.5  # how often to look whether the time limit of a `hand_over` has become shorter
@@ -87,6 +88,7 @@ class Activation:
         "_jobs",
         "_retiring",
         "_returned",
+        "_watch",
         "control",
         "dormant",
         "error",
@@ -115,6 +117,11 @@ class Activation:
         self._jobs: JobKeeper | None = None
         self._retiring: Pending[None] | None = None  # the deletion, while it is in progress
         self._returned: tuple[Message, ...] | list[Message] = ()  # that are in no mailbox
+        self._watch: Watch | None = None  # on the record of a dormant singleton
+
+    @property
+    def name(self) -> bytes:
+        return self.key or self.shard.lease.name
 
     @property
     def pid(self) -> Pid | None:
@@ -147,7 +154,7 @@ class Activation:
         """Whether it runs, has nothing to do, and has started nothing that goes on."""
         control = self.control
         idle = control is not None and control.at_rest and not control.dependents
-        sends = self.mail is not None and bool(self.mail.sender.rows)
+        sends = self.mail is not None and bool(self.mail.sender.rows) and not self.mail.sender.is_stalled
         return idle and not sends and self.stage is Stage.RUNNING and self._retiring is None
 
     def step(self, event: Event) -> bool:
@@ -263,17 +270,41 @@ class Activation:
             self.shard.site.kernel.request(self.control.pid, message.give(self), size_bytes)
 
     def _meet_dormant(self, message: Message) -> None:
-        if self._begins_life(message) or (self.is_entity and self.stage is Stage.DROPPED):
+        if not self.is_entity:
+            self.returned(message)
+            self.shard.site.task(self._refuse_retired(message))
+            return
+        if self._begins_life(message) or self.stage is Stage.DROPPED:
             self.returned(message)
             self.end("normal")
             return
-        if not self.is_entity:
-            message.refuse(NoProcess(f"{self} has retired, so the call was not handled"))
-        elif message.request.method == DELETE:
+        if message.request.method == DELETE:
             message.reply(False)
         else:
             message.refuse(NotCallable(NO_ENTITY, reason="no entity"))
         self.answered(message)
+
+    async def _refuse_retired(self, message: Message) -> None:
+        """Its caller may have created the singleton again, so this node's copy of the store has to catch up first."""
+        with suppress(StoreError):
+            await self.shard.site.store.get(WANTS + self.name)
+        if self._end_if_wanted() or message not in self._returned:
+            return
+        others, self._returned = [one for one in self._returned if one is not message], ()
+        message.refuse(NoProcess(f"{self} has retired, so the call was not handled"))
+        self.answered(message)
+        for one in others:
+            (self.accept if self._suits(one) else self.returned)(one)
+
+    def _end_if_wanted(self) -> bool:
+        """A dormant singleton makes way for its next life."""
+        wanted = is_wanted_again(self.shard.lease, self.name)
+        if wanted and self._watch is not None:
+            self.end("normal")
+        return wanted
+
+    def _suits(self, message: Message) -> bool:
+        return not self.dormant or suits_dormant(message.request.method)
 
     def _begins_life(self, message: Message) -> bool:
         method = message.request.method
@@ -321,9 +352,10 @@ class Activation:
             return
         if passes is not None or self._returned:
             waiting = sorted(self.take_unbegun(), key=lambda message: message.number)
-            self._returned = [one for one in waiting if passes is not None and not passes(one)]
+            passing = dict.fromkeys(filter(passes, filter(self._suits, waiting) if self.dormant else waiting))
+            self._returned = [one for one in waiting if one not in passing]
             own = control.take_mailbox()
-            control.put_back([*own, *[one.give(self) for one in waiting if passes is None or passes(one)]])
+            control.put_back([*own, *[one.give(self) for one in passing]])
         control.release()
 
     def hold_jobs(self) -> None:
@@ -451,6 +483,9 @@ class Activation:
             failure = None if self.server is None else self.server._quorate_failure
             self.error = reason if self.stage is Stage.STARTING else failure
         self.step(Event.EXIT)
+        if self._watch is not None:
+            self._watch.cancel()
+            self._watch = None
         if self.mail is not None:
             self._close_mail(self.mail)
         if self.server is not None and self.server._quorate_reminders is not None:
@@ -514,12 +549,19 @@ class Activation:
         return None if self.mail is None else self.mail.remains()
 
     def become_dormant(self) -> bool:
-        """Its start has found the remains of a state. Returns False if a message waits that begins a new life."""
+        """Its start has found the remains of a state. Returns False if a new life begins instead."""
+        if not (self.dormant or self.is_entity):
+            if is_wanted_again(self.shard.lease, self.name):
+                return False
+            self._watch = self.shard.site.store.watch(WANTS + self.name, self._record_changed)
         if self.dormant or not any(map(self._begins_life, self.unbegun())):
             self.dormant = True
             for message in sorted(self.take_unbegun(), key=lambda message: message.number):
                 self.accept(message)
         return self.dormant
+
+    def _record_changed(self, _: object) -> None:
+        self.shard.site.kernel.loop.call_soon(self._end_if_wanted, context=Context())
 
     def ref(self) -> Ref[Any]:
         return self.shard.site.ref(self.shard.lease.name, self.key)
@@ -561,6 +603,10 @@ class Activation:
     async def _retire(self, *, was_suspended: bool) -> Exception | None:
         assert self.control is not None
         try:
+            if self.remains() and not self.is_entity:
+                await mark_retired(self.shard.lease, self.name)
+                if self.shard.states.last(self) is not None:
+                    await self.shard.states.save(self, None, None)
             await self.shard.erase(self)
         except ClaimLost:
             return ClaimLost(self.term, self.fence)

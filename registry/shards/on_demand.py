@@ -2,6 +2,7 @@
 
 A deletion is a message. An entity that runs handles it by retiring. For any other, the shard carries it out without starting the entity,
 and later messages wait meanwhile. They also wait while the shard looks an entity up, for a call that must not create it.
+The shard also answers a receiver's `CONFIRM` without a start.
 """
 
 import asyncio
@@ -13,7 +14,10 @@ from math import inf
 from quorate.core import CalleeExited, EncodeError, NotCallable, QuorateError, Timer, TooLarge, safe_repr
 from quorate.core.goals import reachable
 from quorate.core.processes.refusals import NO_ENTITY
+from quorate.registry.due.waker import Wake
 from quorate.registry.errors import ClaimLost, DoesNotStart
+from quorate.registry.outbox.protocol import CONFIRM
+from quorate.registry.outbox.stored import confirms
 from quorate.registry.routing.messages import DELETE, RECONCILE
 
 from .activation import Activation, HandOverTooSlow
@@ -22,6 +26,7 @@ from .fences import Fences
 from .lifecycle import DELETED, Event, Stage
 from .message import Message
 from .shard import SAVED, Keys, Shard
+from .sleepers import Sleepers
 
 LOOK_S = 10.0  # between two searches for idle entities, at most
 LEAST_LOOK_S = 0.1
@@ -39,10 +44,12 @@ class OnDemand(Keys):
         self._deleting: set[bytes] = set()
         self._looking_up: set[bytes] = set()
         self._found: set[bytes] = set()  # that exist, until their next start or deletion
+        self._sleepers = Sleepers(shard.site)
         shard.site.partitions[shard.kind] += 1
 
     def close(self) -> None:
         self.shard.site.partitions[self.shard.kind] -= 1
+        self._sleepers.close()
         if self._timer is not None:
             self._timer.cancel()
 
@@ -60,6 +67,9 @@ class OnDemand(Keys):
         first = next(self._waiting(key), None)
         if first is None:
             self.shard.refuse(key, lambda: DoesNotStart("it has retired"), lambda _: True)
+        elif type(first.caller) is Wake and self._sleepers.defer(first.caller):
+            self.shard.take(key, lambda message: message is first)
+            self.settle(key)
         elif not first.origin.creates and key not in self._found:
             if key not in self._deleting:
                 self._looking_up.add(key)
@@ -75,12 +85,15 @@ class OnDemand(Keys):
         return (one for one in self.shard.waiting.get(key, ()) if getattr(one.caller, "current", True))
 
     async def _look_up(self, message: Message) -> None:
-        """Refuse a message unless its entity exists. It waits meanwhile, so it goes along if the shard moves."""
+        """Answer a `CONFIRM`, or refuse a message unless its entity exists. It waits meanwhile, so it goes along if the shard moves."""
         shard, key = self.shard, message.key
+        refusal: Exception | None = None
+        confirmed: bool | None = None
         try:
-            refusal: Exception | None = (
-                None if await self._exists(key) else NotCallable(NO_ENTITY, reason="no entity")
-            )
+            if message.request.method == CONFIRM:
+                confirmed = await confirms(await self._parts(key), *message.request.args)
+            elif not await self._exists(key):
+                refusal = NotCallable(NO_ENTITY, reason="no entity")
         except QuorateError as error:
             text = f"{shard.describe(key)} does not start on {shard.site.node.name}: {safe_repr(error)}"
             refusal = DoesNotStart(f"{text}; the call was not handled")
@@ -90,6 +103,10 @@ class OnDemand(Keys):
             return
         if refusal is not None:
             shard.refuse(key, lambda: refusal, lambda one: one is message)
+        elif confirmed is not None:
+            if shard.take(key, lambda one: one is message):
+                message.reply(confirmed)
+                shard.answered(message)
         elif message in shard.waiting.get(key, ()):
             self._found.add(key)
         shard.settle(key)
@@ -103,7 +120,10 @@ class OnDemand(Keys):
             return True
         if shard.site.stores.has_reminders(shard.lease.name) and await shard.reminders().statuses(key):
             return True
-        return shard.may_have_stored() and bool((await shard.stored().load(key).result())[1])
+        return bool(await self._parts(key))
+
+    async def _parts(self, key: bytes) -> dict[bytes, bytes]:
+        return (await self.shard.stored().load(key).result())[1] if self.shard.may_have_stored() else {}
 
     def is_busy(self) -> bool:
         return bool(self._deleting)
@@ -124,7 +144,13 @@ class OnDemand(Keys):
             if self._timer is None:
                 self._look_later(kind.idle_after_s)
         self._used[key] = self._now()
+        if key in self._sleepers.by_key:
+            self._sleepers.starts(key)
         return shard.activate(key, fence)[0]
+
+    def began(self, activation: Activation) -> None:
+        if activation.key in self._sleepers.by_key:
+            self._sleepers.began(activation.key)
 
     def gone(self, activation: Activation) -> None:
         """Messages that wait start it again, unless they would always find it exiting. A deletion may cure that."""
@@ -239,4 +265,6 @@ class OnDemand(Keys):
         elif isinstance(why, EncodeError | TooLarge):
             shard.lost(entity, why)
         else:
+            if not shard.over:
+                self._sleepers.stops(entity)
             entity.end(SAVED)

@@ -33,6 +33,7 @@ from .fences import Fences
 from .lease import RETRY_S
 from .lifecycle import Stage
 from .message import Message
+from .retirement import still_retired
 from .shard import SAVED, Keys, Shard
 from .solo import tidy_jobs
 
@@ -143,7 +144,8 @@ class Residents(Keys):
         """Mark the singleton as removed. Its state is deleted when it has stopped."""
         if (spec := self._spec(activation.key)) is not None:
             put = Put(WANTS + activation.key, encode_spec(self._site.codec, replace(spec, removed=True)))
-            await self.shard.lease.txn(self.exists(activation), [put])
+            guards = [still_retired(self.shard.lease, activation.key)] if activation.dormant else []
+            await self.shard.lease.txn([*self.exists(activation), *guards], [put])
         activation.deleted()
 
     async def _delete(self, key: bytes, spec: SingletonSpec) -> None:

@@ -4,7 +4,7 @@ import asyncio
 from typing import Any
 
 from quorate.consensus import Delete
-from quorate.core import Caller, Request, sleep
+from quorate.core import Caller, Request
 from quorate.registry.objects.singleton import Parked
 from quorate.registry.records.keys import JOBS, WANTS
 from quorate.registry.routing.messages import RECONCILE
@@ -12,9 +12,8 @@ from quorate.registry.routing.messages import RECONCILE
 from .activation import Activation, Handed
 from .lease import GuardedRecord
 from .lifecycle import Stage
+from .retirement import seen_after, still_retired
 from .shard import SAVED, Holder, Keys, Shard
-
-LOOK_S = 0.01  # how often to look whether this node has seen its own write
 
 
 def tidy_jobs(activation: Activation) -> None:
@@ -41,10 +40,11 @@ class OneKey(Keys):
     async def erase(self, activation: Activation) -> None:
         """Returns when this node knows that it must not start the singleton again."""
         lease = self.shard.lease
-        done, specs = await lease.txn([], [Delete(WANTS + lease.name)]), lease.site.directory.wants
+        guards = [still_retired(lease, lease.name)] if activation.dormant else []
+        done = await lease.txn(guards, [Delete(WANTS + lease.name)])
         activation.deleted()
-        while lease.name in specs and specs[lease.name].revision < done.revision and lease.valid():
-            await sleep(lease.site.clock, LOOK_S)
+        if done.succeeded:
+            await seen_after(lease, lease.name, done.revision - 1)
 
 
 class WholeState:

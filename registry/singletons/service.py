@@ -186,6 +186,7 @@ class Singletons:
         known = self._directory.spec(key) if self._directory.current else None
         if (
             known is None
+            or known.retired
             or not self._wants.names(known.kind, kind)
             or (settings and replace(known, **settings) != known)
         ):

@@ -224,3 +224,29 @@ async def send_from_run(self):
 async def test_run_sends_as_it_changes_the_state(pair, style):
     await pair.call(pair.a, "items")
     assert await pair.items(pair.a) == ["inside" if style is Typed else "outside"]
+
+
+@quorate.idempotent
+async def resumable(self, item):
+    await self.receive_in_halves(item)
+
+
+async def commits_nothing(self, item):
+    await quorate.commit()
+    self.receive(item)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("style", [Typed, Untyped])
+@pytest.mark.parametrize("method", ["receive_in_halves", "resumable", "commits_nothing"])
+@with_pair(resumable=resumable, commits_nothing=commits_nothing)
+async def test_an_own_message_repeats_saved_changes_only_if_it_is_idempotent(pair, style, method):
+    pair.seen.broken.add(1)
+    await pair.call(pair.a, "send_by", pair.back, method, 1)
+    await pair.stage.until(lambda: pair.seen.tried)
+    pair.seen.broken.clear()
+    items, errors = await pair.items(pair.a, 10), [one.error_type for one in await pair.operator("unsent")]
+    if method == "receive_in_halves":
+        assert (items, errors) == (["half"], ["PartlyDone"])
+    else:
+        assert (items.count(1), errors) == (1, [])

@@ -12,6 +12,10 @@ kinds, styles = pytest.mark.parametrize("kind", KINDS), pytest.mark.parametrize(
 singletons = pytest.mark.parametrize("kind", ["singleton", "partitioned"])
 
 
+async def items_by(ref):
+    return await ref.call(Typed.items)
+
+
 async def delete(pair, one):
     return await pair.sim.start(CLIENT, pair.sim.node(CLIENT).entities(one.cls).delete(one.key))
 
@@ -26,7 +30,7 @@ async def test_a_sender_that_has_retired_delivers_without_its_hooks_and_leaves_n
     await pair.sim.run_for(2)
     if kind != "entity":
         with pytest.raises(quorate.NoProcess, match="retired"):
-            await pair.call(pair.a, "items")
+            await pair.sim.start(CLIENT, items_by(pair.back))
     assert len(await pair.operator("unsent")) == 2
     pair.sim.kill(FIRST)
     pair.seen.broken.clear()
@@ -121,3 +125,43 @@ async def test_the_removal_of_a_singleton_names_what_it_drops(pair, kind, caplog
     await pair.call(pair.a, "send", pair.to, 1)
     await pair.sim.start(CLIENT, pair.stage.singletons.remove(pair.a.key))
     await pair.stage.until(lambda: "removed with 1 unsent messages" in caplog.text)
+
+
+@singletons
+@pytest.mark.parametrize("pause_s", [0, 8])
+@with_pair()
+async def test_a_paused_sender_does_not_block_the_name_of_its_retired_receiver(pair, kind, pause_s):
+    await pair.call(pair.a, "send", pair.to, 1)
+    assert await pair.items(pair.b) == [1]
+    await pair.sim.start(CLIENT, pair.stage.singletons.pause(pair.a.key))
+    await pair.sim.run_for(2)
+    await pair.call(pair.b, "send_and_retire", pair.back)
+    await pair.sim.run_for(pause_s)
+    assert await pair.call(pair.b, "items") == []
+    await pair.sim.start(CLIENT, pair.stage.singletons.resume(pair.a.key))
+    await pair.sim.run_for(10)
+    assert await pair.sim.start(CLIENT, items_by(pair.to)) == [] and pair.seen.tried == [1]
+
+
+async def keep(self):
+    await self.checkpoint("of the first life")
+
+
+def take_over(self, state):
+    self.world.starts.append((self.name, state))
+
+
+@singletons
+@with_pair(keep=keep, take_over=take_over)
+async def test_a_singleton_that_is_created_again_starts_empty_and_takes_the_outbox_over(pair, kind):
+    pair.seen.broken.add(1)
+    await pair.call(pair.a, "keep")
+    await pair.call(pair.a, "send_and_retire", pair.to, 1)
+    await pair.sim.run_for(2)
+    pair.seen.starts.clear()
+    await pair.sim.start(CLIENT, pair.stage.ref(pair.a))
+    await pair.sim.run_for(2)
+    assert pair.seen.starts == [(pair.a.key, None)]
+    await pair.call(pair.a, "send", pair.to, 2)
+    pair.seen.broken.clear()
+    assert await pair.items(pair.b, 15) == [1, 2] and await pair.exists(pair.a)
