@@ -1,4 +1,4 @@
-"""The shop of `docs/outbox.md` mails each order, although the mail server fails."""
+"""The shop of `docs/outbox.md` mails each order, although the mail server fails, and one address is bad."""
 
 from dataclasses import dataclass
 
@@ -6,6 +6,10 @@ import quorate
 from quorate.jepsen_like import Simulation, simulate
 
 from .pages import DOCS, blocks
+
+
+class BadAddress(Exception):
+    pass
 
 
 @dataclass
@@ -22,6 +26,8 @@ def test_each_mail_is_repeated_with_its_own_key():
     attempts = []
 
     async def send_mail(order, idempotency_key):
+        if order.id < 0:
+            raise BadAddress
         attempts.append((order.id, idempotency_key))
         if len(attempts) % 2:
             raise OSError("the mail server is down")
@@ -33,7 +39,7 @@ def test_each_mail_is_repeated_with_its_own_key():
 
     async def main():
         async with Simulation(seed=1, nodes=1, exports=[shop]) as sim:
-            for number in range(3):
+            for number in range(-1, 3):
                 await sim.node("n1").entity(shop, "tea").call(shop.order, Order(number))
             await sim.run_for(10)
 
