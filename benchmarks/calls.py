@@ -1,26 +1,31 @@
 """Counts the Python function calls of one operation: `python -m benchmarks calls`. Unlike a time, a count hardly depends on the machine.
 
 A voter and a member run in this process, so a count includes both sides. Each frame that is entered counts, also each resumption
-of a coroutine or generator. Frames of this file do not. Timers add calls to some operations, so a count is the mean of the
-quietest stretch of operations.
+of a coroutine or generator. Frames of this file do not.
+
+The slower the machine, the more of the nodes' timers fire during an operation. So their callbacks do not count. What they cause
+later, such as a keepalive, falls into some operations only. So each function counts as often as three of four operations call it.
 """
 
 import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
 from tempfile import TemporaryDirectory
-from types import FrameType
+from types import CodeType, FrameType
 from typing import Any
+from unittest.mock import patch
 
 import quorate
+from quorate.core.runtime.real import RealClock
 
 from .site import free_ports
 from .worker import COOKIE
 
-WARM_UP, STRETCHES, STRETCH = 30, 10, 8
+WARM_UP, OPERATIONS = 30, 80
 GROWTH = 1.1  # of a recorded count, that the test allows
 
 
@@ -58,27 +63,47 @@ class Account(quorate.Durable, name="account"):
         return int(self.state["balance"])
 
 
-async def calls_by_file(operation: Callable[[], Awaitable[object]]) -> dict[str, float]:
-    stretches: list[Counter[str]] = []
+def uncounted_timers() -> AbstractContextManager[object]:
+    """The callbacks of the timers that are set meanwhile run without the profiler."""
+    call_later = RealClock.call_later
+
+    def fire(callback: Callable[..., object], *args: object) -> None:
+        observe = sys.getprofile()
+        sys.setprofile(None)
+        try:
+            callback(*args)
+        finally:
+            sys.setprofile(observe)
+
+    def set_timer(clock: RealClock, delay_s: float, *call: object) -> object:
+        return call_later(clock, delay_s, fire, *call)
+
+    return patch.object(RealClock, "call_later", set_timer)
+
+
+async def calls_by_file(operation: Callable[[], Awaitable[object]]) -> dict[str, int]:
+    runs: list[Counter[CodeType]] = []
 
     def observe(frame: FrameType, event: str, _: object) -> None:
         if event == "call" and frame.f_code.co_filename != __file__:
-            stretches[-1][frame.f_code.co_filename] += 1
+            runs[-1][frame.f_code] += 1
 
     for _ in range(WARM_UP):
         await operation()
-    for _ in range(STRETCHES):
-        stretches.append(Counter())
+    for _ in range(OPERATIONS):
+        runs.append(Counter())
         sys.setprofile(observe)
         try:
-            for _ in range(STRETCH):
-                await operation()
+            await operation()
         finally:
             sys.setprofile(None)
-    return {file: calls / STRETCH for file, calls in min(stretches, key=Counter.total).most_common()}
+    files = Counter[str]()
+    for code in dict.fromkeys(code for run in runs for code in run):
+        files[code.co_filename] += sorted(run[code] for run in runs)[OPERATIONS // 4]
+    return dict((+files).most_common())
 
 
-async def counts() -> dict[str, dict[str, float]]:
+async def counts() -> dict[str, dict[str, int]]:
     """Return the calls in each file, for each operation of `LIMITS`."""
     name, numbers = f"voter@127.0.0.1:{free_ports(1)[0]}", count()
     node = partial(quorate.Node, cookie=COOKIE)
@@ -86,7 +111,7 @@ async def counts() -> dict[str, dict[str, float]]:
     async def register() -> None:
         await voter.registry.register(f"name/{next(numbers)}", await voter.start(Plain))
 
-    with TemporaryDirectory() as folder:
+    with TemporaryDirectory() as folder, uncounted_timers():
         async with (
             node(name, voters=[name], data_dir=folder, exports=[Plain, Cell, Account]) as voter,
             node("member@127.0.0.1", cluster=[name]) as member,
@@ -110,13 +135,12 @@ async def counts() -> dict[str, dict[str, float]]:
 
 def show(with_files: bool) -> None:
     for title, files in quorate.run(counts()).items():
-        calls, limit = round(sum(files.values())), LIMITS[title]
+        calls, limit = sum(files.values()), LIMITS[title]
         verdict = "met" if calls <= limit.budget else "missed"
         print(
             f"{title:30} {calls:4} calls in {len(files):3} files | recorded {limit.recorded:3} | budget {limit.budget:3}, {verdict}"
         )
         if with_files:
             print(
-                "    "
-                + ", ".join(f"{'/'.join(file.split('/')[-2:])} {some:.0f}" for file, some in files.items())
+                "    " + ", ".join(f"{'/'.join(file.split('/')[-2:])} {some}" for file, some in files.items())
             )
