@@ -37,15 +37,13 @@ async def commit_all(store: Store, changes: Sequence[Guarded | None]) -> list[bo
         numbers.append(number)
         guards.append(change.guard)
         ops += change.ops
+    if len(groups) == 1:
+        _, guards, ops = groups[0]
+        results = [await store.txn(guards, ops, urgent=True)]
+    else:
+        results = await asyncio.gather(*(store.txn(guards, ops, urgent=True) for _, guards, ops in groups))
     stored = [False] * len(changes)
-
-    async def commit(numbers: list[int], guards: list[Compare], ops: list[Op]) -> None:
-        result = await store.txn(guards, ops, urgent=True)
+    for (numbers, _, _), result in zip(groups, results, strict=True):
         for number in numbers:
             stored[number] = result.succeeded
-
-    if len(groups) == 1:
-        await commit(*groups[0])
-    else:
-        await asyncio.gather(*(commit(*group) for group in groups))
     return stored

@@ -26,7 +26,7 @@ from contextvars import Context
 from dataclasses import dataclass, replace
 from functools import partial
 from math import inf
-from typing import Any, Generic, Literal, Protocol, TypeVar, cast
+from typing import Any, Generic, Literal, Protocol, TypeVar
 
 from quorate.consensus import (
     Compare,
@@ -289,7 +289,7 @@ class Owned:
         self._stores = stores
         self._lease = lease
         self._queue: list[Save | _Operation] = []  # the first is under way
-        self._in_batch = 0  # saves at the head of the queue
+        self._in_batch: tuple[Save, ...] = ()  # at the head of the queue
         self._writes = 0
         self._record = stores.store.peek(STORED + self.name).value
         self._in_use = stores.store.peek(IN_USE + self.name).value
@@ -364,10 +364,10 @@ class Owned:
                     break
                 size_bytes += SAVE_BYTES + PART_BYTES * len(changes)
                 size_bytes += sum(map(len, changes)) + sum(map(len, filter(None, changes.values())))
-                if size_bytes > BATCH_BYTES or self._in_batch >= OWNER_SAVES:
+                if size_bytes > BATCH_BYTES or len(self._in_batch) >= OWNER_SAVES:
                     break
                 states[save.key] = {**states[save.key], **changes} if save.key in states else changes
-                self._in_batch += 1
+                self._in_batch += (save,)
         if since is None or not states:
             self._begin_alone()
             return None, 0
@@ -376,7 +376,7 @@ class Owned:
         return StateWrite(self.name, self._fence(since.era), since, states), size_bytes
 
     def batch_ended(self, write: StateWrite, *, stored: bool) -> None:
-        saves = self._leave_batch()
+        saves, self._in_batch = self._in_batch, ()
         if not stored:
             reachable("states: a save that its batch did not store goes alone")
             for save in saves:
@@ -390,17 +390,14 @@ class Owned:
 
     def batch_failed(self, write: StateWrite, error: BaseException) -> None:
         reachable("states: a batch of saves is in doubt")
-        for save in self._leave_batch():
+        saves, self._in_batch = self._in_batch, ()
+        for save in saves:
             # The store may have the later changes of this state too, so an attempt without them could leave a mixture.
             save.changes, save.alone, save.in_doubt = write.states[save.key], True, True
         if isinstance(error, Exception):
             self._error = error
             self._stores.report(self.name, error)
         self._begin_alone()
-
-    def _leave_batch(self) -> list[Save]:
-        saves, self._in_batch = self._queue[: self._in_batch], 0
-        return cast("list[Save]", saves)
 
     async def _attempt_alone(self, save: Save) -> None:
         if save.token.refusal is None:
