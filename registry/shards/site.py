@@ -5,6 +5,7 @@ from collections import Counter
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from itertools import islice
+from operator import attrgetter
 from typing import Any
 from weakref import WeakSet
 
@@ -91,7 +92,7 @@ class Site:
 
     def _readable(self) -> int:
         """The latest format of states in the coordination store that all members can read; 0 if none is known."""
-        return min((member.states_version for member in self.directory.members.values()), default=0)
+        return min(map(attrgetter("states_version"), self.directory.members.values()), default=0)
 
     def deadline(self) -> Deadline | None:
         """While this node drains: the times of the drain that ends first."""
