@@ -1,10 +1,12 @@
 """What the handlers of one node hold and await: the facts of `search_machine.py`.
 
-Nothing is recorded for this. The facts are read from mailboxes and futures when a search asks for them. The generators yield None
+Nothing is recorded for a call. The facts are read from mailboxes and futures when a search asks for them. The generators yield None
 after each small step without a result, and the loop may turn between any two steps.
 """
 
+from asyncio import Task
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from operator import indexOf
 from typing import Any
 
@@ -12,6 +14,7 @@ from quorate.core.distribution.pending_calls import BY_DIGEST, PendingCalls, dig
 from quorate.core.errors import CallError
 from quorate.core.processes.calls import BY_NUMBER, PendingCall, Request, Ticket, ticket_of
 from quorate.core.processes.kernel import Kernel
+from quorate.core.processes.turns import BY_TURN, TurnWait
 from quorate.core.scheduling.task_driver import TaskDriver
 from quorate.core.servers.channel import BY_INLET, Inlet
 from quorate.core.servers.reentrancy import ReentrantCall
@@ -25,7 +28,15 @@ from .search_machine import Awaits, Fact, Handler, Holds
 STEP_ITEMS = 25  # messages or calls that one step passes over
 NAME_LIMIT = 100  # characters
 
-Running = ServerCell | ReentrantCall
+
+@dataclass(frozen=True, slots=True)
+class Turn:
+    """The transaction in progress of a server, while blocks wait for it."""
+
+    pid: Pid
+
+
+Running = ServerCell | ReentrantCall | Turn
 
 
 class Handlers:
@@ -37,6 +48,7 @@ class Handlers:
         self.finders: dict[str, Callable[[Ticket], object]] = {
             BY_NUMBER: lambda ticket: kernel.deadlines.of_processes.get(ticket.number),
             BY_INLET: self._reader_of,
+            BY_TURN: self._turn_wait,
         }
         self.namers: list[Callable[[Pid], Iterable[object]]] = []
 
@@ -47,11 +59,13 @@ class Handlers:
             if call.number > up_to:
                 return
             cell = None if call.waiter is None else self._kernel.cells.get(call.waiter[1])
-            if self._kernel.occupants or (
-                isinstance(cell, ServerCell) and cell.mailbox and cell not in listed
+            if (
+                self._kernel.occupants
+                or self._kernel.turn_waits
+                or (isinstance(cell, ServerCell) and cell.mailbox and cell not in listed)
             ):
                 for one in list(self._awaiting(call)):
-                    if isinstance(one, ServerCell) and one not in listed and (one.mailbox or one.refuser()):
+                    if one not in listed and _keeps_waiting(one):
                         listed.add(one)
                         yield from self._held(one, self._handler(one))
                 yield None
@@ -86,6 +100,10 @@ class Handlers:
 
     def refuse(self, victim: Holds, error: CallError) -> Iterator[None]:
         """Take a call out of its mailbox and fail it, if it is still there."""
+        if victim.ticket.kind == BY_TURN:
+            if (wait := self._turn_wait(victim.ticket)) is not None:
+                wait.refuse(error)
+            return
         cell = self._kernel.find(victim.handler.pid)
         if not isinstance(cell, ServerCell):
             return
@@ -114,19 +132,29 @@ class Handlers:
         inlet = self._kernel.cells.get(ticket.number)
         return inlet.wait_of(ticket) if isinstance(inlet, Inlet) else None
 
+    def _turn_wait(self, ticket: Ticket) -> TurnWait | None:
+        return self._kernel.turn_waits.get(ticket.number, {}).get(ticket.key)
+
     def _awaiting(self, call: object) -> Iterator[Running]:
-        if isinstance(call, PendingCall) and not call.future.done():
-            for task in tasks_awaiting(call.future):
-                driver = task.get_coro()
-                if isinstance(driver, TaskDriver) and isinstance(driver.process, Running):
-                    yield driver.process
-                if (
-                    isinstance(occupied := self._kernel.occupants.get(task), ServerCell)
-                    and occupied.refuser()
-                ):
-                    yield occupied
+        for task in _tasks_behind(call):
+            driver, cell = task.get_coro(), self._kernel.occupants.get(task)
+            process = driver.process if isinstance(driver, TaskDriver) else None
+            if isinstance(process, ServerCell | ReentrantCall):
+                yield process
+            if isinstance(cell, ServerCell) and cell.refuser():
+                yield cell
+            if isinstance(server := cell or process, ServerCell):
+                waits = self._kernel.turn_waits.get(server.pid.serial)
+                if waits and next(iter(waits.values())).holder() is task:
+                    yield Turn(server.pid)
 
     def _held(self, running: Running, handler: Handler) -> Iterator[Holds | None]:
+        if isinstance(running, Turn):
+            kernel, serial = self._kernel, running.pid.serial
+            for key in list(kernel.turn_waits.get(serial, ())):
+                turn = Ticket(kernel.name, kernel.creation, BY_TURN, key, serial)
+                yield Holds(handler, turn, "quorate.transaction()", begun=False)
+            return
         current = _message_of(running)
         if type(current) is Request and current.chain and (ticket := self._ticket(current)):
             waits = isinstance(running, ServerCell) and running.refuser() is not None
@@ -144,6 +172,8 @@ class Handlers:
         message, cell = _message_of(running), self._kernel.find(running.pid)
         if not isinstance(cell, ServerCell):  # it was abandoned
             return Handler(str(running.pid), "its exit", running.pid)
+        if isinstance(running, Turn):
+            return Handler(self._name(cell), "a transaction", cell.pid, BY_TURN)
         if running is cell and cell.refuser() is not None:
             method = "a transaction"
         elif type(message) is Request and not message.method.startswith("("):
@@ -162,14 +192,30 @@ class Handlers:
         )
 
 
+def _tasks_behind(call: object) -> "Iterator[Task[Any]]":
+    if isinstance(call, PendingCall) and not call.future.done():
+        yield from tasks_awaiting(call.future)
+    elif isinstance(call, TurnWait) and isinstance(call.task, Task):
+        yield call.task
+        yield from tasks_awaiting(call.task)
+
+
+def _keeps_waiting(running: Running) -> bool:
+    """Whether anything that has not begun waits for it."""
+    if isinstance(running, ServerCell):
+        return bool(running.mailbox or running.refuser())
+    return isinstance(running, Turn)
+
+
 def _message_of(running: Running) -> object:
+    if isinstance(running, Turn):
+        return None
     return running.request if isinstance(running, ReentrantCall) else running.last_message()
 
 
 def _may_hold(running: Running) -> bool:
     message = _message_of(running)
-    has_mail = isinstance(running, ServerCell) and running.mailbox
-    return bool(has_mail or (type(message) is Request and message.chain))
+    return bool(_keeps_waiting(running) or (type(message) is Request and message.chain))
 
 
 def _calls_of_processes(cell: ServerCell) -> Iterator[Request | None]:

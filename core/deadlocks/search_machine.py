@@ -9,6 +9,9 @@ a second look confirms each fact, all were true together between the two looks.
 
 The *victim* of a cycle is its greatest call that has not begun. All nodes agree on that order, and only the node that holds the victim
 fails it. So a cycle loses one call, however many nodes search. Cycles that share a handler lose one call at a time.
+
+A transaction block that waits for its turn counts as a call, which the transaction in progress holds. The method around the block has
+begun, so a block is the victim only if there is no other.
 """
 
 from collections import deque
@@ -18,6 +21,7 @@ from typing import NamedTuple
 
 from quorate.core.errors import CallCycle
 from quorate.core.processes.calls import Ticket
+from quorate.core.processes.turns import BY_TURN
 from quorate.core.values.pid import Pid
 
 SHOWN = 20  # calls of a cycle that its error names
@@ -42,6 +46,10 @@ class Holds(NamedTuple):
     ticket: Ticket
     method: str
     begun: bool
+
+    def outranks(self, other: "Holds") -> bool:
+        """As a victim."""
+        return (self.ticket.kind != BY_TURN, self) > (other.ticket.kind != BY_TURN, other)
 
 
 class Awaits(NamedTuple):
@@ -76,9 +84,13 @@ class Cycle:
         ]
         if len(waits) > SHOWN:
             steps.append(f"and {len(waits) - SHOWN} more")
+        in_block = any(call.ticket.kind == BY_TURN for call in self.calls)
+        cure = (
+            "make the call outside of the transaction" if in_block else "make a method that waits @reentrant"
+        )
         return CallCycle(
             f"deadlock: {'; '.join(steps)}. The first of these calls was refused, so nothing happened in it. Send one of them "
-            "without waiting (ref.after_save in a Durable, otherwise ref.cast), or make a method that waits @reentrant",
+            f"without waiting (ref.after_save in a Durable, otherwise ref.cast), or {cure}",
             tuple(call.handler.pid for call in (self.calls[-1], *self.calls)),
         )
 
@@ -148,7 +160,11 @@ class Search:
         greatest: tuple[Holds, Handler] | None = None
         for member in members:
             for call in self._awaited.get(member, ()):
-                if call.handler in members and not call.begun and (greatest is None or call > greatest[0]):
+                if (
+                    call.handler in members
+                    and not call.begun
+                    and (greatest is None or call.outranks(greatest[0]))
+                ):
                     greatest = call, member
                 yield None
         if greatest is not None and greatest[0].handler.pid.node == node:

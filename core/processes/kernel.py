@@ -40,6 +40,7 @@ from .local_names import LocalNames, check_pid, no_address, node_itself
 from .mailbox import MailboxMonitor
 from .quota import StartQuota
 from .status import ALIVE
+from .turns import TurnWait
 
 log = SafeLogger("quorate.process")
 
@@ -89,6 +90,7 @@ class Kernel:
         self.mailboxes = MailboxMonitor(loop)
         self.quota = StartQuota(name, config.peer_processes)
         self.occupants: dict[object, Cell] = {}  # tasks for which the messages of a server wait
+        self.turn_waits: dict[int, dict[bytes, TurnWait]] = {}  # by the serial of their server, and a key
         self.limited_log = LimitedLogger("quorate.process", clock)
         self.summaries = Summaries(clock)
         self._node_watchers: dict[int, Cell] = {}
@@ -138,6 +140,12 @@ class Kernel:
     def find(self, pid: Pid) -> Cell | None:
         """The process of this node with that pid, or None if it is dead."""
         return self.cells.get(pid.serial) if pid.creation == self.creation and pid.node == self.name else None
+
+    def _describe(self, pid: Pid) -> str:
+        if (cell := self.find(pid)) is None:
+            return str(pid)
+        name = cell.subject().name
+        return cell.describe() if name is None else f"{cell.label} {safe_repr(name, 100)}"
 
     def has_ended(self, pid: Pid) -> bool:
         """Whether this node knows that a process, on any node, is dead.
@@ -336,7 +344,7 @@ class Kernel:
             return
         try:
             if request.chain:
-                check_cycle(request.chain, cell.pid)
+                check_cycle(request.chain, cell.pid, self._describe)
         except CallCycle as cycle:
             request.fail(cycle)
             return
@@ -410,7 +418,7 @@ class Kernel:
         """`call`, but always through the mailbox. A caller that has made a span passes its `trace`."""
         chain = current_call_chain()
         if chain and isinstance(to, Pid):
-            check_cycle(chain, to)
+            check_cycle(chain, to, self._describe)
         pending = PendingCall(self.loop.create_future(), method, to)
         request = Request(method, args, kwargs, pending, chain, trace)
         if self.tracer is not None and trace is None:

@@ -1,5 +1,6 @@
 """The chain of processes that wait for the code that is running. It is used to detect call cycles."""
 
+from collections.abc import Callable
 from contextvars import ContextVar
 
 from quorate.core.errors import (
@@ -58,9 +59,14 @@ def current_process() -> Pid | None:
     return None if handling is None or handling.done else handling.process
 
 
-def check_cycle(chain: tuple[Pid, ...], target: Pid) -> None:
+def check_cycle(chain: tuple[Pid, ...], target: Pid, describe: Callable[[Pid], str] | None = None) -> None:
     """Raise `CallCycle` if `target` waits, directly or through other processes, for the process that would call it."""
     if target in chain:
         path = (*chain[chain.index(target) :], target)
         shown = " -> ".join(map(str, path))
-        raise CallCycle(f"the call would wait for itself ({shown}); nothing happened", path)
+        call = "the call" if describe is None else f"the call to {describe(target)}"
+        raise CallCycle(
+            f"{call} would wait for itself ({shown}); nothing happened. Call a method of the same object directly, as "
+            "self.method(), or send the message without waiting (ref.after_save in a Durable, otherwise ref.cast)",
+            path,
+        )

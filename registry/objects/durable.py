@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, overload
 
 from quorate.core import CalleeExited, CallError, Exit, From, Request, TooLarge, current_log
 from quorate.core.processes.crash_report import report_failure
+from quorate.core.processes.turns import TurnWait
 from quorate.core.scheduling.output_gate import OUTPUT_GATE
 from quorate.core.scheduling.task_driver import awaiting
 from quorate.core.servers.control import SystemTask
@@ -466,6 +467,18 @@ class _Process:
             yield
         finally:
             del self._cell.kernel.occupants[task]
+
+    @contextmanager
+    def awaited_by(self, wait: TurnWait) -> Generator[None, None, None]:
+        kernel = self._cell.kernel
+        waits, key = kernel.turn_waits.setdefault(self.pid.serial, {}), b"%d" % kernel.new_pid().serial
+        waits[key] = wait
+        try:
+            yield
+        finally:
+            del waits[key]
+            if not waits:
+                del kernel.turn_waits[self.pid.serial]
 
     def has_background(self) -> bool:
         return bool(self._cell.need_control().dependents or self._cell.reentrant_calls())

@@ -3,16 +3,20 @@
 from asyncio import current_task
 from collections.abc import AsyncGenerator, Generator
 from contextlib import asynccontextmanager, contextmanager
+from functools import partial
 
-from quorate.core import CallRejected, Exit, Pid, timeout
+from quorate.core import CallCycle, CallRejected, Exit, Pid, timeout
+from quorate.core.deadlocks.awaiters import tasks_awaiting
+from quorate.core.processes.turns import TurnWait
 from quorate.core.scheduling.call_context import CALL_CONTEXT, CallContext, check_cycle, current_call_chain
 from quorate.core.servers.reentrancy import ReentrantCall
 
 from .journal import EXCLUSIVE, RUNNING, Journal, running_journal
 from .messages import prepare
-from .transaction_machine import Transaction
+from .transaction_machine import Phase, Transaction
 
 WARN_S, PARENT_S = 2.0, 30.0  # for a task that waits for the end of the transaction that has started it
+LOOK_S = 0.25  # between two looks whether that transaction awaits the task
 
 
 @asynccontextmanager
@@ -28,7 +32,7 @@ async def transaction() -> AsyncGenerator[None, None]:
     Inside a message or another block of the same task, an error undoes the block alone, and the outer one commits. In another task that a message has
     started, it waits for the end of that message, for at most 30 s.
 
-    Raises `RuntimeError` outside of a `Durable` with a model, and what `commit` raises.
+    Raises `RuntimeError` outside of a `Durable` with a model, `CallCycle` if its wait is a deadlock, and what `commit` raises.
     """
     journal = _journal_for("transaction()")
     if not journal.typed:
@@ -49,11 +53,12 @@ async def transaction() -> AsyncGenerator[None, None]:
     journal.view.changes(None)
     call = outer if outer is not None and outer.kind is not EXCLUSIVE else None
     if call is not None:
-        check_cycle(current_call_chain(), journal.host.pid)
+        check_cycle(current_call_chain(), journal.host.pid, lambda _: str(journal.host))
     one = journal.begin(EXCLUSIVE, () if call is None else (call, *call.serves))
     end = None
     try:
-        await (journal.turn(one) if outer is call else _turn_after_parent(journal, one))
+        if one.phase is Phase.WAITING:
+            await (_turn if outer is call else _turn_after_parent)(journal, one)
         one.task = current_task()
         with _occupying(journal.host.pid), journal.host.occupied_by(one.task):
             try:
@@ -111,19 +116,42 @@ def _journal_for(what: str) -> Journal:
     return journal
 
 
+async def _turn(journal: Journal, one: Transaction) -> None:
+    wait = TurnWait(current_task(), partial(_holder, journal), partial(journal.refuse_turn, one))
+    try:
+        with journal.host.awaited_by(wait):
+            await journal.turn(one)
+    except CallRejected as refusal:  # the block has not begun, but the call that it serves has
+        raise refusal.answer from None
+
+
+def _holder(journal: Journal) -> object:
+    return journal.machine.turns[0].task if journal.machine.turns else None
+
+
 async def _turn_after_parent(journal: Journal, one: Transaction) -> None:
     text = (
         "has a task whose quorate.transaction() waits for the end of the message that has started it. If the message awaits that "
         "task, as gather and wait_for do, neither can go on: leave the block out, because the task is a part of the message"
     )
+
+    def look() -> None:
+        nonlocal timer
+        if task is not None and _holder(journal) in tasks_awaiting(task):
+            journal.refuse_turn(one, CallCycle(f"{journal.host} {text}", (journal.host.pid,) * 2))
+        else:
+            timer = journal.clock.call_later(LOOK_S, look)
+
+    task, timer = current_task(), journal.clock.call_later(LOOK_S, look)
     warning = journal.clock.call_later(WARN_S, journal.host.warn, text)
     try:
         async with timeout(journal.clock, PARENT_S):
-            await journal.turn(one)
+            await _turn(journal, one)
     except TimeoutError:
         raise RuntimeError(f"{journal.host} {text}") from None
     finally:
         warning.cancel()
+        timer.cancel()
 
 
 @contextmanager
