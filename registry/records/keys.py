@@ -23,7 +23,7 @@
     sb/...     the cluster and its state store            see `states/records.py`
     sd/<name>  it has stored states or reminders          durable, written by owners; outlives a removal
     sk/<name>  these are in use; a recent write's fence   durable, written by owners
-    st/<name>  empty; the partition has stored hints      durable; see `states/hints.py`
+    st/<name>  the partition has stored hints             durable; see `states/hints.py`, `singletons/hint_search.py`
     sp/...     reminders, and states in parts             durable; see `states/coordination.py`
     sx/<name>  keys in a state store that cannot list     durable; see `states/key_index.py`
     sv/...     the journal of states on the voters        durable; see `states/journal.py`

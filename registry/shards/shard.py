@@ -173,8 +173,8 @@ class Shard:
         self.keys = policy.keys(self)
         if self.site.stores.has_reminders(lease.name):
             self.reminders()
-        if not policy.alone and self.site.stores.has_hints(lease.name):
-            self._watcher().open()
+        if not policy.alone:
+            self.read_hints()
 
     def describe(self, key: bytes) -> str:
         """An object in the words of the log."""
@@ -809,10 +809,17 @@ class Shard:
         """Whether the time of an object's hint has come."""
         return self._waker is not None and self._waker.is_due(key)
 
+    def read_hints(self) -> None:
+        """The state store may have hints that this owner does not know."""
+        if not self.over and self.site.stores.has_hints(self.lease.name):
+            self._watcher().open()
+
     def _watcher(self) -> Waker:
         if self._waker is None:
             site = self.site
             self._waker = Waker(self.stored(), site.stores, site.wakes, self.active.__contains__, self._wake)
+            if (spec := site.directory.wants.get(self.lease.name)) is not None:
+                site.due_kinds[spec.kind] = None
             if self.over:  # a write has ended after the shard
                 self._waker.stop()
         return self._waker

@@ -77,6 +77,7 @@ class Site:
         self.post = Post(node, store, ref, transport.task)
         self.starts = Backlog(self.clock, STARTS_AT_ONCE)
         self.wakes = wakes_of_node(self.clock, self.starts)
+        self.due_kinds: dict[str, None] = {}  # classes whose states may have had something due here
         self.stops = Backlog(self.clock)
         self.pacer = Pacer(node, self.stops)
         self.partitions: Counter[type] = Counter()  # that run here, by the class of their entities

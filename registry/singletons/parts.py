@@ -37,8 +37,10 @@ from quorate.registry.states.port import StateStore
 from quorate.registry.states.sweeper import Sweeper
 
 from .dropped_jobs import DroppedJobs
+from .hint_search import HintSearch
 from .host import Host
 from .member_record import MemberRecord
+from .old_owners import OldOwners
 
 log = logging.getLogger("quorate.registry")
 
@@ -86,6 +88,8 @@ class Parts:
         self.router.after_save = Entrance(node.kernel, directory, partial(identity_of, store)).after_save
         self.sweeper = Sweeper(self.host.site.stores)
         self._dropped_jobs = DroppedJobs(self.host.site)
+        self._hint_search = HintSearch(self.host.site, self.host.shards, self.wants.add_partition)
+        self._old_owners = OldOwners(self.host.site)
         self.catalog = Catalog(self.host.site, self.host.shards)
         self.record = record(self.host)
         self.controller = Controller(
@@ -109,6 +113,7 @@ class Parts:
         self._renames.open()
         self.sweeper.open()
         self._dropped_jobs.open()
+        self._hint_search.open()
         self.catalog.open()
         offer_unlisted(self.host.site, self.router.ref, self._disk)
         if self._store.session.id:
@@ -124,6 +129,7 @@ class Parts:
         self._renames.close()
         self.sweeper.close()
         self._dropped_jobs.close()
+        self._hint_search.close()
         self.catalog.close()
         await self.host.site.kill_children()
         await self.router.close()
@@ -236,6 +242,8 @@ class Parts:
         self.transport.submit(self.router.tick)
         self.transport.submit(self.record.write)
         self.controller.tick()
+        self._hint_search.look()
+        self._old_owners.look()
         if get is not None:
             self._start_exported(get)
         self._warn_of_many()

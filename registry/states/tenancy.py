@@ -36,6 +36,7 @@ from quorate.registry.records.keys import IN_USE, STORED
 
 from .challenge import Challenge
 from .checked import LOWEST, Adapted, CheckedStore
+from .hinted_classes import HintedClasses
 from .lineage import Lineage
 from .port import Fence
 from .records import CLUSTER_ID, Stored, fence_in
@@ -69,6 +70,7 @@ class Tenancy:
         self._lineage = Lineage(database, place.where, store, clock) if isinstance(store, SqlStore) else None
         self._challenge = Challenge(database, store, clock)
         self.database = database
+        self.hinted = HintedClasses(database, store)
         self._store = store
         self._clock = clock
         self._task = task

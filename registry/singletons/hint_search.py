@@ -1,0 +1,110 @@
+"""Finds the partitions that have hints in a database, although the coordination store does not say so, and has them run.
+
+That happens if the coordination store is new, was restored, or has lost its last records. Nothing tells all these cases from a
+restart. So the oldest member that can run a class searches once in each of its sessions, and after a state store was accepted.
+For a class that never had a hint, this is one read.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+
+from quorate.consensus import Event, Put, Watch
+from quorate.core import sleep, slices, timeout
+from quorate.registry.placement.identities import identity_of
+from quorate.registry.records.keys import HAS_HINTS, PARTITIONS, PartitionName, encode_name
+from quorate.registry.shards.shard import Shard
+from quorate.registry.shards.site import Site
+from quorate.registry.states.hints import FRONT
+from quorate.registry.states.records import SETTING
+from quorate.registry.states.tenancy import Tenancy
+
+log = logging.getLogger("quorate.registry")
+
+FOUND = b"found"  # in the record `HAS_HINTS`: the partition's owner may not know of them
+AT_ONCE = 8  # partitions
+STEP_S = 120.0  # a user's store needs a call for each partition to list them
+RETRY_S = 5.0
+
+
+class HintSearch:
+    def __init__(
+        self, site: Site, shards: Mapping[bytes, Shard], add_partition: Callable[[bytes], Awaitable[bytes]]
+    ) -> None:
+        self._site = site
+        self._shards = shards
+        self._add_partition = add_partition
+        self._watches: list[Watch] = []
+        self._searched: dict[str, int] = {}  # classes, and in which session
+        self._searches = False
+
+    def open(self) -> None:
+        if self._site.stores.tenancy is not None:
+            store = self._site.store
+            self._watches = [store.watch(HAS_HINTS, self._recorded), store.watch(SETTING, self._accepted)]
+
+    def close(self) -> None:
+        for watch in self._watches:
+            watch.cancel()
+
+    def look(self) -> None:
+        """Call this periodically."""
+        site, stores = self._site, self._site.stores
+        if self._searches or stores.tenancy is None or stores.availability is None:
+            return
+        own = site.directory.members.get(site.node.name)
+        if own is None or own.session != site.store.session.id or stores.availability.why_not():
+            return
+        left = [kind for kind in sorted(own.exports) if self._searched.get(kind) != own.session]
+        if kinds := [kind for kind in left if self._searcher(kind) == own.session]:
+            self._searches = True
+            site.task(self._search_all(stores.tenancy, kinds, own.session))
+
+    def _searcher(self, kind: str) -> int | None:
+        members = self._site.directory.members.values()
+        return min((one.session for one in members if one.has_states and one.suits(kind)), default=None)
+
+    async def _search_all(self, tenancy: Tenancy, kinds: list[str], session: int) -> None:
+        searched = self._searched  # an acceptance replaces it
+        for kind in kinds:
+            try:
+                if identity_of(self._site.store, kind) == kind:
+                    await self._search(tenancy, kind)
+                searched[kind] = session
+            except Exception as error:  # noqa: BLE001 -- whatever the client of a database raises
+                log.warning("cannot look for reminders and outboxes of %s, will retry: %r", kind, error)
+                await sleep(self._site.clock, RETRY_S)
+        self._searches = False
+
+    async def _search(self, tenancy: Tenancy, kind: str) -> None:
+        site = self._site
+        async with timeout(site.clock, STEP_S):
+            if not await tenancy.hinted.has(kind):
+                return
+            names = (encode_name(PartitionName(kind, number)) for number in range(PARTITIONS))
+            known = await tenancy.database.known([one for one in names if not site.stores.has_hints(one)])
+        errors: list[BaseException] = []
+        async for some in slices(known, AT_ONCE):
+            async with timeout(site.clock, STEP_S):
+                looks = (self._start_if_hinted(tenancy, name) for name in some)
+                errors += filter(None, await asyncio.gather(*looks, return_exceptions=True))
+        if errors:
+            raise errors[0]
+
+    async def _start_if_hinted(self, tenancy: Tenancy, name: bytes) -> None:
+        if await tenancy.database.load(name, FRONT):
+            await tenancy.require(name)
+            await self._add_partition(name)
+            await self._site.store.txn([], [Put(HAS_HINTS + name, FOUND)])
+
+    def _recorded(self, events: Sequence[Event]) -> None:
+        found = [one.key.removeprefix(HAS_HINTS) for one in events if one.now and one.now.value == FOUND]
+        self._site.starts.add(self._tell_owner, found)
+
+    def _accepted(self, _: Sequence[Event]) -> None:
+        self._searched = {}
+        self._site.starts.add(self._tell_owner, list(self._shards))
+
+    def _tell_owner(self, name: bytes) -> None:
+        if (shard := self._shards.get(name)) is not None:
+            shard.read_hints()

@@ -1,0 +1,36 @@
+"""A database's own record of the classes that have ever stored a hint in it. It outlasts the coordination store.
+
+The record is the fence of an owner without states, so every `StateStore` can keep it. It is written before the first hint.
+"""
+
+import asyncio
+
+from quorate.consensus import KeyValue, Store
+
+from .checked import CheckedStore
+from .port import Fence
+from .records import SETTING
+
+OWNER = b"cluster/hints/"  # followed by the identity of the class
+RECORD = Fence(0, 0, 1)
+
+
+class HintedClasses:
+    """Methods raise what the database raises."""
+
+    def __init__(self, database: CheckedStore, store: Store) -> None:
+        self._database = database
+        self._store = store
+        self._lock = asyncio.Lock()
+        self._added: dict[str, KeyValue | None] = {}  # with the setting then, which an acceptance changes
+
+    async def has(self, kind: str) -> bool:
+        async with self._lock:
+            return await self._database.fence(OWNER + kind.encode()) is not None
+
+    async def add(self, kind: str) -> None:
+        async with self._lock:
+            setting = self._store.peek(SETTING).value
+            if kind not in self._added or self._added[kind] != setting:
+                await self._database.save(OWNER + kind.encode(), b"", RECORD, {})
+                self._added[kind] = setting
