@@ -53,6 +53,7 @@ from quorate.registry.records.keys import (
     decode_name,
     holds_singletons,
     is_partition,
+    partition_named,
 )
 from quorate.registry.records.txn_groups import TxnGroups
 
@@ -544,9 +545,7 @@ class Owned:
         if first or era > stored.era:
             await self._write_record(Stored(era, states.name))
         self._claims, self._confirmed = self._claims + 1, fence
-        # A store that was accepted, or that an earlier cluster has left, may have hints of which there is no record.
-        foreign = self.keeps_hints and last is not None and (era > stored.era or not last.ownership)
-        if self.front is not None or (foreign and await states.load(self.name, FRONT)):
+        if self.front is not None:
             self.front = None
             self._watcher().open()
         return fence
@@ -623,6 +622,8 @@ class Owned:
         if not self._stores.has_hints(self.name):
             await self._lease.txn([], [Put(HAS_HINTS + self.name, b"")], [])
         token, hints = await self._load(FRONT)
+        if self._stores.tenancy is not None:
+            await self._stores.tenancy.hinted.add(partition_named(self.name).kind)
         if self.front is None:
             self.front = Front(token.claim, hints)
             self._watcher().found(hints)

@@ -12,6 +12,7 @@ from typing import Any, Protocol
 from weakref import ref
 
 from quorate.core import CalleeExited, CallError, CallRejected, Clock, Codec, Pid, Timer, slices
+from quorate.core.processes.turns import TurnWait
 from quorate.core.scheduling.call_context import CURRENT_PID
 from quorate.core.servers.generators import DELETED
 from quorate.registry.errors import ClaimLost
@@ -48,6 +49,10 @@ class Host(Protocol):
 
     def occupied_by(self, task: object) -> AbstractContextManager[None]:
         """Tells the search for deadlocks that its messages wait for this task."""
+        ...
+
+    def awaited_by(self, wait: TurnWait) -> AbstractContextManager[None]:
+        """Tells the search for deadlocks that a block waits for its turn."""
         ...
 
     def has_background(self) -> bool:

@@ -179,7 +179,7 @@ async def prepare(journal: Journal, one: Transaction) -> None:
 def _refuse_cycle(journal: Journal) -> None:
     """While a block has the turn, its process looks idle, and takes calls without a look at their chain."""
     try:
-        check_cycle(current_call_chain()[:-1], journal.host.pid)
+        check_cycle(current_call_chain()[:-1], journal.host.pid, lambda _: str(journal.host))
     except CallCycle as cycle:
         raise CallRejected(cycle) from None
 
