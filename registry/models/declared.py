@@ -16,7 +16,7 @@ from .table import MARK, Table
 Node = dict[str, Any]  # of a core schema
 
 _EMPTY = (list, dict, set, frozenset, tuple, deque, defaultdict, OrderedDict, Counter, str, int, float, Table)
-_INNER = (
+INNER = (
     *(
         "schema",
         "lax_schema",
@@ -48,6 +48,10 @@ class Declared:
     paths: list[list[Any]]  # its aliases, then its name
     has_factory: bool  # so its default may be different each time
     required: bool
+    names: list[str]  # under which it may be stored; no other field reads its aliases among them
+    stored_name: (
+        str  # of a new value. After a rename it is the oldest name, which every version of the code finds
+    )
 
     def found_as(self, stored: Container[str]) -> str | None:
         """The stored name from which it is loaded."""
@@ -59,6 +63,7 @@ class Types:
 
     def __init__(self, model: type) -> None:
         self.records: dict[type, dict[str, Declared]] = {}
+        self.renames: dict[type, dict[str, str]] = {}  # each `stored_name` that is not its field's name
         self.enums: list[type[Enum]] = []
         self.tables: dict[str, Node] = {}  # the schema of each as a dict
         self.reads_other_fields = False  # a validator may
@@ -118,9 +123,11 @@ class Types:
             return
         listed = self._below(node["schema"])["fields"]
         declared = self.records[kind] = {}
-        for name, field in (
-            listed.items() if isinstance(listed, dict) else [(one["name"], one) for one in listed]
-        ):
+        listed = listed if isinstance(listed, dict) else {one["name"]: one for one in listed}
+        readers = Counter(
+            first for name, field in listed.items() for first in {name, *(one[0] for one in _aliases(field))}
+        )
+        for name, field in listed.items():
             inner, where = field["schema"], f"{path}.{name}"
             if field.get("init_only"):
                 if inner["type"] != "default":
@@ -129,12 +136,21 @@ class Types:
             if field.get("init") is False and not node.get("post_init"):
                 raise _refusal(where, "a field with init=False cannot be loaded. Remove init=False")
             factory = inner.get("default_factory", list)
+            own = [
+                first
+                for first, *rest in _aliases(field)
+                if not rest and (first == name or readers[first] == 1)
+            ]
+            if (stored_name := own[-1] if name in own else name) != name:
+                self.renames.setdefault(kind, {})[name] = stored_name
             declared[name] = Declared(
                 name,
                 inner,
                 [*_aliases(field), [name]],
                 (get_origin(factory) or factory) not in _EMPTY,
                 inner["type"] != "default" and field.get("init") is not False,
+                list(dict.fromkeys([*own, name])),
+                stored_name,
             )
             if is_root and _is_table(table := self._below(inner)):
                 inner = self.tables[name] = table["schema"]
@@ -259,7 +275,7 @@ def _aliases(field: Node) -> list[list[Any]]:
 
 
 def _inner(node: Node) -> Iterator[Node]:
-    for name in _INNER:
+    for name in INNER:
         found = node.get(name, ())
         if isinstance(found, dict):
             found = found.values() if name in ("choices", "fields") else [found]

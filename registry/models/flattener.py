@@ -5,44 +5,20 @@ exclusions describe what it shows to others, so they apply only to types that ha
 """
 
 from collections import deque
-from collections.abc import Generator, Iterable
-from contextlib import contextmanager
+from collections.abc import Iterable
 from enum import Enum
 from typing import Any
 
-from quorate.core import EncodeError, Ref
+from quorate.core import Ref
 
 from .records import ATOMS, Shape, attributes, shape_of
 from .snapshot import Snapshot
 from .table import Table
 from .unknown import UnknownFields
+from .unstorable import Unstorable
 
 DEPTH_LIMIT = 100
 _are_atoms = ATOMS.issuperset
-
-
-class Unstorable(Exception):
-    """Says why a part of a value cannot be stored. Each container around the part adds its step to `path`."""
-
-    def __init__(self, why: str, path: str = "") -> None:
-        super().__init__(why)
-        self.path = path
-
-    def within(self, step: str) -> None:
-        self.path = step + self.path
-
-    @classmethod
-    @contextmanager
-    def below(cls, step: str) -> Generator[None]:
-        try:
-            yield
-        except Unstorable as error:
-            error.within(step)
-            raise
-
-    def at(self, place: str) -> EncodeError:
-        path = place + self.path
-        return EncodeError(f"{path:.300} cannot be stored, so nothing was changed: {self}", path)
 
 
 def checked_fields(record: Any, shape: Shape) -> dict[str, Any]:
@@ -126,7 +102,7 @@ class Flattener:
                 self._snapshot.slotted.append(record)
         if shape.is_wrapper:
             return fields["root"]
-        return self._unknown.merged(record, fields) if self._unknown.any else fields
+        return self._unknown.merged(record, fields, self._snapshot) if self._unknown.any else fields
 
     def _members(self, values: Iterable[Any], depth: int) -> list[Any]:
         if _are_atoms(map(type, values)):
@@ -150,7 +126,7 @@ class Flattener:
             except Unstorable as error:
                 error.within(f"[{key!r:.100}]")
                 raise
-        return self._unknown.merged(value, plain) if self._unknown.any else plain
+        return self._unknown.merged(value, plain, self._snapshot) if self._unknown.any else plain
 
     def _key(self, key: object, depth: int) -> object:
         plain = self.plain(key, depth)

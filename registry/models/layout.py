@@ -2,6 +2,8 @@
 
 A field is the part `<name>`. A `Table` or a dict is the rows `<name>\\0<key>`. A dict also has `\\0order\\0<name>`, the list of its
 encoded keys, which keeps their order and tells an empty dict from a missing one.
+
+This is format 1. A later format has to store its number in the part `\\0layout`, and this code then refuses the state.
 """
 
 from collections.abc import Mapping, Sequence
@@ -17,10 +19,21 @@ from quorate.registry.records.keys import decode_name, encode_name
 from quorate.registry.transactions.parts import Changes, Readable, position
 
 ORDERS = b"\0order"
+FORMAT_PART = b"\0layout"
+FORMAT = b"1"  # also that of a state without the part
 
 _FAILED = "cannot be stored, so nothing was changed"
 _EXACT_KEYS = frozenset({str, int})  # as a name, another key may lose something, such as its time zone
 _COLLECTIONS: dict[int, Any] = {Code.TUPLE: tuple, Code.SET: set, Code.FROZENSET: frozenset}
+
+
+def require_format(parts: Readable) -> None:
+    """Raises `DecodeError` for a state that this release would misread."""
+    if (found := parts.get(FORMAT_PART)) is not None and found != FORMAT:
+        raise DecodeError(
+            f"the stored state has format {found.decode(errors='replace'):.20}, but this release of Quorate reads only format "
+            f"{FORMAT.decode()}. The state is left as it is. Upgrade Quorate on this node"
+        )
 
 
 def row_part(name: bytes, key: bytes) -> bytes:

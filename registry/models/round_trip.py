@@ -12,9 +12,9 @@ from enum import Enum
 from operator import is_
 from typing import Any
 
-from .flattener import Unstorable
 from .records import ATOMS, Shape, assign, attributes, shape_of
 from .snapshot import Snapshot
+from .unstorable import Unstorable
 
 _CONTAINERS = (list, dict, tuple, set, frozenset, deque)
 

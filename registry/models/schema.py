@@ -5,11 +5,12 @@ from typing import Any, get_origin
 from quorate.core import Codec, EncodeError
 
 from .declared import Types
-from .flattener import Unstorable, checked_fields, flatten
+from .flattener import checked_fields, flatten
 from .records import Shape, shape_of
 from .round_trip import RoundTrip
 from .table import Table
 from .unknown import UnknownFields
+from .unstorable import Unstorable
 from .validator import Validator
 
 

@@ -27,6 +27,7 @@ class Snapshot:
         "_members",
         "_names",
         "_sizes",
+        "census",
         "dicts",
         "opaque",
         "records",
@@ -42,6 +43,7 @@ class Snapshot:
         self.records: list[Any] = []
         self.slotted: list[Any] = []  # records with data outside of `vars`
         self.opaque: list[Any] = []  # of other libraries; only encoding them shows a change
+        self.census: list[tuple[type, tuple[str, ...]]] = []  # classes, and names of unknown fields
         self._names: list[tuple[str, ...]] = []  # of the attributes of `records`
         self._sizes: list[int] = []
         self._members: list[Any] = []

@@ -10,6 +10,7 @@ It only reads the parts. Its caller applies what `changes` returns, or calls `fo
 """
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
@@ -17,8 +18,9 @@ from quorate.core import Codec, DecodeError, QuorateError
 from quorate.registry.transactions.parts import Changes, Readable
 
 from .draft import Draft, come_back
-from .flattener import Unstorable, checked_fields, flatten
-from .layout import Layout, difference, has_field, parts_of, row_part
+from .flattener import checked_fields, flatten
+from .layout import Layout, difference, has_field, parts_of, require_format, row_part
+from .objections import Objections
 from .records import assign, reset
 from .round_trip import RoundTrip
 from .rows import Rows
@@ -26,7 +28,8 @@ from .schema import Schema
 from .snapshot import Snapshot
 from .stored_table import Row, StoredTable
 from .table import Table
-from .unknown import UnknownFields
+from .unknown import UnknownFields, only_name
+from .unstorable import Unstorable
 from .validator import unreadable
 
 LARGE = 2000  # the `Snapshot.size` from which a field should be a `Table`: some 500 small records
@@ -70,6 +73,7 @@ class ModelState:
         self._warn = warn
         self._layout = Layout(codec, schema.types.enums)
         self._unknown = UnknownFields(schema.types, codec, warn)
+        self._objections = Objections(self._unknown)
         self._instance: Any = None
         self._current = False  # the instance was compared with the parts since the last `forget`
         self._is_complete = False  # see `_complete`
@@ -148,6 +152,7 @@ class ModelState:
     # Loading
 
     def _load(self) -> None:
+        require_format(self._parts)
         names = {name: self._stored_name(name) for name in self._schema.fields}
         for name in self._schema.rows:
             self._load_table(name, names[name])
@@ -163,18 +168,24 @@ class ModelState:
         self._current = True
 
     def _stored_name(self, name: str) -> bytes:
-        for first, *rest in self._schema.fields[name].paths:
-            if (
-                not rest
-                and (first == name or first not in self._schema.fields)
-                and has_field(self._parts, first.encode())
-            ):
-                return str(first).encode()
-        return name.encode()
+        field = self._schema.fields[name]
+        found = [one for one in field.names if has_field(self._parts, one.encode())]
+        try:
+            return only_name(found, field.stored_name).encode()
+        except Unstorable as error:
+            raise unreadable(f"{STATE}.{name}", error) from None
 
     def _load_table(self, name: str, stored_name: bytes) -> None:
         if name not in self._tables or self._tables[name].source.name != stored_name:
-            source = StoredTable(self._schema, name, stored_name, self._parts, self._layout, self._unknown)
+            source = StoredTable(
+                self._schema,
+                name,
+                stored_name,
+                self._parts,
+                self._layout,
+                self._unknown,
+                self._objections.to_stored,
+            )
             self._tables[name] = _TableField(Table(rows := Rows(source)), rows, source)
             if self._instance is not None:
                 assign(self._instance, self._schema.shape, name, self._tables[name].table)
@@ -190,7 +201,10 @@ class ModelState:
         """Validate the whole state, and take the fields in `stored` from it."""
         schema, parts = self._schema, self._parts
         paths = [
-            path[0].encode() for field in schema.fields.values() for path in field.paths if len(path) > 1
+            path[0].encode()
+            for field in schema.fields.values()
+            for path in field.paths
+            if path[0] not in field.names
         ]
         values = parts.names() if schema.types.sees_unknown_fields else []
         others = [
@@ -201,7 +215,7 @@ class ModelState:
         data = self._input(
             [*others, *(names[name].decode() for name in schema.values if has_field(parts, names[name]))]
         )
-        loaded = schema.whole(data)
+        loaded = schema.whole(data, self._objections.to_stored)
         schema.require_tables(loaded, {name: one.table for name, one in self._tables.items()})
         # An unknown table may be large, so it is not decoded again for each change.
         self._others = [
@@ -210,6 +224,11 @@ class ModelState:
             if name in data and (name.encode() in paths or not parts.rows(name.encode()))
         ]
         self._consumed = [name for name in others if name not in data]
+        if missing := [name for name in schema.values if names[name].decode() not in data]:
+            read = {*names.values(), *paths, *map(str.encode, self._consumed)}
+            self._unknown.warn_of_rename(
+                schema.model, missing, [name.decode() for name in parts.names() if name not in read]
+            )
         fields = {}
         for name, own in stored.items():
             with Unstorable.below(f".{name}"):
@@ -302,16 +321,18 @@ class ModelState:
         if names or rows or changes:
             trip = RoundTrip(unchanged, self._plain)
             fields = self._checked_fields(names, values, trip)
+            checked = [(one, key, self._checked_row(one, key, trip)) for one, key in rows] if rows else []
+            before = self._snapshots() if self._unknown.any else None
             if rows or changes:
-                self._accept_rows(
-                    [(one, key, self._checked_row(one, key, trip)) for one, key in rows], changes
-                )
+                self._accept_rows(checked, changes)
             for name, snapshot, encoded in fields:
                 field = self._fields[name]
                 field.snapshot, field.draft = snapshot, None
                 field.store(encoded, changes)
                 if name not in self._large and field.is_large():
                     self._warn_of_size(name, field)
+            if before is not None:
+                self._unknown.warn_of_dropped(before, self._snapshots())
         for field, assigned, encoded in drafts:
             field.snapshot.accept(assigned)
             field.store(encoded, changes)
@@ -374,7 +395,9 @@ class ModelState:
             try:
                 plain, snapshot = flatten(value, self._unknown)
                 encoded = self._encode(name, field, value, plain)
-                loaded = schema.values[name](plain) if whole is None else getattr(whole, name)
+                loaded = (
+                    schema.values[name](plain, self._is_stored) if whole is None else getattr(whole, name)
+                )
                 if loaded is not value and (mended := self._settle(value, plain, loaded, trip)) is not None:
                     plain, snapshot = mended
                     encoded = self._encode(name, field, snapshot.value, plain)
@@ -391,7 +414,7 @@ class ModelState:
         for name, field in self._fields.items():
             with Unstorable.below(f".{name}"):
                 data[field.name.decode()] = self._plain(values[name])
-        loaded = self._schema.whole(data)
+        loaded = self._schema.whole(data, self._is_stored)
         for name in self._fields:
             if name not in changed and (again := getattr(loaded, name)) is not values[name]:
                 with Unstorable.below(f".{name}"):
@@ -409,11 +432,28 @@ class ModelState:
         try:
             plain, snapshot = flatten(value, self._unknown)
             data = self._layout.encode(plain, path)
-            if (mended := self._settle(value, plain, source.validate(plain), trip)) is not None:
+            if (
+                mended := self._settle(value, plain, source.validate(plain, self._is_stored), trip)
+            ) is not None:
                 data, snapshot = self._layout.encode(mended[0], path), mended[1]
         except Unstorable as error:
             raise error.at(path) from error.__cause__
         return Row(snapshot, data)
+
+    def _is_stored(self, check: object, value: object, _: Exception) -> bool:
+        """The `Overrule` of a change."""
+        return self._objections.is_known(check, value, self._validate_stored)
+
+    def _validate_stored(self) -> None:
+        """Validate the stored form of the fields, and of the rows in memory."""
+        names = [field.name.decode() for field in self._fields.values() if field.stored]
+        with suppress(Unstorable):  # the error of the change is the one to report
+            self._schema.whole(
+                self._input([*self._others, *self._consumed, *names]), self._objections.to_stored
+            )
+            for _, _, source in self._tables.values():
+                for row in source.known.values():
+                    source.validate(self._layout.decode(row.stored), self._objections.to_stored)
 
     def _settle(
         self, value: object, plain: object, loaded: object, trip: RoundTrip
@@ -436,6 +476,8 @@ class ModelState:
             changes.update(dict.fromkeys(parts_of(self._parts, self._consumed.pop().encode())))
 
     def _release(self) -> None:
+        if self._objections.known:
+            self._objections.known.clear()
         for _, rows, source in self._tables.values():
             if rows.touched or rows.deleted or source.known:
                 rows.touched.clear()

@@ -11,12 +11,14 @@ from quorate.core import DecodeError
 from quorate.registry.records.keys import decode_name
 from quorate.registry.transactions.parts import Readable
 
-from .flattener import Unstorable, flatten
+from .flattener import flatten
 from .layout import Layout
+from .lenient import Overrule
 from .rows import encode_key
 from .schema import Schema
 from .snapshot import Snapshot
 from .unknown import UnknownFields
+from .unstorable import Unstorable
 from .validator import unreadable
 
 
@@ -32,10 +34,17 @@ class Row:
 class StoredTable:
     """The `Source` of one field's `Rows`."""
 
-    __slots__ = ("_keys", "_layout", "_parts", "_unknown", "known", "name", "path", "validate")
+    __slots__ = ("_keys", "_layout", "_overrule", "_parts", "_unknown", "known", "name", "path", "validate")
 
     def __init__(
-        self, schema: Schema, field: str, name: bytes, parts: Readable, layout: Layout, unknown: UnknownFields
+        self,
+        schema: Schema,
+        field: str,
+        name: bytes,
+        parts: Readable,
+        layout: Layout,
+        unknown: UnknownFields,
+        overrule: Overrule,
     ) -> None:
         self.name = name
         self.path = f"self.state.{field}"
@@ -45,6 +54,7 @@ class StoredTable:
         self._parts = parts
         self._layout = layout
         self._unknown = unknown
+        self._overrule = overrule
 
     def check(self) -> None:
         """Raises `DecodeError` if the field was stored as something else. Each lookup would miss, in silence."""
@@ -66,7 +76,7 @@ class StoredTable:
 
     def key(self, encoded: bytes) -> Any:
         try:
-            return self._loaded_key(encoded)
+            return self._loaded_key(encoded, self._overrule)
         except Unstorable as error:
             raise unreadable(f"key of {self.path_of(encoded)}", error) from None
 
@@ -84,7 +94,7 @@ class StoredTable:
     def row(self, encoded: bytes) -> Any:
         data = self.stored()[encoded]
         try:
-            value = self.validate(plain := self._layout.decode(data))
+            value = self.validate(plain := self._layout.decode(data), self._overrule)
             supplied = self._unknown.collect(plain, value)
             self.known[encoded] = Row(flatten(value, self._unknown)[1], data, supplied)
         except (Unstorable, DecodeError) as error:
@@ -98,8 +108,8 @@ class StoredTable:
         }
         return {key: row.snapshot.value for key, row in self.known.items()}
 
-    def _loaded_key(self, encoded: bytes) -> Any:
-        key = self._keys(plain := decode_name(encoded))
+    def _loaded_key(self, encoded: bytes, overrule: Overrule | None = None) -> Any:
+        key = self._keys(plain := decode_name(encoded), overrule)
         if key is not plain and encode_key(key) != encoded:
             raise Unstorable(f"the declared type makes it {key!r:.100}, which is another key")
         return key

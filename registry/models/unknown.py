@@ -1,12 +1,14 @@
 """Keeps the stored fields that the running code does not know, so that a deploy in either direction loses none.
 
-They belong to the object that was loaded, and follow it wherever it moves in the state. A field that was found under an alias is
-stored under that name again, where the former code looks for it.
+They belong to the object that was loaded, and follow it wherever it moves in the state. A renamed field stays under the name
+at which it was found, and a new value gets the oldest name. So the former code finds both.
+
+Nothing tells a copy of a dataclass from an unrelated new value. So a copy gets no unknown fields, and saving it warns.
 """
 
 import sys
-from collections import deque
-from collections.abc import Callable, Iterable
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Sequence
 from copy import copy
 from dataclasses import dataclass
 from enum import Enum
@@ -16,6 +18,18 @@ from quorate.core import Codec
 
 from .declared import Types
 from .records import ATOMS, UNKNOWN, Shape, assign, shape_of
+from .snapshot import Snapshot
+from .unstorable import Unstorable
+
+
+def only_name(found: Sequence[str], default: str) -> str:
+    """The one name under which a field was found. Raises `Unstorable` if there are several."""
+    if len(found) > 1:
+        raise Unstorable(
+            f"one field is stored both as {found[0]!r} and as {found[1]!r}, by different versions of the code. The two values "
+            "have to be merged under one name"
+        )
+    return found[0] if found else default
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,19 +49,48 @@ class UnknownFields:
     def __init__(self, types: Types, codec: Codec, warn: Callable[[str], None]) -> None:
         self.types = types
         self.codec = codec
-        self.any = False
+        self.any = bool(types.renames)
         self.by_id: dict[int, tuple[object, _Rest]] = {}  # of dataclasses and typed dicts
         self._warn = warn
-        self._warned = False
+        self._warned: tuple[object, ...] = ()
 
-    def merged(self, owner: Any, fields: dict[str, Any]) -> dict[str, Any]:
-        """What to store for an object with these fields."""
+    def merged(self, owner: Any, fields: dict[str, Any], snapshot: Snapshot) -> dict[str, Any]:
+        """What to store for an object with these fields. Adds the object to the snapshot's census."""
         entry = self.by_id.get(id(owner))
         rest = entry[1] if entry else getattr(owner, "__dict__", {}).get(UNKNOWN)
+        snapshot.census.append((type(owner), tuple(rest.fields) if rest else ()))
         if rest is None:
-            return fields
+            if (renames := self.types.renames.get(type(owner))) is None:
+                return fields
+            rest = _Rest({}, renames)
         known = {rest.stored_names.get(name, name): value for name, value in fields.items()}
         return known | {name: copy(value) for name, value in rest.fields.items() if name not in known}
+
+    def warn_once(self, subject: object, text: str) -> None:
+        if subject not in self._warned:
+            self._warned += (subject,)
+            self._warn(text)
+
+    def warn_of_dropped(self, before: list[Snapshot], after: list[Snapshot]) -> None:
+        """Warn if a commit removes an object that has unknown fields, and adds one of its class that has none."""
+        growth = Counter(one for snapshot in after for one in snapshot.census)
+        growth.subtract(one for snapshot in before for one in snapshot.census)
+        for (kind, names), count in growth.items():
+            if names and count < 0 < growth[kind, ()]:
+                self.warn_once(
+                    (kind, names),
+                    f"has replaced a {kind.__qualname__} with a new one, which drops the stored fields {list(names)!r:.200} that this "
+                    "code does not declare. To keep them, declare them, or change the value in place instead of copying it as "
+                    "dataclasses.replace() does",
+                )
+
+    def warn_of_rename(self, kind: type, missing: list[str], unknown: list[str]) -> None:
+        if missing and unknown:
+            self.warn_once(
+                (kind, "rename"),
+                f"has stored fields that {kind.__qualname__} lacks, {unknown!r:.200}, and uses the defaults of {missing!r:.200}. "
+                'If a field was renamed, give it validation_alias=AliasChoices("new", "old")',
+            )
 
     def prune(self) -> None:
         """Forget the objects that nothing else refers to."""
@@ -70,20 +113,28 @@ class UnknownFields:
 
     def _record(self, stored: dict[str, Any], loaded: Any, shape: Shape) -> bool:
         rest, names, supplied = dict(stored), {}, False
+        missing = []
         for name, field in self.types.records.get(type(loaded), {}).items():
-            found = name if len(field.paths) == 1 else field.found_as(stored)
-            if found not in stored:
+            found: str | None = name
+            own = name
+            if len(field.paths) > 1:
+                found = field.found_as(stored)
+                own = only_name([one for one in field.names if one in stored], field.stored_name)
+                if own != name:
+                    names[name] = own
+            elif name not in stored:
+                missing.append(name)
+            if found is None or found not in stored:
                 supplied |= field.has_factory
                 continue
-            rest.pop(found, None)
+            rest.pop(own, None)
             if type(stored[found]) not in ATOMS:
                 supplied |= self.collect(stored[found], getattr(loaded, name))
-            if found not in shape.names:
-                names[name] = found
         if shape.is_open:
             for name in [name for name in rest if name not in shape.names]:
                 assign(loaded, shape, name, (loaded.model_extra or {}).get(name, rest.pop(name)))
-        if rest or names:
+        if rest or names != self.types.renames.get(type(loaded), {}):
+            self.warn_of_rename(type(loaded), missing, list(rest))
             self._keep(loaded, _Rest(rest, names), shape)
         return supplied
 
@@ -102,11 +153,11 @@ class UnknownFields:
             vars(owner)[UNKNOWN] = rest
             return
         self.by_id[id(owner)] = owner, rest
-        if shape is not None and shape.frozen and rest.fields and not self._warned:
-            self._warned = True
-            self._warn(
+        if shape is not None and shape.frozen and rest.fields:
+            self.warn_once(
+                type(owner),
                 f"has stored fields that the frozen dataclass {type(owner).__qualname__} lacks: {list(rest.fields)!r:.200}. They are "
-                "kept, but dataclasses.replace() drops them. Declare them, or remove frozen=True and change it in place"
+                "kept, but dataclasses.replace() drops them. Declare them, or remove frozen=True and change it in place",
             )
 
 

@@ -9,11 +9,12 @@ from quorate.core import Codec, slices
 from quorate.registry.records.keys import decode_name
 from quorate.registry.transactions.parts import Changes, Readable
 
-from .flattener import Unstorable, flatten
-from .layout import ORDERS, Layout, keys_of, row_part
+from .flattener import flatten
+from .layout import ORDERS, Layout, keys_of, require_format, row_part
 from .rows import encode_key
 from .schema import Schema
 from .unknown import UnknownFields
+from .unstorable import Unstorable
 
 AT_ONCE = 250  # rows in one turn of the loop
 
@@ -21,7 +22,11 @@ AT_ONCE = 250  # rows in one turn of the loop
 async def plain_state(schema: Schema, parts: Readable, codec: Codec) -> dict[str, Any]:
     """All stored fields by name. Tables and records are dicts. A table of the model is there even if it is empty."""
     layout = Layout(codec, schema.types.enums)
-    state: dict[str, Any] = {name: {} for name in schema.rows}
+    require_format(parts)
+    tables = [schema.fields[name] for name in schema.rows]
+    state: dict[str, Any] = {
+        one.stored_name: {} for one in tables if not any(parts.rows(name.encode()) for name in one.names)
+    }
     for name in _names(parts):
         if (data := parts.get(name)) is not None:
             state[name.decode()] = layout.decode(data)
@@ -66,8 +71,9 @@ class _Upgrade:
         async for some in slices(self._parts.rows(name), AT_ONCE):
             self.changes.update((row_part(name, key), None) for key in some)
 
-    async def add(self, field: str, value: Any) -> None:
-        name, path, is_table = field.encode(), f"old.state[{field!r}]", field in self._schema.rows
+    async def add(self, stored: str, value: Any) -> None:
+        field = next((one.name for one in self._schema.fields.values() if stored in one.names), stored)
+        name, path, is_table = stored.encode(), f"old.state[{stored!r}]", field in self._schema.rows
         was_rows = bool(self._parts.rows(name))
         if not isinstance(value, Mapping) or not (
             is_table or (was_rows and field not in self._schema.values)
@@ -96,8 +102,8 @@ class _Upgrade:
 
     def _validate(self, field: str, key: object, plain: object, path: str) -> None:
         try:
-            self._schema.keys[field](key)
-            self._schema.rows[field](plain)
+            self._schema.keys[field](key, lambda *_: True)  # as the next load will
+            self._schema.rows[field](plain, lambda *_: True)
         except Unstorable as error:
             raise error.at(path) from error.__cause__
 

@@ -5,7 +5,8 @@ from typing import Any
 from quorate.core import DecodeError
 
 from .declared import Node, Types
-from .flattener import Unstorable
+from .lenient import OVERRULE, Overrule, lenient
+from .unstorable import Unstorable
 
 
 def unreadable(path: str, why: object) -> DecodeError:
@@ -18,19 +19,57 @@ def unreadable(path: str, why: object) -> DecodeError:
 class Validator:
     """Fields are found by name or by alias. Strictness and `extra="forbid"` are meant for input, so they do not apply."""
 
-    __slots__ = ("_validate",)
+    __slots__ = ("_config", "_definitions", "_lenient", "_node", "_validate")
 
     def __init__(self, types: Types, node: Node, record: Node | None = None) -> None:
         """The configuration is that of `record`, or else of the model."""
+        self._node, self._definitions = node, types.definitions
+        self._config = (record or types.record).get("config")
+        self._validate = self._compiled(node, types.definitions)
+        self._lenient: Any = None  # built at the first failure
+
+    def __call__(self, plain: object, overrule: Overrule | None = None) -> Any:
+        """Raises `Unstorable`. If one of the program's own checks raises, `overrule` decides whether that counts."""
+        try:
+            return self._run(self._validate, plain)
+        except Unstorable as error:
+            if overrule is None:
+                raise
+            return self._overruled(plain, overrule, error)
+
+    def _overruled(self, plain: object, overrule: Overrule, failure: Unstorable) -> Any:
+        """`failure` stands unless a check is overruled, because a failed conversion may have removed a part of `plain`."""
+        verdicts = []
+
+        def decide(check: object, value: object, error: Exception) -> bool:
+            verdicts.append(verdict := overrule(check, value, error))
+            return verdict
+
+        if self._lenient is None:
+            self._lenient = self._compiled(
+                lenient(self._node), [*self._definitions, *map(lenient, self._definitions)]
+            )
+        token = OVERRULE.set(decide)
+        try:
+            loaded = self._run(self._lenient, plain)
+            if any(verdicts):
+                return loaded
+        except Unstorable:
+            if any(verdicts):
+                raise
+        finally:
+            OVERRULE.reset(token)
+        raise failure
+
+    def _compiled(self, node: Node, definitions: list[Node]) -> Any:
         from pydantic_core import SchemaValidator  # only programs with a model load pydantic
 
-        whole: Any = {"type": "definitions", "schema": node, "definitions": types.definitions}
-        self._validate = SchemaValidator(whole, (record or types.record).get("config")).validate_python
+        whole: Any = {"type": "definitions", "schema": node, "definitions": definitions}
+        return SchemaValidator(whole, self._config).validate_python
 
-    def __call__(self, plain: object, extra: Any = None) -> Any:
-        """Raises `Unstorable`."""
+    def _run(self, validate: Any, plain: object, extra: str | None = None) -> Any:
         try:
-            return self._validate(plain, strict=False, by_alias=True, by_name=True, extra=extra)
+            return validate(plain, strict=False, by_alias=True, by_name=True, extra=extra)
         except Exception as error:  # users' validators may raise anything
             from pydantic_core import ValidationError
 
@@ -40,7 +79,7 @@ class Validator:
         if extra is None and any(
             one["type"] in ("extra_forbidden", "unexpected_keyword_argument") for one in problems
         ):
-            return self(plain, "ignore")
+            return self._run(validate, plain, "ignore")
         path, first = max(((_path(plain, one), one) for one in problems), key=lambda pair: len(pair[0]))
         found = (
             f" (found {type(first['input']).__name__})"
