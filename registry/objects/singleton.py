@@ -249,7 +249,7 @@ class Singleton(GenServer, Generic[State]):
     state_types: ClassVar[Sequence[type | RegisteredType[Any]]] = ()
     """More types to export with the class: those of earlier versions of its state, and results of `register_type`."""
 
-    name: object = None
+    name: Any = None  # a subclass may declare its type, as in `name: str`
     fence: int = 0
     if TYPE_CHECKING:  # at run time, `get_type_hints` of a subclass could not look up `Node`
         node: Node

@@ -35,3 +35,14 @@ class Wallet(Base[Purse]):
 
     def close(self) -> None:
         self.retire()
+
+    def owner(self) -> str:
+        owner: str = self.name
+        return owner
+
+
+class Numbered(quorate.Durable[Purse]):
+    name: int
+
+    def check(self) -> None:
+        assert_type(self.name, int)
