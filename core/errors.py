@@ -243,7 +243,7 @@ class RemoteError(CallError):
     """The called method raised an exception, described by `type_name`, `text` and `traceback_text`.
 
     The outcome is "yes": the method ran until it raised. It is "unknown" if the exception is one of this library, which may
-    be about a write in doubt, or about the delivery of the call itself.
+    be about a write in doubt, or about the delivery of the call itself. A value that a `Durable`'s model refuses is neither.
     """
 
     outcome: ErrorOutcome = "yes"
@@ -255,7 +255,7 @@ class RemoteError(CallError):
         self.traceback_text = traceback_text
         if str(type_name).startswith(
             ("quorate.core.", "quorate.consensus.", "quorate.registry.", "quorate.pools.")
-        ):
+        ) and not str(type_name).startswith("quorate.registry.models.unstorable."):
             self.outcome = "unknown"
 
 

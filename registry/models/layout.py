@@ -18,11 +18,12 @@ from quorate.core.values.codec import Code
 from quorate.registry.records.keys import decode_name, encode_name
 from quorate.registry.transactions.parts import Changes, Readable, position
 
+from .unstorable import NOT_SAVED, StateEncodeError, StateTooLarge
+
 ORDERS = b"\0order"
 FORMAT_PART = b"\0layout"
 FORMAT = b"1"  # also that of a state without the part
 
-_FAILED = "cannot be stored, so nothing was changed"
 _EXACT_KEYS = frozenset({str, int})  # as a name, another key may lose something, such as its time zone
 _COLLECTIONS: dict[int, Any] = {Code.TUPLE: tuple, Code.SET: set, Code.FROZENSET: frozenset}
 
@@ -84,7 +85,14 @@ class Layout:
 
     def encode(self, plain: object, path: str) -> bytes:
         """Raises `EncodeError`, `TooLarge`."""
-        return self._codec.encode(plain, path, failed=_FAILED)
+        try:
+            return self._codec.encode(plain, path, failed=NOT_SAVED)
+        except EncodeError as error:
+            raise StateEncodeError(str(error), error.path) from error.__cause__
+        except TooLarge as error:
+            raise StateTooLarge(
+                str(error), size_bytes=error.size_bytes, limit_bytes=error.limit_bytes
+            ) from None
 
     def encode_field(self, name: bytes, plain: Any, path: str, *, as_rows: bool) -> dict[bytes, bytes]:
         if as_rows and type(plain) is dict:
@@ -98,7 +106,7 @@ class Layout:
                     rows = dict(zip(names, map(self._codec.encode, plain.values()), strict=True))
                     rows[row_part(ORDERS, name)] = self._codec.encode(keys)
                     return rows
-        return {name: self._codec.encode(plain, path, failed=_FAILED)}
+        return {name: self.encode(plain, path)}
 
     def decode_field(self, parts: Readable, name: bytes) -> Any:
         if (data := parts.get(name)) is not None:

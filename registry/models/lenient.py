@@ -44,6 +44,8 @@ def lenient(node: Node) -> Node:
             new.pop("post_init", None)
         build = {"type": "no-info", "function": partial(_record, node)}
         new = {"type": "function-after", "function": build, "schema": new}
+        ready = {"type": "is-instance", "cls": node["cls"]}  # a `Pid`, or the result of a conversion
+        new = {"type": "union", "mode": "left_to_right", "choices": [new, ready]}
     return new | {"ref": node["ref"] + ":lenient"} if "ref" in node else new
 
 

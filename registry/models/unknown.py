@@ -88,7 +88,7 @@ class UnknownFields:
         if missing and unknown:
             self.warn_once(
                 (kind, "rename"),
-                f"has stored fields that {kind.__qualname__} lacks, {unknown!r:.200}, and uses the defaults of {missing!r:.200}. "
+                f"uses the defaults of {missing!r:.200}, and has stored fields that {kind.__qualname__} lacks: {unknown!r:.200}. "
                 'If a field was renamed, give it validation_alias=AliasChoices("new", "old")',
             )
 

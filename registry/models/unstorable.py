@@ -1,9 +1,19 @@
-"""The error for a value that does not fit its model, which collects the value's path."""
+"""The errors for a value that cannot be stored in a model."""
 
 from collections.abc import Generator
 from contextlib import contextmanager
 
-from quorate.core import EncodeError
+from quorate.core import EncodeError, TooLarge
+
+NOT_SAVED = "cannot be stored, so it was not saved"
+
+
+class StateEncodeError(EncodeError):
+    """A method has put an invalid value into its state. `RemoteError` knows by this module's name that no write is in doubt."""
+
+
+class StateTooLarge(TooLarge):
+    """Like `StateEncodeError`, for a value over the size limit."""
 
 
 class Unstorable(Exception):
@@ -27,4 +37,4 @@ class Unstorable(Exception):
 
     def at(self, place: str) -> EncodeError:
         path = place + self.path
-        return EncodeError(f"{path:.300} cannot be stored, so nothing was changed: {self}", path)
+        return StateEncodeError(f"{path:.300} {NOT_SAVED}: {self}", path)

@@ -6,7 +6,7 @@ from typing import Annotated
 
 import pydantic
 import pytest
-from pydantic import AfterValidator, BaseModel, Field, field_validator, model_validator
+from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, field_validator, model_validator
 
 from quorate.core import DecodeError, EncodeError
 from quorate.registry.models.table import Table
@@ -90,6 +90,14 @@ def test_an_expired_value_can_be_read_moved_and_removed_but_not_added(hold, rest
         state.rows[1], state.holds[0] = state.holds[0], state.rows.pop(0)
     assert "is past" in stored.warnings[0]
     assert dict(stored.loaded()) == {"holds": [second, hold(until=9)], "rows": {1: first}}
+
+
+def test_an_expired_value_loads_beside_a_record_that_a_validator_builds():
+    built = Annotated[ByModel, BeforeValidator(lambda plain: ByModel(**plain))]
+    with (stored := Stored(holding(tuple[Future, built]))).message() as state:
+        state.x = 1, ByModel(until=9)
+    clock.now = 5
+    assert stored.loaded().x == (1, ByModel(until=9))
 
 
 def test_an_expired_key_can_be_removed_but_not_added():
