@@ -200,6 +200,11 @@ class Ref(Generic[S_co]):
             return
         self._kernel.send(self.pid, message)
 
+    @classmethod
+    def __get_pydantic_core_schema__(cls, source: Any, handler: Any) -> Any:
+        """Lets a ref be a field of a pydantic model."""
+        return {"type": "is-instance", "cls": cls}
+
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Ref) and self.pid == cast("Ref[GenServer]", other).pid
 
