@@ -60,7 +60,8 @@ async def objects(node):
 class Caller:
     """Calls one object until it is told to stop."""
 
-    def __init__(self, kind, ref, prefix):
+    def __init__(self, kind, ref, prefix, pause_s=0.05):
+        self.pause_s = pause_s
         self.acknowledged = []
         self.stops = False
         self.task = asyncio.create_task(self._call(kind, ref.within(60), prefix))
@@ -75,7 +76,7 @@ class Caller:
                 print(f"{word} was not acknowledged: {error}", file=sys.stderr)
             else:
                 self.acknowledged.append(word)
-            await asyncio.sleep(0.05)
+            await asyncio.sleep(self.pause_s)
 
 
 async def obey(order, refs, callers):

@@ -88,8 +88,8 @@ class Batching(Audited):
 
 
 @asynccontextmanager
-async def alone(database):
-    async with Simulation(seed=1, nodes=1, exports=[Bell], start=False) as sim:
+async def alone(database, seed=1, exports=(Bell,)):
+    async with Simulation(seed=seed, nodes=1, exports=list(exports), start=False) as sim:
         sim.configure("n1", states=database)
         sim.restart("n1")
         await sim.up("n1")
@@ -234,14 +234,14 @@ def test_a_new_cluster_delivers_the_reminders_of_a_database_in_the_first_format(
         owner, key, part, value = map(bytes.fromhex, row.split(" "))
         database.parts.setdefault((owner, key), {})[part] = value
         database.fences[owner] = Fence(0, 100, 100)
+    database.fences[b"cluster/hints/bell"] = Fence(0, 0, 1)
 
     async def main():
         async with alone(database) as sim:
             await sim.node("n1").ready()
-            await sim.node("n1").singletons.accept_state_store()
             sim.jump("n1", 2 * 86_400)
-            await bell(sim, "x").call(Bell.ring, "x")
+            await sim.node("n1").singletons.accept_state_store()
             await sim.run_for(5)
 
     simulate(main)
-    assert sorted(seen.rang) == sorted(["x", *keys])
+    assert sorted(seen.rang) == sorted(keys)
