@@ -2,7 +2,7 @@
 
 from collections.abc import Hashable
 
-from quorate.core import ProcessNode, Subject, SubjectLogger
+from quorate.core import ProcessNode, QuorateError, Subject, SubjectLogger, safe_repr
 
 LOGGER = "quorate.registry"
 
@@ -12,3 +12,8 @@ def log_about(
 ) -> SubjectLogger:
     """Its records have these fields. The same warning about many names of one `kind` is summarised."""
     return node.kernel.summaries.about(LOGGER, Subject(node.name, name, fence, pid), kind)
+
+
+def failure_text(error: object) -> str:
+    """Why an object does not start, for its log and its callers. The library's own errors end with the cure, so they get more room."""
+    return safe_repr(error, 1000 if isinstance(error, QuorateError) else 200)

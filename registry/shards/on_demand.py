@@ -11,11 +11,12 @@ from functools import partial
 from itertools import islice
 from math import inf
 
-from quorate.core import CalleeExited, EncodeError, NotCallable, QuorateError, Timer, TooLarge, safe_repr
+from quorate.core import CalleeExited, EncodeError, NotCallable, QuorateError, Timer, TooLarge
 from quorate.core.goals import reachable
 from quorate.core.processes.refusals import NO_ENTITY
 from quorate.registry.due.waker import Wake
 from quorate.registry.errors import ClaimLost, DoesNotStart
+from quorate.registry.logs import failure_text
 from quorate.registry.outbox.protocol import CONFIRM
 from quorate.registry.outbox.stored import confirms
 from quorate.registry.routing.messages import DELETE, RECONCILE
@@ -95,7 +96,7 @@ class OnDemand(Keys):
             elif not await self._exists(key):
                 refusal = NotCallable(NO_ENTITY, reason="no entity")
         except QuorateError as error:
-            text = f"{shard.describe(key)} does not start on {shard.site.node.name}: {safe_repr(error)}"
+            text = f"{shard.describe(key)} does not start on {shard.site.node.name}: {failure_text(error)}"
             refusal = DoesNotStart(f"{text}; the call was not handled")
         finally:
             self._looking_up.remove(key)
@@ -159,7 +160,7 @@ class OnDemand(Keys):
         self._fences.stopped(key, activation.fence, tidy=shard.is_open)
         if activation.stage is Stage.FAILED and not shard.over and shard.lease.valid():
             reachable("entities: a start has failed")
-            text = f"{activation} does not start on {shard.site.node.name}: {safe_repr(error)}"
+            text = f"{activation} does not start on {shard.site.node.name}: {failure_text(error)}"
             deletions = (one.number for one in shard.waiting.get(key, ()) if one.request.method == DELETE)
             until = next(deletions, inf)
             count = shard.refuse(

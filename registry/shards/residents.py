@@ -13,9 +13,11 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from quorate.consensus import Compare, Delete, Op, Put, StoreError, created_at, unchanged
-from quorate.core import DecodeError, NoProcess, Timer, backoff_s, safe_repr, sleep
+from quorate.core import DecodeError, NoProcess, Timer, backoff_s, sleep
 from quorate.core.goals import reachable
 from quorate.registry.errors import ClaimLost, DoesNotStart, StaleFence, StateUnavailable
+from quorate.registry.logs import failure_text
+from quorate.registry.outbox.stored import report_removal
 from quorate.registry.records.keys import FAILURES, JOBS, WANTS
 from quorate.registry.records.singleton_records import (
     PATIENT_TRIES,
@@ -154,6 +156,8 @@ class Residents(Keys):
         assert isinstance(shard.states, StatesByKey)
         self._forget_failures(key)
         await shard.states.delete(key, spec.revision)
+        if shard.may_have_stored():
+            await report_removal(self._site.node, key, (await shard.stored().load(key).result())[1])
         erased = shard.stored().erase(key, kept={}) if shard.may_have_stored() else None
         for pending in (erased, shard.reminders().cancel(key, None)):
             if pending is not None:
@@ -219,7 +223,7 @@ class Residents(Keys):
     def _report(self, activation: Activation, failing: Failing) -> None:
         """Record a failure to start, and log it if it is new."""
         site, error, before = self._site, activation.error, failing.error
-        failing.tries, failing.error = failing.tries + 1, safe_repr(error)
+        failing.tries, failing.error = failing.tries + 1, failure_text(error)
         if failing.error != before:
             trace = error if isinstance(error, Exception) else None
             text = "%s did not start: %s (it will be retried)"

@@ -37,7 +37,6 @@ from quorate.core import (
     Subject,
     SubjectLogger,
     TooLarge,
-    safe_repr,
     sleep,
     timeout,
 )
@@ -46,7 +45,7 @@ from quorate.registry.custody.keeper import Keeper
 from quorate.registry.custody.machine import Found
 from quorate.registry.custody.tenure import Tenure
 from quorate.registry.errors import ClaimLost, NotASingleton
-from quorate.registry.logs import LOGGER, log_about
+from quorate.registry.logs import LOGGER, failure_text, log_about
 from quorate.registry.objects.versions import require_readable, version_of
 from quorate.registry.placement.departures import Departures
 from quorate.registry.records.keys import FAILURES, decode_name
@@ -396,7 +395,7 @@ class ShardOwner:
         reachable("singletons: a start has failed")
         known = self._site.directory.failures.get(self.name)  # possibly of another node
         self._failed = max(self._failed, known.tries if known is not None else 0) + 1
-        before, self._error = self._error, "run: " * of_run + safe_repr(error)
+        before, self._error = self._error, "run: " * of_run + failure_text(error)
         if not of_run and (before != self._error or self._failed >= self._log_try):
             self._log_try = 2 * self._failed
             self.log.error(
@@ -768,7 +767,7 @@ class ShardOwner:
                 "the state of the singleton %r (fence %d) since its last checkpoint is lost: %s. The state was %.10000r",
                 self.term,
                 tenure.lease.fence,
-                safe_repr(error),
+                failure_text(error),
                 cargo.state,
                 extra=Subject(self._site.node.name, self.term, tenure.lease.fence).fields(),
             )
