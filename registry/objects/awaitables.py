@@ -1,7 +1,11 @@
 """What `set_reminder` and `cancel_reminder` return. With a model, `await` is optional; without one, it must not be forgotten."""
 
-from collections.abc import Awaitable, Callable, Coroutine, Generator
-from typing import Any, ClassVar, NoReturn, Protocol
+from collections.abc import Awaitable, Callable
+from typing import Any, ClassVar, Protocol
+
+from quorate.registry.routing.done import Done
+
+__all__ = ["Awaited", "Done", "WithModel"]
 
 
 class _Dataclass(Protocol):
@@ -20,24 +24,6 @@ class WithModel(Protocol):
     def state(self) -> _Dataclass | _PydanticModel: ...
 
     def _quorate_loaded(self) -> object: ...
-
-
-class Done(Coroutine[Any, Any, None]):
-    """A coroutine whose work is done already, so nobody has to await it."""
-
-    __slots__ = ()
-
-    def __await__(self) -> Generator[Any, Any, None]:
-        yield from ()
-
-    def send(self, value: Any, /) -> NoReturn:
-        raise StopIteration
-
-    def throw(self, error: Any, value: Any = None, traceback: Any = None, /) -> NoReturn:
-        raise error
-
-    def close(self) -> None:
-        return
 
 
 class Awaited:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from quorate.core import Codec, QuorateError
 from quorate.registry.models.table import Table
 from quorate.registry.records.keys import decode_name, encode_name
+from quorate.registry.routing.done import Done
 from quorate.registry.transactions.journal import Host, Journal
 from quorate.registry.transactions.parts import Changes
 from quorate.registry.transactions.transaction_machine import Transaction
@@ -172,7 +173,7 @@ class PlainView:
             return dict(value)
         if type(value) is dict and TableView in map(type, value.values()):
             return {key: dict(one) if type(one) is TableView else one for key, one in value.items()}
-        return value
+        return None if type(value) is Done else value  # from `return ref.after_save(...)`
 
     def _report(self, parts: list[bytes]) -> None:
         for part in parts:

@@ -55,6 +55,7 @@ from quorate.registry.records.statuses import PAUSED, condition
 
 from .delivery_machine import Bounce, Envelope, Flush, Flushed, Lost
 from .direct import BY_ROUTE, Encoding, Entrance, FindLocal
+from .done import Done
 from .local_arguments import SCALARS, LocalArguments
 from .lost_links import LostLinks
 from .messages import (
@@ -138,6 +139,7 @@ class SingletonRef(Ref[S_co]):
         def after_save(self, method, /, *args, **kwargs):
             """See `Ref.after_save`."""
             self._proxy.router.after_save((self.name, self.key), method, args, kwargs)
+            return Done()  # a needless `await` does no harm
 
         def call(self, method, /, *args, **kwargs):
             """See `Ref.call` and `idempotent`."""

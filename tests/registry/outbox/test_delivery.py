@@ -250,3 +250,19 @@ async def test_an_own_message_repeats_saved_changes_only_if_it_is_idempotent(pai
         assert (items, errors) == (["half"], ["PartlyDone"])
     else:
         assert (items.count(1), errors) == (1, [])
+
+
+async def awaits(self, to):
+    await to.after_save(Methods.receive, 1)
+    return to.after_save(Methods.receive, 2)
+
+
+def returns(self, to):
+    return to.after_save(Methods.receive, 3)
+
+
+@styles
+@with_pair(awaits=awaits, returns=returns)
+async def test_the_result_of_after_save_may_be_awaited_or_returned(pair, style):
+    assert [await pair.call(pair.a, method, pair.to) for method in ("awaits", "returns")] == [None, None]
+    assert await pair.items(pair.b) == [1, 2, 3]
