@@ -144,7 +144,7 @@ class Ref(Generic[S_co]):
         the sender has retired. Messages of one sender to one receiver keep their order. A `Durable` saves the effect of each exactly
         once. Other effects happen at least once: see `delivery_key`. A declared error is final: see `on_refused`.
 
-        A method of another `Durable` that has committed midway and failed waits for an operator, unless it is `@idempotent`.
+        A method that has committed changes midway and failed waits for an operator, unless it is `@idempotent`.
         `singletons.remove` deletes the outbox of a singleton with its state.
 
         Raises `TypeError` for wrong arguments, and unless the ref is that of a singleton or an entity; `RuntimeError` outside of a

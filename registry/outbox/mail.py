@@ -8,7 +8,6 @@ An entity that gets a message meanwhile starts anew, and takes the remains over.
 from asyncio import Event
 from collections.abc import Callable
 from contextlib import suppress
-from itertools import islice
 
 from quorate.core import timeout
 from quorate.registry.due.agenda import Agenda
@@ -19,7 +18,7 @@ from quorate.registry.transactions.transaction_machine import Transaction
 
 from .post import Post
 from .receiver import Receiver
-from .rows import MARKS, ROWS, Address, decode_mark, describe, is_entity, mark_part
+from .rows import MARKS, ROWS, Address, decode_mark, is_entity, mark_part
 from .sender import Sender
 
 FINISH_S = 1.0  # for which a singleton that retires waits, so that its name is usually free afterwards
@@ -48,13 +47,7 @@ class Mail:
         self._finished: Callable[[], object] | None = None
         agenda.watch(lambda: journal.clock.wall() if journal.parts.get(LEFT) else None)
 
-    def close(self, *, removed: bool = False) -> None:
-        """The object has stopped. If it was `removed`, its state is deleted with all rows."""
-        if removed and (rows := self.sender.rows):
-            some = "; ".join(f"{row.method} to {describe(row.to)}" for row in islice(rows.values(), 10))
-            self.journal.host.warn(
-                f"was removed with {len(rows):,} unsent messages, which are dropped: {some}"
-            )
+    def close(self) -> None:
         self._finished = None
         self.sender.close()
         self.receiver.close()
@@ -94,6 +87,8 @@ class Mail:
             with suppress(TimeoutError):
                 async with timeout(journal.clock, FINISH_S):
                     await finished.wait()
+        if not self.sender.rows:  # or the deletion would report delivered messages as dropped
+            await journal.save_apart({})
 
     def remains(self) -> dict[bytes, bytes]:
         """The parts that a retirement has to keep. It fails the other messages in progress, so theirs are left out."""

@@ -487,18 +487,13 @@ class Activation:
             self._watch.cancel()
             self._watch = None
         if self.mail is not None:
-            self._close_mail(self.mail)
+            self.keep_mail(None)
         if self.server is not None and self.server._quorate_reminders is not None:
             self.server._quorate_reminders.stop()
         self.server = None  # which refers to it, so only the garbage collector could free both
         self.shard.gone(self)
         if self.control is not None:
             self.control.cell.drop_mailbox()
-
-    def _close_mail(self, mail: Mail) -> None:
-        spec = self.shard.site.directory.spec(self.key or self.shard.lease.name)
-        mail.close(removed=not self.is_entity and spec is None)
-        self.mail = None
 
     # What the object asks of its host (`HostServices`)
 

@@ -4,6 +4,7 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from operator import attrgetter
 from typing import Any
@@ -17,6 +18,7 @@ from quorate.registry.objects.children import Children
 from quorate.registry.objects.singleton import Singleton, state_types
 from quorate.registry.objects.versions import Versioned
 from quorate.registry.outbox.post import Post
+from quorate.registry.outbox.stored import report_removal
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.job_watch import JobWatch
 from quorate.registry.records.keys import decode_name
@@ -84,7 +86,15 @@ class Site:
         self.children: WeakSet[Children] = WeakSet()  # of the activations that have any
         self.groups = TxnGroups(store, self.clock, transport.task)
         self.job_watch = JobWatch(store)
-        self.stores = Stores(store, self.groups, self.clock, transport.task, states, self._readable)
+        self.stores = Stores(
+            store,
+            self.groups,
+            self.clock,
+            transport.task,
+            states,
+            self._readable,
+            partial(report_removal, node),
+        )
         node.exports.export(Versioned, "quorate.Versioned")
         self.no_state = self.encode_state(None, "None")
         self._reports: dict[str, dict[bytes, int]] = {}  # fences by name, for the line that will list them

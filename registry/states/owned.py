@@ -41,7 +41,7 @@ from quorate.consensus import (
     unchanged,
 )
 from quorate.consensus.engines.sql.port import DatabaseProblem
-from quorate.core import Backoff, Clock, Subject, TooLarge, sleep, timeout
+from quorate.core import Backoff, Clock, DecodeError, Subject, TooLarge, sleep, timeout
 from quorate.core.goals import reachable
 from quorate.registry.errors import ClaimLost, StaleFence, StateUnavailable
 from quorate.registry.records.batcher import Batcher
@@ -116,7 +116,10 @@ class Stores:
         task: Callable[[Coroutine[Any, Any, Any]], "asyncio.Task[Any]"],
         states: StateStore | None,
         readable: Callable[[], int],
+        deleting: Callable[[bytes, Mapping[bytes, bytes]], Awaitable[None]],
     ) -> None:
+        """`deleting` gets the name and the state of a removed singleton, before that is deleted."""
+        self._deleting = deleting
         self.store = store
         self.clock = clock
         self.task = task
@@ -180,6 +183,8 @@ class Stores:
         if stored.store:
             if self.tenancy is not None:
                 await self.tenancy.require(name)
+            with suppress(DecodeError, StateUnavailable):  # a removal is the cure for an unreadable state
+                await self._deleting(name, await self.states.load(name, b""))
             # The coordination store forgets the era of a deleted owner, so the next one may have a lower era.
             last = await self.states.fence(name) if self.states is self.reminders else None
             await self.states.delete(name, Fence(stored.era if last is None else last.era, revision, 0))

@@ -101,11 +101,14 @@ async def test_a_refusal_starts_an_entity_that_has_retired(pair):
 
 @singletons
 @with_pair()
-async def test_a_singleton_whose_messages_are_settled_frees_its_name_immediately(pair, kind):
+async def test_a_singleton_whose_messages_are_settled_frees_its_name_immediately(pair, kind, caplog):
     await pair.call(pair.a, "send", pair.to, 1)
     assert await pair.items(pair.b) == [1]
     await pair.call(pair.b, "send_and_retire", pair.back)
     assert await pair.items(pair.b, 0) == []
+    await pair.call(pair.a, "send", pair.to, 2)
+    await pair.call(pair.a, "send_and_retire", pair.to)
+    assert await pair.items(pair.b, 7) == [2] and "unsent" not in caplog.text
 
 
 @singletons
@@ -119,10 +122,14 @@ async def test_a_singleton_retires_only_after_its_own_messages(pair, kind):
 
 
 @singletons
+@pytest.mark.parametrize("paused", [False, True])
 @with_pair()
-async def test_the_removal_of_a_singleton_names_what_it_drops(pair, kind, caplog):
+async def test_the_removal_of_a_singleton_names_what_it_drops(pair, kind, paused, caplog):
     pair.seen.broken.add(1)
     await pair.call(pair.a, "send", pair.to, 1)
+    if paused:
+        await pair.sim.start(CLIENT, pair.stage.singletons.pause(pair.a.key))
+        await pair.sim.run_for(2)
     await pair.sim.start(CLIENT, pair.stage.singletons.remove(pair.a.key))
     await pair.stage.until(lambda: "removed with 1 unsent messages" in caplog.text)
 
