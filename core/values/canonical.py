@@ -6,6 +6,7 @@ from contextlib import suppress
 from dataclasses import MISSING
 from datetime import datetime, time
 from decimal import Decimal
+from enum import Enum
 from fractions import Fraction
 from hashlib import blake2b
 from typing import Any
@@ -13,6 +14,7 @@ from zoneinfo import ZoneInfo
 
 from quorate.core.errors import EncodeError
 
+from .changed_fields import former_names, stands_for_value
 from .codec import DEPTH_LIMIT, Code, Codec
 from .codec.extensions import datetime_from_text, isoformat
 from .message_types import field_names_of, is_model
@@ -58,10 +60,13 @@ def _outline(codec: Codec, value: Any) -> Any:
     """One form for all values that are equal, with a digest in place of each container.
 
     A deploy may rename a class, or add a field with a default. So neither the name nor such fields count.
+    In an inferred type, a field counts by its oldest name, and a member of an enum by its value. Others keep their released digests.
     """
     kind = type(value)
     if kind in _PLAIN:
         return value
+    if isinstance(value, Enum) and stands_for_value(value) and codec.is_inferred(kind):
+        return value.value
     if isinstance(value, float | Decimal):
         with suppress(ValueError, OverflowError):  # it is not finite
             ratio = Fraction(value)
@@ -71,9 +76,12 @@ def _outline(codec: Codec, value: Any) -> Any:
         return ["time", value.timestamp()]
     if (names := field_names_of(kind)) is not None:
         defaults = _defaults_of(kind)
+        former = former_names(kind) if codec.is_inferred(kind) else {}
         parts = {name: getattr(value, name) for name in names}
         pairs = [
-            [name, _outline(codec, one)] for name, one in parts.items() if one != defaults.get(name, MISSING)
+            [former.get(name, [name])[-1], _outline(codec, one)]
+            for name, one in parts.items()
+            if one != defaults.get(name, MISSING)
         ]
     elif isinstance(value, dict):
         pairs = [[_outline(codec, key), _outline(codec, part)] for key, part in value.items()]

@@ -86,6 +86,7 @@ class Exports:
         self._has_pool = False
         self._renamed: dict[str, type] = {}  # see `follow_renames`
         self._reused: set[str] = set()  # names that a renamed type had, and another one has
+        self._synonyms: Mapping[str, Sequence[str]] = {}
         self._versions: Sequence[Collection[str]] = ()
         self._by_class_part: dict[str, set[type]] | None = None  # made at its first use
         self.examined: set[ref[Any]] = set()  # the code for which `infer` has nothing to do
@@ -189,6 +190,10 @@ class Exports:
         found = self._inferred.of_exports.items()
         return {name: kind for name, kind in found if kind not in self._names and name not in self._things}
 
+    def places_of(self, kind: type) -> list[str]:
+        """The annotations of exported code that name a type: "Class:method.parameter", "Class:method.return", "Class:.field"."""
+        return self._inferred.places_of(kind)
+
     def names(self) -> Collection[str]:
         """All names under which something is exported, also those of `formerly` and of `declared_types`."""
         return (self._things | self.declared_types()).keys()
@@ -203,7 +208,7 @@ class Exports:
     ) -> None:
         """Accept the `synonyms` of exported types. `versions` has the type names of programs: two in one are different types."""
         self._renamed, self._versions, self._by_class_part = {}, versions, None
-        self._reused, inferred = set(), self.declared_types()
+        self._synonyms, self._reused, inferred = synonyms, set(), self.declared_types()
         for name, group in synonyms.items():
             kinds = {
                 kind for kind in map(self._things.get, group) if isinstance(kind, type) and not runs_as(kind)
@@ -218,6 +223,15 @@ class Exports:
         """Whether values with this name may be of another type than its `message_type`."""
         is_present = name in self._things or name in self._inferred.types
         return not is_present or name in self._reused
+
+    def is_renamed(self, name: str) -> bool:
+        """See `MessageTypes`."""
+        return name in self._renamed or self._called_as(name) is not None
+
+    def _called_as(self, name: str) -> type | None:
+        """The type with a synonym of this name, in code that this node only calls."""
+        group = () if name in self._reused else self._synonyms.get(name, ())
+        return self._the_one(name, set(filter(None, map(self._inferred.types.get, group))))
 
     def _moved(self, name: str) -> type | None:
         """The only exported type that has this name, but for its module."""
@@ -287,7 +301,7 @@ class Exports:
         """The type for an unknown name. Each stored value of a moved type has one, so that is searched for only once."""
         if not name or name in self._things:
             return None
-        moved = self._moved(name)
+        moved = self._called_as(name) or self._moved(name)
         if moved is not None and name in self._missed:
             return moved
         if (found := self._inferred.look_for(name, name.partition(".")[0])) is not None:

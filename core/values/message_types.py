@@ -53,6 +53,10 @@ class MessageTypes(Protocol):
 
     def is_guess(self, name: str) -> bool: ...
 
+    def is_renamed(self, name: str) -> bool:
+        """Whether the cluster has recorded that this is another name of its `message_type`."""
+        ...
+
     def is_inferred(self, kind: type) -> bool:
         """Whether only annotations export a type. An explicit export may still change its name."""
         ...
@@ -76,6 +80,9 @@ class NoMessages:
         return None
 
     def is_guess(self, name: str) -> bool:
+        return False
+
+    def is_renamed(self, name: str) -> bool:
         return False
 
     def is_inferred(self, kind: type) -> bool:

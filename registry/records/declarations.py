@@ -2,18 +2,21 @@
 
 A name counts as renamed if a deploy takes it away, and brings exactly one that is like it. Classes are alike if they have the
 same code. Types are alike if they have the same fields; one that keeps its class name may also gain fields.
+One that takes the place of the other in an annotation may gain or lose fields. A field also counts under its aliases.
 A declaration is an earlier version of a program only if the program still has all of its classes, loops and named jobs.
 """
 
 import inspect
+from collections import Counter
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum
 from hashlib import blake2b
 from types import CodeType
 from typing import Any, cast
 
 from quorate.core import DecodeError, Exports, pack, unpack
+from quorate.core.values.changed_fields import aliases_of
 from quorate.core.values.exports import LIBRARY, class_part, python_path, runs_as
 from quorate.core.values.message_types import field_names_of
 
@@ -28,10 +31,13 @@ class Declaration:
 
     A loop or a job is among the `classes`, under the `repr` of its singleton's name, with its exported name for a digest.
     The entry of a job without a given name is empty.
+    `places` is from `Exports.places_of`. `aliases` has the field that each alias of a type stands for, and is not stored.
     """
 
     classes: Mapping[str, Sequence[str]]
     types: Mapping[str, Sequence[str]]
+    places: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    aliases: Mapping[str, Mapping[str, str]] = field(default_factory=dict, compare=False)
 
     @classmethod
     def of(cls, exports: Exports) -> "Declaration":
@@ -51,7 +57,17 @@ class Declaration:
         for name, kind in exports.declared_types().items():
             if not kind.__module__.startswith(LIBRARY):
                 types[name] = _shape(kind)
-        return cls(classes, dict(sorted(types.items())))
+        kinds = {name: one for name in sorted(types) if (one := exports.class_named(name))}
+        places = {name: some for name, one in kinds.items() if (some := exports.places_of(one))}
+        aliases = {
+            name: {alias: present for present, some in aliases_of(one).items() for alias in some}
+            for name, one in kinds.items()
+        }
+        return cls(classes, dict(sorted(types.items())), places, aliases)
+
+    def read_by(self, name: str, shape: Sequence[str]) -> set[str]:
+        """The fields of another type's shape, under the names that the type `name` has for them."""
+        return {self.aliases.get(name, {}).get(one, one) for one in shape[1:]}
 
     def key(self) -> bytes:
         """Versions that differ only in code have one key, so frequent deploys do not displace other programs."""
@@ -59,19 +75,18 @@ class Declaration:
         return blake2b(names.encode(), digest_size=16).digest()
 
     def encode(self) -> bytes:
-        return pack(
-            [
-                VERSION,
-                *([[name, *parts] for name, parts in some.items()] for some in (self.classes, self.types)),
-            ]
-        )
+        tables = [self.classes, self.types, *([self.places] if self.places else [])]
+        return pack([VERSION, *([[name, *parts] for name, parts in some.items()] for some in tables)])
 
     @classmethod
     def decode(cls, data: bytes) -> "Declaration":
         """Raises `DecodeError`."""
         match unpack(data):
-            case [int(version), [*classes], [*types], *_] if version == VERSION:
-                return cls(*({name: parts for name, *parts in some} for some in (classes, types)))
+            case [int(version), [*classes], [*types], *more] if version == VERSION:
+                tables: list[Any] = [
+                    {name: parts for name, *parts in some} for some in (classes, types, *more[:1])
+                ]
+                return cls(*tables)
         raise DecodeError("the exports were recorded by a later version of Quorate")
 
 
@@ -139,17 +154,47 @@ def renamed_types(
         }
         new = {name: shape for name, shape in present.types.items() if name not in before.types}
         for former, name in _matches(gone, new, lambda name, shape: (class_part(name), shape[0])):
-            if set(gone[former]) <= set(new[name]):
+            if present.read_by(name, gone[former]) <= set(new[name][1:]):
                 pairs.append((former, name))
                 del gone[former], new[name]
         nested = _take_alike(gone, new, lambda name, shape: (name.rpartition(".")[2], *shape))
-        for former, name in nested + _matches(gone, new, lambda _, shape: tuple(shape)):
+        placed = _in_place(before, present, gone, new)
+        for former, name in placed:
+            del gone[former], new[name]
+        for former, name in nested + placed + _matches(gone, new, lambda _, shape: tuple(shape)):
             replaced = all(former in one.types or name in one.types for one in earlier[number:])
             if replaced and len(before.types[former]) > 1:
                 pairs.append((former, name))
     return [
         pair for pair in dict.fromkeys(pairs) if not any(set(pair) <= one.types.keys() for one in earlier)
     ]
+
+
+def _in_place(
+    before: Declaration, present: Declaration, gone: Collection[str], new: Collection[str]
+) -> list[Pair]:
+    """The pairs in which one type, and no other, replaces the other in an annotation, and only gains or only loses fields."""
+    pairs: list[Pair] = []
+    theirs, ours = _alone_in(before), _alone_in(present)
+    for former, name in sorted({(theirs[place], ours[place]) for place in theirs.keys() & ours.keys()}):
+        if former in gone and name in new and before.types[former][0] == present.types[name][0]:
+            had, has = present.read_by(name, before.types[former]), set(present.types[name][1:])
+            if had and has and (had <= has or has <= had):
+                pairs.append((former, name))
+    counts = Counter(name for pair in pairs for name in pair)
+    return [(former, name) for former, name in pairs if counts[former] == counts[name] == 1]
+
+
+def _alone_in(version: Declaration) -> dict[str, str]:
+    """By place, its only type. Among the members of a union, it is the class that gives a value its meaning.
+
+    Each place also counts without its class, which the same deploy may rename.
+    """
+    found: dict[str, set[str]] = {}
+    for name, places in version.places.items():
+        for place in (*places, *(one.partition(":")[2] for one in places)):
+            found.setdefault(place, set()).add(name)
+    return {place: names.pop() for place, names in found.items() if len(names) == 1}
 
 
 def _take_alike(

@@ -4,7 +4,8 @@ A small value with small dicts and ints cannot be slow, so it is decoded without
 carefully: `Parts` counts, and the `HashGuard` builds its dicts.
 
 A value of a type that this node does not know becomes an `_Unknown`, and so does every extension that needs it. If
-it is in a field that this node ignores, it is dropped with that field. Otherwise `decode` raises `DecodeError`.
+it is in a field that this node ignores, it is dropped with that field. An unknown enum in a field that is declared
+as a `str` or an `int` is read as its value. Otherwise `decode` raises `DecodeError`.
 """
 
 import sys
@@ -18,6 +19,7 @@ from msgpack import unpackb
 
 from quorate.core.errors import DecodeError, RemoteError
 from quorate.core.runtime.safe_logger import SafeLogger
+from quorate.core.values.changed_fields import ENUM_VALUES, ChangedFields
 from quorate.core.values.declared_errors import rebuilt
 from quorate.core.values.hash_guard import UNGUARDED, HashGuard
 from quorate.core.values.message_types import MessageTypes, create_model, field_names_of, is_model
@@ -39,6 +41,8 @@ class _Unknown:
     """Takes the place of a value whose type this node does not know."""
 
     problem: str
+    code: int = 0  # with the body, for `_by_value`
+    body: Any = None
 
 
 @dataclass(slots=True)
@@ -48,6 +52,7 @@ class _Message:
     kind: type
     names: frozenset[str] | None  # None: it takes any field
     is_model: bool
+    changed: ChangedFields
     warned: bool = False
 
 
@@ -99,6 +104,7 @@ class Decoder:
 
         The time that this takes is proportional to the size of the value, even if a peer has chosen keys that make
         dicts slow: such a value is refused. With `limited=False` it is not, since it must not be lost.
+        For that reason, it then loses no field to a type that has only succeeded its own.
         """
         if self._depth:
             return self._decode_within(data, limited)
@@ -203,7 +209,7 @@ class Decoder:
                 data, ext_hook=self._hook, strict_map_key=False, timestamp=AS_DATETIME, max_map_len=keys
             )
         if self._has_unknown and (unknown := _first_unknown(self._needed(code, body))):
-            value = unknown
+            value = _Unknown(unknown.problem, code, body)
         elif code == _TUPLE and type(body) is list:
             value = tuple(body)
         else:
@@ -266,10 +272,34 @@ class Decoder:
         if code == Code.MESSAGE:
             name, fields = checked(body, str, dict)
             message = self._message_type(name)
-            if message is None or message.names is None:
-                return None if message is None else fields
-            return [part for key, part in fields.items() if key in message.names]
+            if message is None:
+                return None
+            message.changed.rename(body)
+            for key in message.changed.plain:
+                if _first_unknown(fields.get(key)):
+                    fields[key] = self._by_value(fields[key])
+            return (
+                fields
+                if message.names is None
+                else [part for key, part in fields.items() if key in message.names]
+            )
         return body[: FIELD_COUNTS[code]]
+
+    def _by_value(self, part: Any) -> Any:
+        """Replace the members of unknown enums with their values."""
+        if type(part) is list:
+            return list(map(self._by_value, part))
+        if type(part) is dict:
+            return self._dict([(self._by_value(key), self._by_value(one)) for key, one in part.items()])
+        if type(part) is not _Unknown:
+            return part
+        if part.code in (Code.TUPLE, Code.SET, Code.FROZENSET):
+            members = self._by_value(part.body)
+            return _first_unknown(members) or self._decoders[part.code](members)
+        match part.code, part.body:
+            case Code.ENUM, [_, _, value, *_] if type(value) in ENUM_VALUES:
+                return value
+        return part
 
     # -- exported types
 
@@ -281,7 +311,9 @@ class Decoder:
             if kind is None or (names := field_names_of(kind)) is None:
                 return None
             is_open = is_model(kind) and kind.model_config.get("extra") == "allow"
-            self._layouts[kind] = _Message(kind, None if is_open else frozenset(names), is_model(kind))
+            self._layouts[kind] = _Message(
+                kind, None if is_open else frozenset(names), is_model(kind), ChangedFields(kind)
+            )
         # An inferred type may lose its name, and a peer could send any number of names for a moved one.
         if not self._messages.is_inferred(kind) and self._messages.class_named(name) is not None:
             self._message_types[name] = self._layouts[kind]
@@ -295,13 +327,18 @@ class Decoder:
         message = self._message_types.get(name) or self._message_type(name)
         if message is None:
             return self._not_exported("message type", name)
-        if message.names is not None and not message.names.issuperset(fields):
-            if self._messages.is_guess(name):
-                return self._unknown(
-                    f"a value of {name[:200]!r} has fields that {message.kind.__qualname__} lacks. Export the type that "
-                    f"should read it with formerly=[{name[:200]!r}], and any other type under another name"
-                )
-            fields = _known_fields(name, message, message.names, fields)
+        if (names := message.names) is None or not names.issuperset(fields):
+            message.changed.rename(body)
+            if names is not None and not names.issuperset(fields):
+                if self._messages.is_guess(name) and not (self._limited and self._messages.is_renamed(name)):
+                    return self._unknown(
+                        f"a value of {name[:200]!r} has fields that {message.kind.__qualname__} lacks. Export the type that "
+                        f"should read it with formerly=[{name[:200]!r}], and any other type under another name"
+                    )
+                fields = _known_fields(name, message, names, fields)
+        for key, convert in message.changed.enums:
+            if key in fields:
+                fields[key] = convert(fields[key])
         try:
             if message.is_model:
                 return create_model(message.kind, fields, unset=body[2] if len(body) > 2 else [])
@@ -351,7 +388,7 @@ class Decoder:
         name, member = checked(body, str, object)
         kind = self._messages.message_type(name)
         if kind is None or not issubclass(kind, Enum):
-            return self._not_exported("enum", name)
+            return _Unknown(self._not_exported("enum", name).problem, Code.ENUM, body)
         if type(member) is str:
             found = kind.__members__.get(member)
             return found if found is not None else self._unknown(f"enum {name!r} lacks {member[:200]!r}")

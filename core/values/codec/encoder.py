@@ -12,6 +12,7 @@ from msgpack import ExtType, Packer
 
 from quorate.core.errors import DecodeError, EncodeError, TooLarge
 from quorate.core.values.attachments import ATTACHED_BYTES, OF_INTEREST, detached, has_large
+from quorate.core.values.changed_fields import former_names, stands_for_value
 from quorate.core.values.declared_errors import own_type
 from quorate.core.values.default_names import default_name
 from quorate.core.values.message_types import MessageTypes, field_names_of, is_model, why_not_whole
@@ -149,6 +150,10 @@ class Encoder:
             return self.encode(safe_repr(reason), "reason")
         return data if len(data) <= REASON_LIMIT_BYTES else self.encode(safe_repr(reason), "reason")
 
+    def is_inferred(self, kind: type) -> bool:
+        """See `MessageTypes`. Releases before 0.4.0 send no such type."""
+        return self._messages.is_inferred(kind)
+
     def _check_size(self, data: bytes, what: str) -> None:
         have, them = ("have", "them") if what.endswith("s") else ("has", "it")
         if len(data) > self.limit_bytes:
@@ -239,9 +244,11 @@ class Encoder:
         elif issubclass(kind, Exception):
             return None
         elif issubclass(kind, Enum):
-            code, to_plain = Code.ENUM, _enum_to_plain(name, kind)
+            code, to_plain = Code.ENUM, _enum_to_plain(name, kind, with_value=self.is_inferred(kind))
         elif (names := field_names_of(kind)) is not None:
             code, to_plain = Code.MESSAGE, (_model_to_plain if is_model(kind) else _to_plain)(name, names)
+            if former := former_names(kind):
+                to_plain = _with_former_names(to_plain, former)
         else:
             return None
         known = encoders[kind] = (int(code), to_plain)
@@ -378,11 +385,24 @@ def _model_to_plain(name: str, names: tuple[str, ...]) -> Callable[[Any], list[A
     return to_plain
 
 
-def _enum_to_plain(name: str, kind: type[Enum]) -> ToPlain:
+def _with_former_names(inner: Callable[[Any], Any], former: Mapping[str, list[str]]) -> ToPlain:
+    """The fourth field lets code from before a rename find its fields."""
+
+    def to_plain(value: Any) -> list[Any]:
+        name, fields, *unset = inner(value)
+        return [name, fields, unset[0] if unset else [], former]
+
+    return to_plain
+
+
+def _enum_to_plain(name: str, kind: type[Enum], *, with_value: bool) -> ToPlain:
+    """The value is for code from before the enum. Stored digests have the bytes of explicit exports, so those stay without it."""
     members = kind.__members__
 
     def to_plain(member: Any) -> list[Any]:
         if member._name_ in members:
+            if with_value and stands_for_value(member):
+                return [name, member._name_, member._value_]
             return [name, member._name_]
         bits = member._value_  # a combination of flags, or an empty one
         if not isinstance(member, Flag) or bits.bit_length() > FLAG_LIMIT_BITS:
