@@ -28,6 +28,7 @@ from quorate.registry import Name, SingletonError, factory
 from .base import CLIENTS_PER_NODE, PlannedOp, Workload, draw_request_s, no_surprises, on_all, planned, probe
 from .context import Outcome, RunContext
 from .stores import Database, FullDatabase, restart_with
+from .wallet_moments import CLOSING, CREDITED, DEBITED
 
 if TYPE_CHECKING:
     from .wallets import Wallet
@@ -45,10 +46,6 @@ CALL_S, LOOK_S = 3.0, 2.0
 READY_S = 40.0  # after the heal, until a wallet can be read
 DELIVERED_S = 90.0  # after the heal; a failure is repeated after up to 60 s
 TOGETHER = 32  # requests at the end
-
-DEBITED = "bank: a payment is about to be committed"
-CREDITED = "bank: a credit is about to be committed"
-CLOSING = "bank: a wallet retires"
 
 
 class BankWorkload(Workload):

@@ -12,8 +12,8 @@ from pydantic import BaseModel, Field
 import quorate
 from quorate.jepsen_like.checkers.transfers import Statement
 
-from .bank import CLOSING, CREDITED, DEBITED
 from .context import RunContext
+from .wallet_moments import CLOSING, CREDITED, DEBITED
 
 IDLE_S = 0.5
 MIDWAY_S = 0.01  # in a message that has made its changes
