@@ -11,6 +11,7 @@ from contextlib import suppress
 
 from quorate.core import timeout
 from quorate.registry.due.agenda import Agenda
+from quorate.registry.states.hints import IMMEDIATELY
 from quorate.registry.states.remains import LEFT, MAIL
 from quorate.registry.transactions.journal import Journal
 from quorate.registry.transactions.parts import Parts
@@ -45,7 +46,7 @@ class Mail:
         self.receiver = Receiver(journal, post, self._confirm, self._emptied)
         self._retiring: list[Transaction] = []
         self._finished: Callable[[], object] | None = None
-        agenda.watch(lambda: journal.clock.wall() if journal.parts.get(LEFT) else None)
+        agenda.watch(lambda: IMMEDIATELY if journal.parts.get(LEFT) else None)
 
     def close(self) -> None:
         self._finished = None

@@ -19,6 +19,7 @@ from quorate.core.values.text import exception_parts
 from quorate.registry.due.agenda import Agenda
 from quorate.registry.errors import OutboxFull, PartlyDone
 from quorate.registry.routing.messages import decode_answer
+from quorate.registry.states.hints import IMMEDIATELY
 from quorate.registry.transactions.journal import Journal
 
 from .post import SHOWN_BYTES, Post, Stalled, can_save
@@ -56,7 +57,7 @@ class Sender:
         self._calls: dict[str, Future[Answer | Exception]] = {}  # of repeated attempts, by key
         self._forced: set[int] = set()  # see `Attempt.again`
         self._closed = False
-        agenda.watch(lambda: journal.clock.wall() if journal.parts.rows(ROWS) else None)
+        agenda.watch(lambda: IMMEDIATELY if journal.parts.rows(ROWS) else None)
 
     async def load(self) -> None:
         """Go on with the stored messages. Raises `DecodeError`."""
@@ -132,7 +133,7 @@ class Sender:
         stream = self._start + blake2b(to[0] + to[1], digest_size=LANE_BYTES).digest()
         row = Row(stream, number, *to, method, arguments, now)
         journal.change(row_part(number), encode(row))
-        self._agenda.need(now)
+        self._agenda.need(IMMEDIATELY)
         self._enter(row)
         journal.on_undo(partial(self._remove, number))
         journal.after_commit(partial(self._post.backlog.add, self._saved, (number,)))

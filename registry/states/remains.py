@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 
-from .hints import DUE, Hint
+from .hints import DUE, IMMEDIATELY, Hint
 from .port import Changes, Erasure
 
 MAIL = b"\0mail"  # begins each such part
@@ -14,11 +14,11 @@ def only_remains(parts: Mapping[bytes, bytes]) -> bool:
     return LEFT in parts and all(part.startswith((MAIL, LEFT, DUE)) for part in parts)
 
 
-def deletion(parts: Mapping[bytes, bytes], kept: Mapping[bytes, bytes] | None, now: float) -> Changes:
+def deletion(parts: Mapping[bytes, bytes], kept: Mapping[bytes, bytes] | None) -> Changes:
     """The changes that delete a state, and leave `kept`. None: the remains that it has stored."""
     if kept is None:
         kept = {part: data for part, data in parts.items() if part.startswith(MAIL)}
     if not kept:
         return Erasure(dict.fromkeys(parts))
-    after = {**dict.fromkeys(parts), **kept, LEFT: DORMANT, DUE: Hint(now).encode()}
+    after = {**dict.fromkeys(parts), **kept, LEFT: DORMANT, DUE: Hint(IMMEDIATELY).encode()}
     return {part: data for part, data in after.items() if part == DUE or data != parts.get(part)}
