@@ -248,12 +248,11 @@ class Replica:
     def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.create_task(work)
         self.tasks.add(task)
-        task.add_done_callback(self.tasks.discard)
         return task
 
     async def _end(self) -> None:
         """Cancel what was started, like the tasks of a dead process."""
-        tasks = list(self.tasks)
+        tasks, self.tasks = list(self.tasks), set()
         for task in tasks:
             task.cancel()
         for outcome in await asyncio.gather(*tasks, return_exceptions=True):

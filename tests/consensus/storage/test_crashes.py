@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from hypothesis import event, given, settings
+from hypothesis import event, example, given, settings
 from hypothesis import strategies as st
 
 from quorate.core import DataDirError
@@ -140,6 +140,7 @@ async def interrupted_open(replica: Replica, count: int) -> None:
 
 @settings(max_examples=250)
 @given(LIVES, SEGMENT_BYTES, st.integers(0, 1 << 30))
+@example([Received(1, matching=False), Turns(5), Sync(), Restart("failed sync")], 200, 0)
 def test_what_was_synced_is_recovered_and_the_rest_is_a_prefix_of_what_was_written(
     steps: list[Step], segment_bytes: int, seed: int
 ) -> None:
