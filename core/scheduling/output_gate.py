@@ -17,7 +17,7 @@ class OutputGate(Protocol):
 
     def calling(
         self, to: object, method: object, args: tuple[Any, ...], kwargs: dict[str, Any]
-    ) -> tuple[tuple[Any, ...], dict[str, Any]]:
+    ) -> tuple[Any, Any]:
         """Returns the arguments for a call. Raises `RuntimeError` if it must not be made now."""
         ...
 
