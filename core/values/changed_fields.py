@@ -56,7 +56,11 @@ def aliases_of(kind: Any) -> dict[str, list[str]]:
     return {name: others for name, others, _ in _aliases(kind)}
 
 
-@lru_cache(maxsize=1000)
+# mypy takes a class for unhashable if its instances are.
+_remembered: Callable[..., Callable[[Any], Mapping[str, list[str]]]] = lru_cache(maxsize=1000)
+
+
+@_remembered
 def former_names(kind: Any) -> Mapping[str, list[str]]:
     """The `aliases_of` the fields that have `AliasChoices`. The oldest name is the last."""
     return {name: others for name, others, has_choices in _aliases(kind) if has_choices}

@@ -233,7 +233,7 @@ class BankWorkload(Workload):
             return [] if info is None else self._app.statements_in(info)
 
         statements: list[Statement] = []
-        for found in await asyncio.gather(*map(look, [*keys, *closings]), return_exceptions=True):
+        for found in await asyncio.gather(*map(look, keys), *map(look, closings), return_exceptions=True):
             if isinstance(found, QuorateError):
                 return None
             if isinstance(found, BaseException):

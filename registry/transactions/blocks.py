@@ -5,7 +5,7 @@ from collections.abc import AsyncGenerator, Generator
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 
-from quorate.core import CallCycle, CallRejected, Exit, Pid, timeout
+from quorate.core import CallCycle, CallRejected, Exit, Pid, Timer, timeout
 from quorate.core.deadlocks.awaiters import tasks_awaiting
 from quorate.core.processes.turns import TurnWait
 from quorate.core.scheduling.call_context import CALL_CONTEXT, CallContext, check_cycle, current_call_chain
@@ -135,14 +135,17 @@ async def _turn_after_parent(journal: Journal, one: Transaction) -> None:
         "task, as gather and wait_for do, neither can go on: leave the block out, because the task is a part of the message"
     )
 
+    task = current_task()
+    timer: Timer
+
     def look() -> None:
         nonlocal timer
-        if task is not None and _holder(journal) in tasks_awaiting(task):
+        if task is not None and any(waiting is _holder(journal) for waiting in tasks_awaiting(task)):
             journal.refuse_turn(one, CallCycle(f"{journal.host} {text}", (journal.host.pid,) * 2))
         else:
             timer = journal.clock.call_later(LOOK_S, look)
 
-    task, timer = current_task(), journal.clock.call_later(LOOK_S, look)
+    timer = journal.clock.call_later(LOOK_S, look)
     warning = journal.clock.call_later(WARN_S, journal.host.warn, text)
     try:
         async with timeout(journal.clock, PARENT_S):
