@@ -199,9 +199,13 @@ class Entities(Generic[S]):
         entity_key(name := entities_partition(kind, encoded), encoded)  # raises `TooLarge`
         if site.directory.up_to_date and not site.directory.is_exported(kind):
             raise NotASingleton(f"no running node exports {kind}, so nothing was deleted")
-        pid = self._router.entity(name, encoded).pid
+        ref = self._router.entity(name, encoded)
+        if (gate := OUTPUT_GATE.get()) is not None:
+            gate.calling(ref, self.delete, (), {})
         try:  # not `Ref.call`, whose direct way would start the entity
-            return bool(await site.kernel.ask(pid, ENTITY, (encoded, DELETE, (), {}), {}, self._timeout_s))
+            return bool(
+                await site.kernel.ask(ref.pid, ENTITY, (encoded, DELETE, (), {}), {}, self._timeout_s)
+            )
         except NotCallable as error:
             raise SingletonError(
                 f"the owner of {key!r:.100} runs an earlier release, which cannot delete entities; nothing was deleted"
@@ -231,6 +235,8 @@ class Entities(Generic[S]):
         A key whose entity no longer exists when the call's turn comes is skipped.
         """
         method_name(method)  # raises `TypeError`
+        if (gate := OUTPUT_GATE.get()) is not None:
+            gate.calling(self, method, (), {})
         coverage, loop, found = await self._coverage(), self._site.kernel.loop, 0
         calls: dict[asyncio.Task[EntityResult[Any] | None], None] = {}
         ended: asyncio.Queue[asyncio.Task[EntityResult[Any] | None]] = asyncio.Queue()

@@ -269,6 +269,8 @@ class Groups:
         """Call a method of all members concurrently. Returns what each has answered within `timeout_s` seconds, or why not."""
         name = method_name(method)
         self._kernel.call_types.calling(method)
+        if (gate := OUTPUT_GATE.get()) is not None:
+            args, _ = gate.calling(group, method, args, {})
         if not self._replicator.refreshed:
             await self._replicator.refresh()
         pids = [row.pid for row in self._rows(self._key(group))]

@@ -131,6 +131,27 @@ async def test_a_call_with_changes_raises_and_each_cure_works(bench):
     assert await bench.stored() == {"cents": 4}
 
 
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda node: node.groups.multi_call("ears", Ear.hear, "refused"),
+        lambda node: anext(node.entities(OneEar).each(OneEar.hear, "refused")),
+        lambda node: node.entities(OneEar).delete("key"),
+    ],
+    ids=["group", "each", "delete"],
+)
+@on_bench(Typed)
+async def test_a_call_without_a_ref_raises_after_a_change_too(bench, call):
+    async def code(self):
+        self.state.cents += 1
+        await call(self.node)
+
+    await bench.node.entity(OneEar, "key").call(Ear.hear, "before")
+    with pytest.raises(RemoteError, match="while it has unsaved changes"):
+        await bench.do(code)
+    assert await bench.node.entity(OneEar, "key").call(Ear.heard) == ["before"]
+
+
 @on_bench(Typed)
 async def test_a_reentrant_call_reads_only_what_is_committed(bench):
     async def slow(self):
