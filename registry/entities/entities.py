@@ -8,6 +8,7 @@ from datetime import UTC, datetime
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
 
 from quorate.core import ConfigError, DecodeError, NotCallable, method_name
+from quorate.core.scheduling.output_gate import OUTPUT_GATE
 from quorate.registry.errors import NotASingleton, SingletonError
 from quorate.registry.objects.singleton import Singleton
 from quorate.registry.records.keys import (
