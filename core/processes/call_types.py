@@ -1,8 +1,8 @@
 """What a node does about the types of a method that it calls: it exports them, and warns of values that work only locally.
 
 A local call to a plain server shares its values, and must stay as cheap as two function calls. So only the first calls of each
-method come here, and callers test `settled` themselves. A server that is not exported may be meant for this node alone, and
-can take any object.
+method come here, and callers test `settled` themselves, but only for functions: other objects may have no hash.
+A server that is not exported may be meant for this node alone, and can take any object.
 """
 
 from collections.abc import Callable, Mapping

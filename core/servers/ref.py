@@ -6,6 +6,7 @@ does not keep its process alive: the process may have exited already.
 
 from collections.abc import AsyncIterator, Callable, Coroutine
 from functools import partial
+from types import FunctionType
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
 
 from quorate.core.processes.calls import PendingCall, Request
@@ -80,7 +81,7 @@ class Ref(Generic[S_co]):
         except AttributeError:
             raise _not_a_method(method) from None
         if (
-            method not in kernel.call_types.settled
+            (type(method) is not FunctionType or method not in kernel.call_types.settled)
             and kernel.call_types.calling(method, pid, args, kwargs)
             and not getattr(method, "_quorate_drops_late", False)
         ):
@@ -127,7 +128,7 @@ class Ref(Generic[S_co]):
         except AttributeError:
             raise _not_a_method(method) from None
         kernel, pid = self._kernel, self.pid
-        if method not in kernel.call_types.settled:
+        if type(method) is not FunctionType or method not in kernel.call_types.settled:
             kernel.call_types.calling(method, pid, args, kwargs)
         trace = kernel.tracer and kernel.tracer.cast()
         if type(pid) is Pid and pid.node != kernel.name:

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Mapping
 from contextlib import suppress
 from contextvars import Context, copy_context
 from dataclasses import dataclass
+from types import FunctionType
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from quorate.consensus import NoQuorum, OutcomeUnknown, StoreError, StoreStopped
@@ -90,7 +91,7 @@ class NameRef(Ref[S_co]):
             """See `Registry.named`."""
             if (gate := OUTPUT_GATE.get()) is not None:
                 args, kwargs = gate.calling(self, method, args, kwargs)
-            if method not in self._kernel.call_types.settled:
+            if type(method) is not FunctionType or method not in self._kernel.call_types.settled:
                 self._kernel.call_types.calling(method, self.pid, args, kwargs)
             if getattr(method, "_quorate_drops_late", False):
                 return await call_until(self, method, args, kwargs)
@@ -110,7 +111,7 @@ class NameRef(Ref[S_co]):
                 and gate.holds(self, self.cast, (method, *args), kwargs)
             ):
                 return
-            if method not in self._kernel.call_types.settled:
+            if type(method) is not FunctionType or method not in self._kernel.call_types.settled:
                 self._kernel.call_types.calling(method, self.pid, args, kwargs)
             trace = self._kernel.tracer and self._kernel.tracer.cast()
             self._router.cast(self.address, Request(method_name(method), args, kwargs, None, (), trace))

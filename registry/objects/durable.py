@@ -52,7 +52,7 @@ from quorate.registry.transactions.messages import (
 from quorate.registry.transactions.outputs import GATE
 from quorate.registry.transactions.parts import LIFE, VERSION
 
-from .awaitables import Awaited, Done, WithModel
+from .awaitables import Awaited, Done, WithModel, coroutine_function
 from .conversion import Conversion, before_own_checkpoint, makes_checkpoints, mark_of, verbatim
 from .former_arguments import former_digests
 from .kept_replies import KeptReplies, KeyedCaller
@@ -255,6 +255,7 @@ class Durable(Singleton[Any], Generic[Model]):
     def retire(self: WithModel) -> Done: ...
     @overload
     def retire(self) -> Coroutine[Any, Any, None]: ...
+    @coroutine_function
     def retire(self: Any) -> Coroutine[Any, Any, None]:  # pyright: ignore[reportIncompatibleMethodOverride]  # `Done` is no native coroutine
         """See `Singleton.retire`. In a transaction of a class with a model, `await` is optional.
 

@@ -56,7 +56,7 @@ from quorate.registry.records.job_records import FUNCTION
 from quorate.registry.routing.messages import DELETE, MESSAGE, RECONCILE, REMINDER
 from quorate.registry.states.owned import Owned
 
-from .awaitables import Awaited, Done, WithModel
+from .awaitables import Awaited, Done, WithModel, coroutine_function
 from .children import Children
 from .job_runner import Job, JobRunner, Records
 from .reminders import Reminders
@@ -423,7 +423,8 @@ class Singleton(GenServer, Generic[State]):
     def set_reminder(
         self, method: Callable[[Self, *Arguments], object], /, *args: *Arguments, **when: Unpack[_When]
     ) -> Coroutine[Any, Any, None]: ...
-    def set_reminder(  # type: ignore[misc]  # mypy does not match `_When` with the same keywords
+    @coroutine_function  # type: ignore[misc]  # mypy does not match `_When` with the same keywords
+    def set_reminder(
         self: Any,
         method: Callable[..., object],
         /,
@@ -520,6 +521,7 @@ class Singleton(GenServer, Generic[State]):
     def cancel_reminder(self: WithModel, name: str | Callable[..., object]) -> Done: ...
     @overload
     def cancel_reminder(self, name: str | Callable[..., object]) -> Coroutine[Any, Any, None]: ...
+    @coroutine_function
     def cancel_reminder(self: Any, name: str | Callable[..., object]) -> Coroutine[Any, Any, None]:
         """Cancel the reminder with this name, or with that of this method, if there is one. Raises `ClaimLost`.
 

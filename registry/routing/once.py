@@ -8,6 +8,7 @@ those of an encoded reply, or one of the refusals below and a text.
 from contextlib import suppress
 from hashlib import blake2b
 from inspect import signature
+from types import FunctionType
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 from quorate.consensus import OutcomeUnknown
@@ -71,7 +72,7 @@ class OnceRef(Ref[S_co]):
 
         def call(self, method, /, *args, **kwargs):
             """See `Ref.once`."""
-            if method not in self._kernel.call_types.settled:
+            if type(method) is not FunctionType or method not in self._kernel.call_types.settled:
                 self._kernel.call_types.calling(method)
             return self._call(method, args, kwargs)
 

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from functools import partial
 from inspect import isfunction
 from itertools import islice, takewhile
+from types import FunctionType
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from quorate.core import (
@@ -145,7 +146,7 @@ class SingletonRef(Ref[S_co]):
             """See `Ref.call` and `idempotent`."""
             if (gate := OUTPUT_GATE.get()) is not None:
                 args, kwargs = gate.calling(self, method, args, kwargs)
-            if method not in self._kernel.call_types.settled:
+            if type(method) is not FunctionType or method not in self._kernel.call_types.settled:
                 self._kernel.call_types.calling(method)
             if getattr(method, "_quorate_drops_late", False):
                 return call_until(self, method, args, kwargs)
@@ -219,7 +220,7 @@ class EntityRef(SingletonRef[S_co]):
                 and gate.holds(self, self.cast, (method, *args), kwargs)
             ):
                 return
-            if method not in self._kernel.call_types.settled:
+            if type(method) is not FunctionType or method not in self._kernel.call_types.settled:
                 self._kernel.call_types.calling(method)
             content, tracer = (self.key, method_name(method), args, kwargs), self._kernel.tracer
             self._kernel.request(self.pid, Request(ENTITY, content, {}, None, (), tracer and tracer.cast()))
