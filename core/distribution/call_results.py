@@ -74,11 +74,16 @@ def encode_error(codec: Codec, error: Exception) -> tuple[int, bytes]:
     return RAISED, codec.encode(list(exception_parts(error)))
 
 
+def needs_no_export(kind: type) -> bool:
+    """Whether each node can rebuild an error of this type."""
+    return _BUILTINS.get(kind.__name__) is kind
+
+
 def _encode_exception(codec: Codec, error: Exception) -> tuple[int, bytes]:
     """Encode an exception for its caller. Exported and simple built-in types are kept; others become `RemoteError`."""
     try:
         body: object = error
-        if _BUILTINS.get(type(error).__name__) is type(error):
+        if needs_no_export(type(error)):
             body = [type(error).__name__, list(error.args), *exception_parts(error)]
         return EXCEPTION, codec.encode(body)
     except (EncodeError, TooLarge):

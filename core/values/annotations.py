@@ -51,6 +51,11 @@ class TypeSearch:
                 self._fields(code)
         return self._run()
 
+    def add_errors(self, method: object) -> list[type]:
+        """Like `add`, for the `@raises` of a method alone."""
+        self._add(getattr(method, "_quorate_raises", ()))
+        return self._run()
+
     def again(self) -> list[type]:
         """Return the types that were defined or imported in the meantime."""
         unresolved, self._unresolved = self._unresolved, {}

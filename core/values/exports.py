@@ -292,6 +292,13 @@ class Exports:
         """See `MessageTypes`."""
         return kind in self._inferred.names and kind not in self._names
 
+    def is_transient(self, kind: type) -> bool:
+        """See `MessageTypes`."""
+        if kind in self._inferred.lasting or not self.is_inferred(kind):
+            return False
+        self._inferred.refresh()
+        return kind not in self._inferred.lasting
+
     def message_type(self, name: str) -> type | None:
         """Like `class_named`, for a type of values. Unlike that, it also returns a type that only seems to have been moved."""
         thing = self.class_named(name) or self._look_for(name)

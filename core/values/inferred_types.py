@@ -23,7 +23,8 @@ class InferredTypes:
     def __init__(self) -> None:
         self.names: dict[type, str] = {}
         self.types: dict[str, type] = {}
-        self.of_exports: dict[str, type] = {}  # those that do not depend on what the node happens to call
+        self.of_exports: dict[str, type] = {}  # the program's own among the `lasting`
+        self.lasting: set[type] = set()  # those that do not depend on what the node happens to call
         self.exact: set[type] = set()  # declared by a class with a model: see `declared_errors.py`
         self._searches: dict[_Source, TypeSearch] = {}
 
@@ -57,6 +58,8 @@ class InferredTypes:
                 self.names[kind] = name
                 if source.is_exported and not is_given(kind):
                     self.of_exports[name] = kind
+        if source.is_exported:
+            self.lasting.update(found)
         if source.has_model:
             self.exact.update(found)
 

@@ -61,6 +61,10 @@ class MessageTypes(Protocol):
         """Whether only annotations export a type. An explicit export may still change its name."""
         ...
 
+    def is_transient(self, kind: type) -> bool:
+        """Whether a type is inferred only from code that the node has called or started, so that a restart forgets it."""
+        ...
+
     def raised_as(self, kind: type[Exception]) -> type[Exception]:
         """The class that a received exception of this type gets. See `declared_errors.py`."""
         ...
@@ -86,6 +90,9 @@ class NoMessages:
         return False
 
     def is_inferred(self, kind: type) -> bool:
+        return False
+
+    def is_transient(self, kind: type) -> bool:
         return False
 
     def raised_as(self, kind: type[Exception]) -> type[Exception]:

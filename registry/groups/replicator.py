@@ -157,7 +157,7 @@ class Replicator:
 
     def encode_metadata(self, metadata: object) -> bytes:
         """Raises `EncodeError`, `TooLarge`."""
-        data = b"" if metadata is None else self._kernel.codec.encode(metadata, "metadata")
+        data = b"" if metadata is None else self._kernel.codec.encode(metadata, "metadata", stored=True)
         if len(data) > METADATA_LIMIT_BYTES:
             raise TooLarge(
                 f"metadata of {len(data)} bytes is over the limit of {METADATA_LIMIT_BYTES}; nothing was changed",

@@ -99,11 +99,11 @@ def term_of(name: object) -> object:
 def encode_record(codec: Codec, pid: Pid, metadata: object, attempt: int) -> bytes:
     """Encode a name record. Raises `EncodeError`, which names the part of `metadata` that cannot be stored, and `TooLarge`."""
     try:
-        data = codec.encode([pid, metadata, attempt], "name record")
+        data = codec.encode([pid, metadata, attempt], "name record", stored=True)
         if len(data) <= VALUE_LIMIT_BYTES:
             return data
     except EncodeError:
-        codec.encode(metadata, "metadata")  # its error names the part of the metadata
+        codec.encode(metadata, "metadata", stored=True)  # its error names the part of the metadata
         raise
     except TooLarge:
         pass

@@ -494,7 +494,7 @@ class Singleton(GenServer, Generic[State]):
         if name is not None and not (isinstance(name, str) and name):
             raise TypeError(f"the name of a reminder must be a str that is not empty, not {name!r:.100}")
         signature(self._quorate_methods[called]).bind(self, *args)
-        now, arguments = kernel.clock.wall(), kernel.codec.encode_call(args, {})
+        now, arguments = kernel.clock.wall(), kernel.codec.encode_call(args, {}, stored=True)
         due = first_time(now, after_s, at, every_s)
         reminder = Reminder(
             keeper.key,

@@ -333,7 +333,7 @@ class StoredState:
 
     def _encode(self, value: object) -> bytes:
         return self._journal.codec.encode(
-            value, "the value", failed="cannot be stored, so nothing was changed"
+            value, "the value", stored=True, failed="cannot be stored, so nothing was changed"
         )
 
     def _read(self, part: bytes, data: bytes) -> Any:

@@ -153,7 +153,7 @@ class Site:
     def encode_state(self, state: object, what: str) -> bytes:
         """Encode a state, whatever its size, because it must not be lost. Raises `EncodeError`."""
         failed = "cannot be stored, so nothing was stored"
-        return self.codec.encode(state, what, limited=False, failed=failed)
+        return self.codec.encode(state, what, limited=False, stored=True, failed=failed)
 
     def decode_state(self, data: bytes | None) -> object:
         """Raises `DecodeError`."""

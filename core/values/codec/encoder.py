@@ -29,6 +29,10 @@ _DATETIME, _LOCAL_DATETIME = int(Code.DATETIME), int(Code.LOCAL_DATETIME)
 _new: Any = tuple.__new__  # the constructor of `ExtType` takes three times as long
 _NOT_EXPORTED = "not exported; export it on both nodes with node.export()"
 _NOT_DECLARED = f"{_NOT_EXPORTED}, or name it in an annotation of the method"
+_NOT_LASTING = (
+    "not exported, and no exported class declares it, so a node that starts later could not read it; "
+    "export it on all nodes with node.export()"
+)
 _NOT_SUPPORTED = (
     "not supported; use plain values, or a dataclass, msgspec struct or pydantic model, "
     "or export quorate.register_type(...) for it"
@@ -49,6 +53,7 @@ class Encoder:
         }
         self._inferred: dict[type, tuple[int, ToPlain]] = {}  # valid while their types are inferred
         self._only_explicit = False
+        self._stored = False  # see `encode`
         self._packers: list[Pack] = []  # those that no call is using; one that raised is discarded
         self._encoded: dict[int, tuple[object, object]] = {}  # by `id`, since the hashes are slow
         self._nesting = 0
@@ -61,16 +66,19 @@ class Encoder:
         what: str = "message",
         *,
         limited: bool = True,
+        stored: bool = False,
         failed: str = "cannot be sent",
     ) -> bytes:
         """Encode a value for another node. Errors name the offending part by a path from `what`: `message[1].socket`.
 
         The size and the number of elements are limited, since decoding a large value blocks the receiver's loop.
         `limited=False` lifts both limits, for values that must not be lost; decode them with the same argument.
+        A `stored` value is read later, by any node, so it cannot have types that this node knows only from its calls.
         `failed` is what an `EncodeError` says about the part.
         Raises `EncodeError`, `TooLarge`.
         """
         outer, self._attached = self._attached, None
+        was_stored, self._stored = self._stored, stored
         packers = self._packers
         try:
             pack = packers.pop() if packers else self._packer()
@@ -78,7 +86,7 @@ class Encoder:
         except Exception as error:  # the user's attributes and time zones may raise anything
             raise self._explain(value, what, error, failed) from error
         finally:
-            self._attached = outer
+            self._attached, self._stored = outer, was_stored
         if len(data) <= _BUFFER_BYTES:
             packers.append(pack)
         if limited and len(data) > self._uncounted_bytes:
@@ -125,13 +133,15 @@ class Encoder:
         self._check_size(data, what)
         return data
 
-    def encode_call(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> bytes:
+    def encode_call(
+        self, args: tuple[object, ...], kwargs: Mapping[str, object], *, stored: bool = False
+    ) -> bytes:
         """Encode the arguments of a call. Errors name the part as `args[0]` or `kwargs['by']`."""
         try:
-            return self.encode([list(args), dict(kwargs)], "arguments")
+            return self.encode([list(args), dict(kwargs)], "arguments", stored=stored)
         except EncodeError:
-            self.encode(list(args), "args")
-            self.encode(dict(kwargs), "kwargs")
+            self.encode(list(args), "args", stored=stored)
+            self.encode(dict(kwargs), "kwargs", stored=stored)
             raise
 
     def encode_for_anyone(self, value: object, what: str = "message") -> bytes:
@@ -256,6 +266,8 @@ class Encoder:
 
     def _name(self, kind: type) -> str | None:
         name = self._messages.message_name(kind)
+        if self._stored and self._messages.is_transient(kind):
+            return None
         return None if self._only_explicit and self._messages.is_inferred(kind) else name
 
     def _irregular(self, value: Any) -> tuple[int, bytes]:
@@ -282,7 +294,7 @@ class Encoder:
                 return f"not exported, because {why}"
         if self._messages.class_named(default_name(kind)) not in (None, kind):
             return "not exported, because another type has its name; give it its own with node.export(the_type, name)"
-        return _NOT_DECLARED
+        return _NOT_LASTING if self._stored else _NOT_DECLARED
 
     def _pack_set(self, members: set[Any] | frozenset[Any]) -> bytes:
         """Sets are sorted and have no attachments, so that their bytes do not depend on hashes."""
