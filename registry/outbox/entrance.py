@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from inspect import isasyncgenfunction, isfunction, isgeneratorfunction, ismethod, signature
 from typing import Any
-from weakref import WeakKeyDictionary
+from weakref import WeakKeyDictionary, WeakSet
 
 from quorate.core import GenServer, TooLarge
 from quorate.core.processes.kernel import Kernel
@@ -12,7 +12,8 @@ from quorate.registry.records.keys import entities_partition, partition_named
 from quorate.registry.transactions.journal import Journal, running_journal
 from quorate.registry.transactions.messages import detached_arguments
 
-from .protocol import DELIVER
+from .protocol import DELIVER, REFUSED
+from .refusals import require_readable_errors
 from .rows import Address, describe, is_entity
 
 ARGUMENTS_LIMIT_BYTES = 256 * 1024
@@ -28,12 +29,21 @@ class Entrance:
         self._identity = identity
         # By method: the number of positional arguments, and the keywords, of its last message. Checking a signature is slow.
         self._shapes = WeakKeyDictionary[Callable[..., object], tuple[object, ...]]()
+        self._readable = WeakSet[object]()  # the methods whose errors an `on_refused` can read
 
     def after_save(self, to: Address, method: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         journal, server = self._sender()
-        name = self._checked(method.__func__ if ismethod(method) else method, args, kwargs)
-        to = self._receiver(to, name)
-        arguments = journal.codec.encode_call(*detached_arguments(journal, args, kwargs))
+        method = method.__func__ if ismethod(method) else method
+        name = self._checked(method, args, kwargs)
+        to, is_exported = self._receiver(to, name)
+        has_hook = REFUSED in server._quorate_methods
+        if has_hook and method not in self._readable:
+            require_readable_errors(self._kernel.exports, method)
+            self._readable.add(method)
+        # In both cases, a node with these exports may have to read the arguments after a restart.
+        arguments = journal.codec.encode_call(
+            *detached_arguments(journal, args, kwargs), stored=has_hook or is_exported
+        )
         if (size_bytes := len(arguments)) > ARGUMENTS_LIMIT_BYTES:
             raise TooLarge(
                 f"the arguments of {name} have {size_bytes:,} bytes, and after_save takes {ARGUMENTS_LIMIT_BYTES:,}, so nothing "
@@ -82,8 +92,11 @@ class Entrance:
         self._shapes[method] = shape
         return name
 
-    def _receiver(self, to: Address, method: str) -> Address:
-        """The address to store. It is the same under each name of a class, because messages keep their order by it."""
+    def _receiver(self, to: Address, method: str) -> tuple[Address, bool]:
+        """The address to store, and whether this node exports the receiver's class.
+
+        The address is the same under each name of a class, because messages keep their order by it.
+        """
         if is_entity(to):
             name = partition_named(to[0]).kind
             if (identity := self._identity(name)) != name:
@@ -100,4 +113,4 @@ class Entrance:
             raise TypeError(
                 f"{describe(to)} has no public method {method!r}, so nothing was sent; name one of {kind.__qualname__}"
             )
-        return to
+        return to, kind is not None

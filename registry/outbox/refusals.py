@@ -5,7 +5,10 @@ from dataclasses import dataclass
 from inspect import getattr_static, isasyncgenfunction, isfunction, isgeneratorfunction, signature
 from typing import Any, TypeVar
 
-from quorate.core import Ref
+from quorate.core import ConfigError, Ref
+from quorate.core.distribution.call_results import needs_no_export
+from quorate.core.values.annotations import TypeSearch
+from quorate.core.values.exports import Exports
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +36,7 @@ def on_refused(method: F) -> F:
 
     It is one transaction with the removal of that message, so it has its effect once. If it raises, it is repeated, and later
     messages to that receiver wait. An entity that has retired starts anew for it. The sender's node has to export the types of
-    the arguments and of the error, or the receiver's class.
+    the arguments and of the error, or the receiver's class; otherwise `after_save` raises.
 
     Without such a method, or if the sender is a singleton that has retired, the refusal is logged, and the message stays in the
     outbox until an operator retries or drops it.
@@ -46,6 +49,18 @@ def on_refused(method: F) -> F:
         raise TypeError(f"{method.__qualname__} must take (self, refused: quorate.Refused)") from None
     method.__dict__["_quorate_on_refused"] = True
     return method
+
+
+def require_readable_errors(exports: Exports, method: Any) -> None:
+    """Raise `ConfigError` if, after a restart, a hook would get a `RemoteError` instead of an error that `method` declares."""
+    declared = TypeSearch().add_errors(method)
+    if names := [
+        one.__qualname__ for one in declared if exports.is_transient(one) and not needs_no_export(one)
+    ]:
+        raise ConfigError(
+            f"after a restart, @on_refused could not read the errors of {method.__qualname__}, so nothing was sent. "
+            f"Add {', '.join(names)} to the exports of the sender's nodes"
+        )
 
 
 def hook_of(kind: type) -> Hook | None:
