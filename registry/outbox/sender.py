@@ -26,6 +26,7 @@ from .post import SHOWN_BYTES, Post, Stalled, can_save
 from .protocol import BEGUN, DELIVER, DONE, REFUSED, TICKET, UNMARKED, Answer
 from .rows import ROWS, Address, Row, decode_row, describe, encode, row_part
 from .sender_machine import LANE_BYTES, SenderMachine, Stage
+from .window import OVERTAKE_S, Window
 
 LIMIT, LIMIT_BYTES = 10_000, 16 * 1024 * 1024
 FIRST_TIMEOUT_S, MAX_TIMEOUT_S = 30.0, 3600.0  # it doubles after a timeout, so that a slow method can finish
@@ -50,6 +51,8 @@ class Sender:
         self._has_hook = has_hook
         self._address = journal.owned.name, journal.key
         self._machine = SenderMachine()
+        self._window = Window()
+        self._overtaking: Timer | None = None
         self._start = post.token(12)
         self._last = self._size_bytes = 0
         self._pending: dict[int, Task[None] | Timer] = {}  # an attempt, or the wait for the next
@@ -98,6 +101,9 @@ class Sender:
 
     def close(self) -> None:
         self._closed = True
+        if self._overtaking is not None:
+            self._overtaking.cancel()
+            self._overtaking = None
         self._post.backlog.add(self._cancel, self._pending)
         if self._calls:
             self._post.backlog.add(lambda call: call.cancel(), list(self._calls.values()))
@@ -214,6 +220,21 @@ class Sender:
         self._send(self._machine.rested(number))
 
     def _send(self, number: int | None) -> None:
+        if number is None or self._closed:
+            return
+        if self._window.enter(number):
+            self._begin(number)
+        elif self._overtaking is None:
+            self._overtaking = self._journal.clock.call_later(OVERTAKE_S, self._overtake)
+
+    def _overtake(self) -> None:
+        self._overtaking = None
+        for number in self._window.overtake():
+            self._begin(number)
+        if self._window.waiting:
+            self._overtaking = self._journal.clock.call_later(OVERTAKE_S, self._overtake)
+
+    def _begin(self, number: int | None) -> None:
         if number is not None and not self._closed:
             self._pending[number] = self._post.task(self._attempt(self.rows[number]))
 
@@ -221,6 +242,7 @@ class Sender:
         if (pending := self._pending.pop(number, None)) is not None:
             self._resting.pop(number, None)
             pending.cancel()
+        self._begin(self._window.leave(number))
 
     async def _attempt(self, row: Row) -> None:
         journal, number = self._journal, row.number
@@ -281,11 +303,13 @@ class Sender:
 
     def _rest(self, number: int, delay_s: float) -> None:
         self._machine.failed(number)
+        self._begin(self._window.leave(number))
         self._resting[number] = self._journal.clock.monotonic() + delay_s
         self._pending[number] = self._journal.clock.call_later(delay_s, self._rested, number)
 
     async def _set_aside(self, row: Row, error: Exception | None) -> None:
         assert error is not None
+        self._begin(self._window.leave(row.number))
         row = self.rows[row.number] = _after_failure(row._replace(refused=True), error)
         self._list(row.number)
         self._machine.leave(row.number)
