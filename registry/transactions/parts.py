@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import datetime
 from types import MappingProxyType
 from typing import Any, Protocol
+from uuid import UUID
 
 from quorate.registry.records.keys import decode_name, encode_name
 from quorate.registry.states.buckets import REPLY
@@ -18,6 +19,7 @@ from quorate.registry.states.buckets import REPLY
 AT_ONCE = 2000  # parts that are handled in one turn of the loop
 VERSION = b"\0version"
 LIFE = b"\0life"  # the identity of a state, for streams that go on. It lasts until the state is deleted, or saved empty
+SHORT_INTS = 128  # are encoded in one byte
 NO_ROWS: Mapping[bytes, bytes] = MappingProxyType({})
 
 Changes = dict[bytes, bytes | None]  # None: the part does not exist
@@ -63,7 +65,7 @@ class Parts:
 
     def in_order(self, name: bytes) -> Sequence[bytes]:
         if name not in self._orders and (rows := self.rows(name)):
-            self._orders[name] = sorted(rows, key=_order_of(name))
+            self._orders[name] = _sorted(name, rows)
         return self._orders.get(name, ())
 
     def names(self) -> list[bytes]:
@@ -192,6 +194,25 @@ def _rank(key: object) -> tuple[Any, ...]:
 
 def _order_of(name: bytes) -> Callable[[bytes], Any]:
     return position if name and name[0] else bytes
+
+
+def _sorted(name: bytes, rows: Mapping[bytes, bytes]) -> list[bytes]:
+    """An iteration cannot await, and decoding the keys takes far longer than sorting them. So that is avoided where possible."""
+    order = sorted(rows)
+    if _order_of(name) is position and (len(order) <= SHORT_INTS or not _bytes_decide(order)):
+        order.sort(key=position)
+    return order
+
+
+def _bytes_decide(order: list[bytes]) -> bool:
+    """Whether these keys, sorted as bytes, are all strings, all UUIDs or all natural numbers. Each kind sorts as its encoding does.
+
+    An encoding begins with its type, so both ends tell. Only between the short integers and the longer ones are there other types.
+    """
+    keys = [decode_name(key) for key in (*order[: SHORT_INTS + 1], order[-1])]
+    return set(map(type, keys)) in ({str}, {UUID}) or all(
+        type(key) is int and 0 <= key < 2**63 for key in keys
+    )
 
 
 def _reorder(order: list[bytes], name: bytes, key: bytes, *, added: bool) -> None:
