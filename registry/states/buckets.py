@@ -21,7 +21,7 @@ Invariants:
 * A reply that is stored apart is in no bucket.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from quorate.consensus import KEY_LIMIT_BYTES, OPS_LIMIT, VALUE_LIMIT_BYTES, Delete, KeyValue, Op, Put
 from quorate.core import DecodeError, TooLarge, pack, unpack
@@ -69,6 +69,17 @@ def parts_in(records: Iterable[KeyValue]) -> dict[bytes, bytes]:
         else:
             raise DecodeError("the state was stored by a later version of Quorate; upgrade this node")
     return parts
+
+
+def runs(records: Sequence[KeyValue], size_bytes: int) -> Iterator[Sequence[KeyValue]]:
+    """Cut the records of a state after about every `size_bytes`. Rows stay with their bucket."""
+    start = run_bytes = 0
+    for at, record in enumerate(records):
+        if run_bytes >= size_bytes and not record.value.startswith(ROW):
+            yield records[start:at]
+            start, run_bytes = at, 0
+        run_bytes += len(record.value)
+    yield records[start:]
 
 
 def rewritten(path: bytes, records: Sequence[KeyValue], changes: Changes) -> list[Op]:

@@ -9,10 +9,12 @@ A change is computed from this node's copy, and its only guard is that the head 
   None is while a member knows only version 1 of `buckets.py`: its `delete` would not notice a late write that brings a bucket back.
 * An owner begins by changing the head, and makes one write at a time. A node's copy has all that node's confirmed writes.
 * After a batch whose outcome is unknown, the head is changed before the copy is read again. The batch cannot take effect any more then.
+
+So a large change can be computed over several turns of the loop. It is still one transaction.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 
@@ -24,10 +26,11 @@ from quorate.registry.records.txn_groups import TxnGroups
 from . import buckets
 from .buckets import APART, BUCKETS, LARGE_BYTES, REPLY, ROW, ROWS_LIMIT, Touched
 from .guarded import Guarded, commit_all
-from .port import KEYS_AT_ONCE, Changes, Fence, StateWrite, stale
+from .port import KEYS_AT_ONCE, PARTS_AT_ONCE, Changes, Fence, StateWrite, stale
 from .records import fence_in
 
 REWRITTEN_BYTES = 1024 * 1024  # by one batch; its further writes are made alone
+SLICE_BYTES = 64 * 1024  # of buckets that are decoded in one turn of the loop
 REMINDERS = (
     b"r"  # begins their owners. They get no rows, because an old node would silently deliver none of them
 )
@@ -56,7 +59,12 @@ class CoordinationStates:
         return fence_in(await self._store.get(_head(owner)))
 
     async def load(self, owner: bytes, key: bytes) -> dict[bytes, bytes]:
-        return buckets.parts_in(await self._store.range(_head(owner) + sized(key)))
+        first, *others = buckets.runs(await self._store.range(_head(owner) + sized(key)), SLICE_BYTES)
+        parts = buckets.parts_in(first)
+        for records in others:
+            await asyncio.sleep(0)
+            parts |= buckets.parts_in(records)
+        return parts
 
     async def key_pages(self, owner: bytes) -> AsyncIterator[Sequence[bytes]]:
         """See `CheckedStore.key_pages`."""
@@ -110,24 +118,30 @@ class CoordinationStates:
             await self._write(owner, key, fence, None)
             return
         state = _head(owner) + sized(key)
-        step = partial(self._next_step, state, changes, rows=not owner.startswith(REMINDERS))
+        plain, replies = await _split(state, changes)
+        step = partial(self._next_step, state, plain, replies, rows=not owner.startswith(REMINDERS))
         try:
             await self._write(owner, key, fence, step)
         except TooLarge:
             if self.readable() < buckets.VERSION or owner.startswith(REMINDERS):
                 raise
             await self._write(
-                owner, key, fence, partial(self._move_replies, list(buckets.by_bucket(state, changes)))
+                owner,
+                key,
+                fence,
+                partial(self._move_replies, list(plain | buckets.by_bucket(state, replies))),
             )
             await self._write(owner, key, fence, partial(step, cleared=True))
         # These may be too many for one transaction. They go last, because a reply that is kept for longer does no harm.
-        async for some in slices(changes.items(), OPS_LIMIT - 1):
+        async for some in slices(replies.items(), OPS_LIMIT - 1):
             if deleted := {
                 part: value for part, value in some if value is None and self._is_apart(state, part)
             }:
                 await self._write(owner, key, fence, partial(self._delete_replies, state, deleted))
 
-    async def _write(self, owner: bytes, key: bytes, fence: Fence, step: Callable[[], Step] | None) -> None:
+    async def _write(
+        self, owner: bytes, key: bytes, fence: Fence, step: Callable[[], Awaitable[Step]] | None
+    ) -> None:
         """Store the fence, and make steps until one is the last. Each is computed from a copy that has the present head."""
         head = _head(owner)
         item = self._store.peek(head).value
@@ -143,7 +157,7 @@ class CoordinationStates:
             if not refused:
                 then.append(Put(head, fence.text().encode()))
                 if step and owner not in self._in_doubt and item == self._store.peek(head).value:
-                    ops, whole = step()
+                    ops, whole = await step()
                     then += ops
             guard = unchanged(head, item.mod_revision if item else 0)
             try:
@@ -179,7 +193,7 @@ class CoordinationStates:
         others = {part: value for part, value in changes.items() if part not in apart}
         return buckets.by_bucket(state, others), list(apart.values())
 
-    def _move_replies(self, paths: list[bytes]) -> Step:
+    async def _move_replies(self, paths: list[bytes]) -> Step:
         """A step that moves replies out of these buckets. Removes those from the list that have none left."""
         while paths:
             if ops := buckets.without_replies(paths[-1], self._store.peek_range(paths[-1]).value):
@@ -187,7 +201,7 @@ class CoordinationStates:
             paths.pop()
         return [], True
 
-    def _delete_replies(self, state: bytes, deleted: Changes) -> Step:
+    async def _delete_replies(self, state: bytes, deleted: Changes) -> Step:
         return self._placed(state, deleted)[1], True
 
     def _changed(self, touched: Touched, *, rows: bool) -> tuple[list[Op], bool]:
@@ -206,17 +220,33 @@ class CoordinationStates:
             ops += by_rows or buckets.rewritten(path, records, own)
         return ops, only_replaces
 
-    def _next_step(self, state: bytes, changes: Changes, *, rows: bool, cleared: bool = False) -> Step:
+    async def _next_step(
+        self, state: bytes, plain: Touched, replies: Changes, *, rows: bool, cleared: bool = False
+    ) -> Step:
         """The operations for these changes, and True. If they may be too many: those that fold a bucket first, and False."""
-        touched, apart = self._placed(state, changes, cleared=cleared)
+        touched, apart = self._placed(state, replies, cleared=cleared)
+        touched = plain | {path: plain.get(path, {}) | own for path, own in touched.items()}
         puts = [op for op in apart if isinstance(op, Put)]
         records = {path: len(self._store.peek_range(path).value) or 1 for path in touched}
         parts = sum(map(len, touched.values()))
         rows = rows and parts <= ROWS_LIMIT
         count = sum(records.values())
         if count + (parts if rows else 0) + len(puts) < OPS_LIMIT or count == len(records):
-            return [*self._changed(touched, rows=rows)[0], *puts], True
+            return [*await self._changed_in_slices(touched, rows=rows), *puts], True
         return self._folded(max(records, key=records.__getitem__)), False
+
+    async def _changed_in_slices(self, touched: Touched, *, rows: bool) -> list[Op]:
+        ops: list[Op] = []
+        parts = size_bytes = 0
+        for path, own in touched.items():
+            if parts >= PARTS_AT_ONCE or size_bytes >= SLICE_BYTES:
+                await asyncio.sleep(0)
+                parts = size_bytes = 0
+            ops += self._changed({path: own}, rows=rows)[0]
+            bucket = self._store.peek(path).value
+            parts += len(own)
+            size_bytes += 0 if bucket is None else len(bucket.value)
+        return ops
 
     def _folded(self, path: bytes) -> list[Op]:
         records = self._store.peek_range(path).value
@@ -272,6 +302,18 @@ class CoordinationStates:
 
     async def close(self) -> None:
         """The store belongs to the node."""
+
+
+async def _split(state: bytes, changes: Changes) -> tuple[Touched, Changes]:
+    """The changes of plain parts by bucket, and those of kept replies, whose place depends on what is stored."""
+    plain: Touched = {}
+    replies: dict[bytes, bytes | None] = {}
+    async for some in slices(changes.items(), PARTS_AT_ONCE):
+        replies |= {part: value for part, value in some if part.startswith(REPLY)}
+        others = {part: value for part, value in some if part not in replies}
+        for path, own in buckets.by_bucket(state, others).items():
+            plain.setdefault(path, {}).update(own)
+    return plain, replies
 
 
 def _head(owner: bytes) -> bytes:

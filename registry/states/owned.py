@@ -336,7 +336,7 @@ class Owned:
             token, parts = await self._load(key)
             if parts and not only_remains(parts):
                 found()
-            await self._save(key, token, deletion(parts, kept))
+            await self._save(key, token, await deletion(parts, kept))
 
         return self.run(attempt)
 

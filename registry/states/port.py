@@ -10,6 +10,7 @@ Changes = Mapping[bytes, bytes | None]
 
 
 KEYS_AT_ONCE = 500  # that a built-in store lists in one request
+PARTS_AT_ONCE = 2000  # in one turn of the loop
 
 
 class Erasure(dict[bytes, bytes | None]):
