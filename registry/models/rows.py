@@ -4,10 +4,13 @@ from bisect import bisect_left, bisect_right, insort
 from collections.abc import Collection, Iterator, Sequence
 from enum import Enum
 from heapq import merge
+from threading import RLock
 from typing import Any, Protocol
 
 from quorate.registry.records.keys import encode_name
 from quorate.registry.transactions.parts import position
+
+RECENT = 250  # rows that a scan reads before it drops those that are not needed
 
 
 def encode_key(key: object) -> bytes:
@@ -35,6 +38,9 @@ class Source(Protocol):
     def admit(self, key: object, encoded: bytes) -> Any:
         """A new key as it will be loaded. Raises `EncodeError` if it has the wrong type."""
 
+    def drop_unneeded(self, touched: dict[bytes, Any], keys: Sequence[bytes]) -> None:
+        """Remove these rows from `touched`, if they are unchanged and the program cannot change them any more."""
+
 
 class _NothingStored:
     def stored(self) -> Sequence[bytes]:
@@ -50,23 +56,49 @@ class _NothingStored:
     def admit(self, key: object, encoded: bytes) -> Any:
         return key
 
+    def drop_unneeded(self, touched: dict[bytes, Any], keys: Sequence[bytes]) -> None:
+        """All rows are needed."""
+
 
 class Rows:
-    """`touched` has the rows that were read or assigned, and `deleted` the stored ones that were removed."""
+    """`touched` has the rows that were read or assigned, and `deleted` the stored ones that were removed.
 
-    __slots__ = ("_added", "_added_order", "_skipped", "_source", "deleted", "touched")
+    A message may share a table with threads. The `lock` keeps a row from being dropped while one of them takes or assigns it.
+    """
 
-    def __init__(self, source: Source | None = None) -> None:
+    __slots__ = (
+        "_added",
+        "_added_order",
+        "_kept",
+        "_lock",
+        "_recent",
+        "_skipped",
+        "_source",
+        "deleted",
+        "touched",
+    )
+
+    def __init__(self, source: Source | None = None, lock: "RLock | None" = None) -> None:
+        self._lock = lock or RLock()
         self._source: Source = source or _NothingStored()
         self.start_from({})
 
     def start_from(self, touched: dict[bytes, Any]) -> None:
         """Drop all changes. These stored rows stay in memory."""
         self.touched = touched
+        self._kept = len(touched)  # see `trim`
+        self._recent: list[bytes] = []
         self.deleted: dict[bytes, None] = {}
         self._added: dict[bytes, Any] = {}  # the keys that are not stored
         self._added_order: list[bytes] | None = None  # from the first iteration on
         self._skipped = [0, 0]  # stored rows at the front and at the back that are known to be deleted
+
+    def trim(self) -> None:
+        """Drop the rows that are not needed. It waits until the rows have doubled, so that kept ones are seldom examined."""
+        with self._lock:
+            if len(self.touched) >= 2 * self._kept:
+                self._source.drop_unneeded(self.touched, list(self.touched))
+                self._kept = len(self.touched)
 
     def count(self) -> int:
         return len(self._source.stored()) + len(self._added) - len(self.deleted)
@@ -76,28 +108,35 @@ class Rows:
 
     def get(self, key: object) -> Any:
         encoded = encode_key(key)
-        if encoded not in self.touched:
-            if not self._has(encoded):
-                raise KeyError(key)
-            self.touched[encoded] = self._source.row(encoded)
-        return self.touched[encoded]
+        with self._lock:
+            if encoded not in self.touched:
+                if not self._has(encoded):
+                    raise KeyError(key)
+                if len(self._recent) >= RECENT:
+                    self._source.drop_unneeded(self.touched, self._recent)
+                    self._recent = []
+                self.touched[encoded] = self._source.row(encoded)
+                self._recent.append(encoded)
+            return self.touched[encoded]
 
     def put(self, key: object, row: object) -> None:
         encoded = encode_key(key)
-        if encoded in self.deleted:
-            del self.deleted[encoded]
-            self._skipped = [0, 0]
-        elif not self._has(encoded):
-            self._added[encoded] = self._source.admit(key, encoded)
-            if self._added_order is not None:
-                insort(self._added_order, encoded, key=position)
-        self.touched[encoded] = row
+        with self._lock:
+            if encoded in self.deleted:
+                del self.deleted[encoded]
+                self._skipped = [0, 0]
+            elif not self._has(encoded):
+                self._added[encoded] = self._source.admit(key, encoded)
+                if self._added_order is not None:
+                    insort(self._added_order, encoded, key=position)
+            self.touched[encoded] = row
 
     def delete(self, key: object) -> None:
         encoded = encode_key(key)
         if not self._has(encoded):
             raise KeyError(key)
-        self.touched.pop(encoded, None)
+        with self._lock:
+            self.touched.pop(encoded, None)
         if encoded not in self._added:
             self.deleted[encoded] = None
             return

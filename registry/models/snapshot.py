@@ -128,17 +128,23 @@ class Snapshot:
                 one.update(values)
         self.take()  # a set may now have another order
 
-    def is_held(self, also_in: Container[int]) -> bool:
+    def is_held(self, also_in: Container[int], also_value: int = 0) -> bool:
         """Whether the program refers to a part of the value, and so can still change it.
 
-        The library's only references must be this snapshot, and one more for each object whose id is `also_in`.
+        The library's only references must be this snapshot, one for each object whose id is `also_in`, and `also_value` to the value.
         """
         objects = self.objects()
         for index in range(len(objects)):
             # One of the lists, `objects`, and the argument; then `value`, or else the parent and `_members`.
-            own = 3 + (1 if objects[index] is self.value else 2) + (id(objects[index]) in also_in)
+            own = (
+                3 + (1 + also_value if objects[index] is self.value else 2) + (id(objects[index]) in also_in)
+            )
             if sys.getrefcount(objects[index]) > own:
                 return True
+        for record in chain(self.records, self.slotted):
+            for name in ("__dict__", "__pydantic_extra__"):  # as `vars` and `model_extra` return them
+                if getattr(record, name, None) is not None and sys.getrefcount(getattr(record, name)) > 2:
+                    return True
         return False
 
     def _groups(self) -> list[Any]:

@@ -9,9 +9,11 @@ It only reads the parts. Its caller applies what `changes` returns, or calls `fo
   Where that is impossible, a change through such a reference fails its message.
 """
 
+import sys
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from threading import RLock
 from typing import Any, NamedTuple
 
 from quorate.core import Codec, DecodeError, QuorateError
@@ -71,6 +73,7 @@ class ModelState:
         self._schema = schema
         self._parts = parts
         self._warn = warn
+        self._lock = RLock()  # see `Rows`
         self._layout = Layout(codec, schema.types.enums)
         self._unknown = UnknownFields(schema.types, codec, warn)
         self._objections = Objections(self._unknown)
@@ -89,6 +92,20 @@ class ModelState:
         if not self._current:
             self._load()
         return self._instance
+
+    def is_held(self) -> bool:
+        """Whether the program refers to the instance or to one of its tables."""
+        # The library's references are the argument and this object; for a table, also the instance.
+        return sys.getrefcount(self._instance) > 2 or any(
+            sys.getrefcount(one.table) > 3 for one in self._tables.values()
+        )
+
+    def refresh(self) -> None:
+        """Bring an unchanged instance up to date with the parts. Raises what `instance` raises."""
+        with self._lock:
+            self._current = False
+            self._release()
+            self._load()
 
     def replace(self, new: object) -> None:
         """Give the instance the fields of another one."""
@@ -123,13 +140,14 @@ class ModelState:
             if not self.changed():
                 return {}
             self._load()
-        try:
-            if self._outdated:
-                self._check_outdated()
-            changes = self._commit()
-        except Unstorable as error:
-            raise error.at(STATE) from error.__cause__
-        self._release()
+        with self._lock:
+            try:
+                if self._outdated:
+                    self._check_outdated()
+                changes = self._commit()
+            except Unstorable as error:
+                raise error.at(STATE) from error.__cause__
+            self._release()
         return changes
 
     def forget(self) -> None:
@@ -137,17 +155,18 @@ class ModelState:
         self._current = False
         if self._instance is None:
             return
-        for snapshot in (*(one for _, one in self._outdated), *self._snapshots()):
-            snapshot.restore()
-        for field in self._fields.values():
-            field.draft = None
-        values = {name: field.snapshot.value for name, field in self._fields.items()}
-        reset(
-            self._instance,
-            self._schema.shape,
-            values | {name: one.table for name, one in self._tables.items()},
-        )
-        self._release()
+        with self._lock:
+            for snapshot in (*(one for _, one in self._outdated), *self._snapshots()):
+                snapshot.restore()
+            for field in self._fields.values():
+                field.draft = None
+            values = {name: field.snapshot.value for name, field in self._fields.items()}
+            reset(
+                self._instance,
+                self._schema.shape,
+                values | {name: one.table for name, one in self._tables.items()},
+            )
+            self._release()
 
     # Loading
 
@@ -186,7 +205,7 @@ class ModelState:
                 self._unknown,
                 self._objections.to_stored,
             )
-            self._tables[name] = _TableField(Table(rows := Rows(source)), rows, source)
+            self._tables[name] = _TableField(Table(rows := Rows(source, self._lock)), rows, source)
             if self._instance is not None:
                 assign(self._instance, self._schema.shape, name, self._tables[name].table)
         _, rows, source = self._tables[name]
@@ -273,20 +292,31 @@ class ModelState:
         rows = [row.snapshot for one in self._tables.values() for row in one.source.known.values()]
         return [field.snapshot for field in self._fields.values()] + rows
 
+    def _matches(self, snapshot: Snapshot, value: object) -> bool:
+        """`forget` cannot restore the inside of an opaque object. That is no change, because the next load replaces the object."""
+        return snapshot.matches(value) if self._current else value is snapshot.value and snapshot.is_intact()
+
     def _field_differs(self, name: str, value: object) -> bool:
         field = self._fields[name]
-        return not field.snapshot.matches(value) and field.encoded != self._encode(
+        return not self._matches(field.snapshot, value) and field.encoded != self._encode(
             name, field, value, self._plain(value)
         )
 
     def _rows_differ(self, table: _TableField) -> bool:
-        for key, value in table.rows.touched.items():
-            row = table.source.known.get(key)
-            if (row is None or not row.snapshot.matches(value)) and self._layout.encode(
-                self._plain(value), STATE
-            ) != table.source.stored().get(key):
-                return True
-        return bool(table.rows.deleted)
+        _, rows, source = table
+        if not rows.touched:
+            return bool(rows.deleted)
+        with self._lock:
+            rows.trim()
+            source.count_step()
+            for key, value in rows.touched.items():
+                if (row := source.known.get(key)) is not None and self._matches(row.snapshot, value):
+                    continue
+                # For a reader, the parts may be newer than the row.
+                stored = source.stored().get(key) if row is None else row.stored
+                if self._layout.encode(self._plain(value), STATE) != stored:
+                    return True
+        return bool(rows.deleted)
 
     def _check_outdated(self) -> None:
         for path, snapshot in self._outdated:

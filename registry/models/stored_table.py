@@ -1,6 +1,6 @@
 """Connects a `Table` field with the parts of its state: it loads rows, and knows which of them may have changed.
 
-A row stays in memory until its message ends, or for as long as the program refers to it. So a kept row can still be changed.
+A row stays in memory while it has unsaved changes, or the program refers to it. So a kept row can still be changed.
 """
 
 from collections.abc import Mapping, Sequence
@@ -21,6 +21,8 @@ from .unknown import UnknownFields
 from .unstorable import Unstorable
 from .validator import unreadable
 
+MANY_ROWS, MANY_STEPS = 200, 50  # so many rows that stay for so many comparisons get a warning
+
 
 @dataclass(slots=True)
 class Row:
@@ -29,6 +31,7 @@ class Row:
     snapshot: Snapshot
     stored: bytes
     supplied: bool = False  # a default factory has added to it, so it has to be saved
+    steps: int = 0  # the comparisons that it has stayed for
 
 
 class StoredTable:
@@ -101,11 +104,40 @@ class StoredTable:
             raise unreadable(self.path_of(encoded) + getattr(error, "path", ""), error) from error.__cause__
         return value
 
+    def drop_unneeded(self, touched: dict[bytes, Any], keys: Sequence[bytes]) -> None:
+        """See `Source`. A row with unknown fields stays, so that the commit can warn if a copy replaces it."""
+        for key in keys:
+            if (row := self.known.get(key)) is None or row.supplied or key not in touched:
+                continue
+            snapshot = row.snapshot
+            # References come first, because a thread may change a row and let go of it between the two checks.
+            if (
+                not snapshot.is_held(self._unknown.by_id, also_value=1)
+                and snapshot.matches(touched[key])
+                and not any(names for _, names in snapshot.census)
+            ):
+                del self.known[key], touched[key]
+
+    def count_step(self) -> None:
+        """Note that the rows in memory will be compared again. A loop that keeps many takes quadratic time."""
+        if len(self.known) < MANY_ROWS:
+            return
+        for row in self.known.values():
+            row.steps += 1
+        if sum(row.steps >= MANY_STEPS for row in self.known.values()) >= MANY_ROWS:
+            self._unknown.warn_once(
+                self.path,
+                f"keeps many rows in use: {len(self.known):,} rows of {self.path} are compared again at each call, yield and "
+                "transaction, which is slow. Keep their keys instead, as in `for key in list(table)` or `sorted(table, key=...)`, "
+                "and read each row when it is needed. In a loop of calls, `await quorate.commit()` releases the rows that were read",
+            )
+
     def keep_held(self) -> dict[bytes, Any]:
         """Drop the rows that the program has no reference to, and return the others."""
         self.known = {
             key: row for key, row in self.known.items() if row.snapshot.is_held(self._unknown.by_id)
         }
+        self.count_step()
         return {key: row.snapshot.value for key, row in self.known.items()}
 
     def _loaded_key(self, encoded: bytes, overrule: Overrule | None = None) -> Any:

@@ -2,20 +2,23 @@
 
 The transaction that has the turn gets the object's own instance. Each other task gets one for itself, which shows what is
 committed. Python cannot forbid a change of that one, so it is compared later: when the task has suspended, at its next
-transaction, reply or `yield`, at its end, and at growing intervals.
+transaction, reply or `yield`, at its end, and at growing intervals. If the task keeps its instance or a table, each commit
+brings that up to date. Otherwise its next `self.state` does.
 """
 
 from asyncio import Task, current_task
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass
+from threading import get_ident
 from typing import Any, TypeVar, get_args, get_origin
 
-from quorate.core import CallerError, Timer
+from quorate.core import CallerError, Timer, slices
 from quorate.registry.models.copies import detached
 from quorate.registry.models.schema import Schema
 from quorate.registry.models.state import ModelState
-from quorate.registry.models.upgrades import plain_state, upgraded_parts
+from quorate.registry.models.upgrades import AT_ONCE, plain_state, upgraded_parts
 from quorate.registry.transactions.journal import Host, Journal
 from quorate.registry.transactions.parts import Changes
 from quorate.registry.transactions.transaction_machine import Transaction
@@ -26,14 +29,19 @@ from .stored_state import StoredState
 LOOK_S = 60.0  # at most, between two comparisons of a reader's instance
 OUTSIDE = (
     "has changed its state outside a transaction, so that change is dropped. In run, jobs, tasks and @reentrant methods, read "
-    "and change self.state inside `async with quorate.transaction():`. A value that was read before the block is a copy"
+    "and change self.state inside `async with quorate.transaction():`. A value that was read before the block is a copy. "
+    "A thread or a callback must not change the state after its message has ended"
+)
+IN_THREAD = (
+    "cannot use self.state in this thread, because the thread belongs to no open transaction. Read the values first, and pass "
+    "them to the thread. Or await asyncio.to_thread(...) in a method that is not @reentrant, or inside "
+    "`async with quorate.transaction():`"
 )
 
 
 @dataclass(slots=True, eq=False)
 class _Reader:
     state: ModelState
-    commits: int  # that its instance shows
     offended: bool = False  # it has made a change, and has not got its error yet
     timer: Timer | None = None
     delay_s: float = LOOK_S  # of that timer
@@ -57,14 +65,15 @@ class ModelView:
     __slots__ = (
         "_clock",
         "_codec",
-        "_commits",
+        "_collected",
         "_committed",
-        "_exposed",
+        "_fresh",
         "_host",
         "_machine",
         "_own",
         "_readers",
         "_schema",
+        "_thread",
         "_upgrading",
     )
 
@@ -74,9 +83,11 @@ class ModelView:
         self._machine, self._committed = journal.machine, journal.committed
         self._own = ModelState(schema, journal.parts, journal.codec, journal.host.warn)
         self._readers: dict[Task[Any] | None, _Reader] = {}
-        self._commits = 0
-        self._exposed = False  # code that ran beside the last transaction may have kept a part of `_own`
+        self._fresh: dict[_Reader, None] = {}  # the readers that show the last commit
+        self._collected = False  # the next commit may change what readers see
+        self._thread = get_ident()
         self._upgrading = False
+        journal.on_commit = self._refresh_readers
 
     async def start(self, journal: Journal, upgrade: Callable[[object], Awaitable[object]] | None) -> None:
         """Upgrade and validate the state, in the transaction of `take_over`. Raises `DecodeError`."""
@@ -85,39 +96,54 @@ class ModelView:
         if upgrade is not None:
             self._upgrading = True
             data = await upgrade(await plain_state(self._schema, journal.parts, self._codec))
-            self._upgrading = False
             if not isinstance(data, dict):
                 raise TypeError(
                     f"upgrade of {self._host} must change old.state, or return a dict, not a {type(data).__name__}"
                 )
-            for part, value in (await upgraded_parts(self._schema, journal.parts, self._codec, data)).items():
-                journal.change(part, value)
+            changes = await upgraded_parts(self._schema, journal.parts, self._codec, data)
+            async for some in slices(changes.items(), AT_ONCE):
+                for part, value in some:
+                    journal.change(part, value)
+            self._upgrading, self._collected = False, True
         self._own.instance()
         journal.collect(one)  # a default such as uuid4() has to be the same for all readers
         one.edits = 0  # none is the program's, so `take_over` may make calls
 
     def instance(self, *, writes: bool) -> Any:
-        """Raises `RuntimeError` if the running task has changed what it may only read."""
+        """Raises `RuntimeError` if the running task has changed what it may only read, and in a thread that may not write."""
         if self._upgrading:
             raise RuntimeError(
                 f"{self._host} has no self.state in upgrade yet; change the plain data in old.state"
             )
         if writes:
             return self._own.instance()
+        if get_ident() != self._thread:
+            raise RuntimeError(f"{self._host} {IN_THREAD}")
         task = current_task()
         if (reader := self._readers.get(task)) is None:
             state = ModelState(self._schema, self._committed, self._codec, self._host.warn)
-            reader = self._readers[task] = _Reader(state, self._commits)
-        if reader.offended or reader.commits != self._commits:
+            reader = self._readers[task] = _Reader(state)
+        if reader.offended or reader not in self._fresh:
             reader.require_unchanged(self._host)
             reader.state.forget()
-            reader.commits = self._commits
+            self._fresh[reader] = None
         if reader.delay_s:
             self._look_in(0.0, task)
         return reader.state.instance()
 
     def replace(self, new: object) -> None:
         self._own.replace(new)
+
+    def _refresh_readers(self, one: Transaction) -> None:
+        if not (self._collected and self._has_turn(one)):
+            return
+        readers, self._fresh, self._collected = self._fresh, {}, False
+        for reader in readers:
+            if reader.state.is_held():
+                with suppress(Exception):  # of a validator; the reader's next `self.state` raises it
+                    reader.compare(self._host)
+                    reader.state.refresh()
+                    self._fresh[reader] = None
 
     def _look_in(self, delay_s: float, task: "Task[Any] | None") -> None:
         reader = self._readers[task]
@@ -138,6 +164,7 @@ class ModelView:
             self._look_in(min(2 * reader.delay_s + 1, LOOK_S), task)
             return
         del self._readers[task]
+        self._fresh.pop(reader, None)
         if task is not None:
             task.remove_done_callback(self._look)
         if reader.timer is not None:
@@ -149,17 +176,18 @@ class ModelView:
     # `View`
 
     def began(self) -> None:
-        if self._exposed and self._own.changed():
+        if self._own.changed():
             self._own.forget()
             self._host.warn(OUTSIDE)
 
     def changes(self, one: Transaction | None) -> Changes:
         if self._has_turn(one):
-            self._commits += 1
-            return self._own.changes()
+            if changes := self._own.changes():
+                self._collected = True
+            return changes
         if (reader := self._readers.get(current_task())) is not None:
             reader.require_unchanged(self._host)
-        if self._exposed and not self._machine.turns and self._own.changed():
+        if not self._machine.turns and self._own.changed():
             self._own.forget()
             raise RuntimeError(f"{self._host} {OUTSIDE}")
         return {}
@@ -172,8 +200,7 @@ class ModelView:
             self._own.forget()
 
     def ended(self, one: Transaction) -> None:
-        if self._has_turn(one):
-            self._exposed = self._host.has_background()
+        """A later change through a kept reference is noticed by `began`."""
 
     def writing(self) -> None:
         """All changes were collected before."""

@@ -55,10 +55,6 @@ class Host(Protocol):
         """Tells the search for deadlocks that a block waits for its turn."""
         ...
 
-    def has_background(self) -> bool:
-        """Whether any of its code runs beside its messages."""
-        ...
-
     def warn(self, text: str) -> None: ...
 
     def refused(self, error: Exception) -> None:
@@ -111,6 +107,7 @@ class Journal:
         "host",
         "key",
         "machine",
+        "on_commit",
         "owned",
         "parts",
         "retired",
@@ -131,6 +128,7 @@ class Journal:
         self.parts = Parts()
         self.machine = TransactionMachine(self.parts, isolated=typed)
         self.view: View
+        self.on_commit: Callable[[Transaction], None] | None = None  # called when `committed` has its changes
         self.closed = False
         self.retired: ClaimLost | None = None  # nothing is saved any more
         self.saved_at: float | None = None
@@ -302,6 +300,14 @@ class Journal:
             self._next_write.set()
             self._next_write = None
         self._carry_out(write)
+        if self.on_commit is not None:
+            self.on_commit(one)
+
+    def settle(self, one: Transaction) -> None:
+        """Commit what was collected, and leave it to a later write."""
+        self.machine.settle(one)
+        if self.on_commit is not None:
+            self.on_commit(one)
 
     def _write_all(self, one: Transaction) -> None:
         if not self.typed:
@@ -343,7 +349,7 @@ class Journal:
             self.save_later()
             raise
         finally:
-            self.machine.settle(one)
+            self.settle(one)
             self.end(one)
         self._write_all(self.machine.background)
         self.closed = True

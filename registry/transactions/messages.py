@@ -255,7 +255,7 @@ class StreamCommits:
         if journal.typed:
             await prepare(journal, one)
         changed = one in machine.unsaved
-        machine.settle(one)
+        journal.settle(one)
         if machine.life is not Life.LIVING:
             await journal.require_kept(one)
         if self._life and parts.get(LIFE) is None and self._has_content():
