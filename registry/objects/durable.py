@@ -481,9 +481,6 @@ class _Process:
             if not waits:
                 del kernel.turn_waits[self.pid.serial]
 
-    def has_background(self) -> bool:
-        return bool(self._cell.need_control().dependents or self._cell.reentrant_calls())
-
     def refused(self, error: Exception) -> None:
         """The process crashes, before its next message at the latest."""
 
