@@ -126,7 +126,7 @@ def reading(page: str, folder: Path) -> Iterator[Reader]:
             reader = Reader(page, folder, shell)
             yield reader
             assert reader.left == []
-            assert "Traceback" not in reader.read("terminal")
+            assert "Traceback" not in reader.read("terminal"), reader.read("terminal")
         finally:
             with suppress(ProcessLookupError):
                 os.killpg(shell.pid, signal.SIGKILL)

@@ -8,6 +8,7 @@ from pathlib import Path
 from queue import Queue
 from threading import Thread
 
+import psutil
 import pytest
 
 from tests.quorate.test_examples import free_base_port
@@ -66,6 +67,7 @@ def test_the_example_of_the_readme_survives_the_kill_of_each_owner(tmp_path: Pat
         reader.wait(lambda: set(owners(reader.read("app.log"))) == {"loop", "cron"})
         reader.type("kill -9")
         dead = reader.read("killed").strip()
+        reader.wait(lambda: not psutil.pid_exists(int(dead)))  # a call to a dying owner raises `NodeDown`
         reader.look(
             "tail",
             lambda out: (

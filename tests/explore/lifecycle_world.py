@@ -31,6 +31,7 @@ from quorate.registry.shards.lifecycle import OVER, Stage
 from quorate.registry.shards.on_demand import OnDemand
 from quorate.registry.shards.policy import ON_DEMAND, SOLO
 from quorate.registry.shards.shard import SAVED, Keys, Policy, Shard
+from quorate.registry.shards.sleepers import Sleepers
 
 from .world import State, Step, World
 
@@ -213,6 +214,10 @@ class Idle(OnDemand):
 
     def __init__(self, shard: Shard) -> None:
         self.shard = shard
+
+    @property
+    def _sleepers(self) -> Sleepers:
+        return Sleepers(self.shard.site)  # the object has no outbox, so they stay empty
 
 
 class Home(Shard):

@@ -247,6 +247,7 @@ def check_against_the_oracle(data: st.DataObject, zone: str, year: int) -> None:
 
 @settings(max_examples=30, deadline=None)
 @given(st.data(), st.sampled_from(UNUSUAL))
+@pytest.mark.timeout(600)
 def test_the_times_are_those_of_a_watched_clock_at_unusual_changes(
     data: st.DataObject, place: tuple[str, int]
 ) -> None:

@@ -27,8 +27,8 @@ PUT = rpc.PutRequest(key=b"test/k")
 
 
 @asynccontextmanager
-async def connected(address):
-    connection = Connection(address, RealClock(), 10.0)
+async def connected(address, clock=None):
+    connection = Connection(address, clock or RealClock(), 10.0)
     try:
         yield connection
     finally:
@@ -142,7 +142,18 @@ def test_after_a_learner_the_next_member_is_asked_and_nothing_is_in_doubt(learne
     run(main())
 
 
-def test_a_member_that_is_down_or_has_no_leader_has_certainly_not_written(tmp_path):
+def test_a_member_that_is_down_or_has_no_leader_has_certainly_not_written(tmp_path, monkeypatch):
+    class Stepping(RealClock):
+        """Time passes only between attempts. A deadline during an attempt would rightly leave the outcome unknown."""
+
+        now = 0.0
+
+        def monotonic(self):
+            return self.now
+
+    async def pause(clock, _):
+        clock.now += 10
+
     async def main():
         async with Members(tmp_path, 2) as members:
             address = EtcdAddress.parse(members.address)
@@ -150,8 +161,9 @@ def test_a_member_that_is_down_or_has_no_leader_has_certainly_not_written(tmp_pa
                 await ask(connection, "Put", PUT)
             await members.kill(1)
             await refused_by(replace(address, members=address.members[:1]), "no leader")
-            async with connected(address) as connection:
+            monkeypatch.setattr("quorate.consensus.engines.etcd.connection.sleep", pause)
+            async with connected(address, Stepping()) as connection:
                 with pytest.raises(NoQuorum):
-                    await ask(connection, "Put", PUT, within_s=1)
+                    await connection.write(lambda channel: rpc.KVStub(channel).Put, PUT, 40)
 
     run(main())
