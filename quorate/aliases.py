@@ -67,6 +67,7 @@ def install_in_registry(registry: Any) -> None:
     events = "want_changed partitioned_changed place_changed owner_changed failure_changed members_changed"
     parts = registry.singletons.parts.Parts
     _behind(registry.Singletons, "_parts", parts, f"message_arrived host_down not_sent node_up {events}")
+    _install_states(registry)
 
 
 def install_in_harness(harness: Any) -> None:
@@ -182,6 +183,41 @@ def _install_helpers() -> None:
     _exported("quorate.core", "stop_process", _stop_process, "Node.exit")
     _takes_node("start_held", lambda started: started)
     _takes_node("start_proxy", lambda proxy: proxy.pid)
+
+
+def _install_states(registry: Any) -> None:
+    """`Table(state, name)` and `StoredState(owned, key, ...)`. Outside a `Durable`, such a state is only in memory."""
+    table, module = registry.Table, registry.objects.stored_state
+    journal_kind, init = registry.transactions.journal.Journal, registry.StoredState.__init__
+
+    def new_table(kind: type, /, *args: Any, **kwargs: Any) -> Any:
+        if kind is table and len(args) + len(kwargs) == 2:
+            _warn("Table(state, name)", "state[name]")
+            kind = module.TableView
+        return object.__new__(kind)
+
+    def parts_of_state(
+        owned: Any,
+        key: bytes,
+        codec: core.Codec,
+        clock: core.Clock,
+        alive: Function,
+        on_refusal: Function = lambda _: None,
+        on_lost_change: Function = lambda _: None,
+    ) -> tuple[Any, Any]:
+        host = SimpleNamespace(alive=alive, refused=on_refusal, warn=on_lost_change)
+        journal = journal_kind(owned, key, codec, clock, host, typed=False)
+        journal.view = module.PlainView(codec, host)
+        return journal, journal.view
+
+    def init_state(self: Any, /, *args: Any, **kwargs: Any) -> None:
+        if len(args) + len(kwargs) > 2:
+            _warn("StoredState(owned, ...)", "the state of a running Durable")
+            args, kwargs = parts_of_state(*args, **kwargs), {}
+        init(self, *args, **kwargs)
+
+    _set(table, "__new__", staticmethod(new_table))
+    _set(registry.StoredState, "__init__", init_state)
 
 
 def _install_stores() -> None:

@@ -1,7 +1,7 @@
 """`Table`: the part of a model that may grow without limit."""
 
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping
-from typing import TYPE_CHECKING, Any, get_args
+from typing import TYPE_CHECKING, Any, NoReturn, get_args
 
 from .rows import Rows
 
@@ -82,6 +82,17 @@ class Table(MutableMapping[K, V]):
     def clear(self) -> None:
         """Remove all rows, without reading them."""
         self.__rows.clear()
+
+    if (
+        not TYPE_CHECKING
+    ):  # a type checker keeps the overloads of a mapping, and refuses the methods of a list
+        get, setdefault = MutableMapping.get, MutableMapping.setdefault
+
+        def append(self, other: object = None) -> NoReturn:
+            """Raises `TypeError`, because each row needs a key."""
+            raise TypeError("a Table is not a list: give each row a key, as in table[key] = row")
+
+        extend = append
 
     @classmethod
     def __get_pydantic_core_schema__(cls, source: Any, handler: Any) -> Any:

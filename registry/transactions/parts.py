@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import datetime
 from types import MappingProxyType
 from typing import Any, Protocol
-from uuid import UUID
 
+from quorate.core.runtime.real import UUID
 from quorate.registry.records.keys import decode_name, encode_name
 from quorate.registry.states.buckets import REPLY
 

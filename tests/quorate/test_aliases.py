@@ -161,6 +161,18 @@ def test_arguments_are_taken_in_the_order_of_either_release():
     assert jepsen_like.RunSpec(*spec, 2).members == 2
 
 
+def test_a_state_and_its_tables_are_made_with_their_old_arguments():
+    clock = SimpleNamespace(call_later=lambda *_: object())
+    with deprecated("running Durable", "state[name]"):
+        state = quorate.StoredState(None, b"", core.Codec(), clock, alive=lambda: True)
+        jobs, again = quorate.Table(state, b"jobs"), quorate.Table(state=state, name=b"jobs")
+    jobs[1] = "one"
+    assert dict(again) == dict(state["jobs"]) == dict(quorate.Table({1: "one"})) == {1: "one"}
+    assert quorate.Table.get(jobs, 1) == quorate.Table.setdefault(jobs, 1, "other") == "one"
+    with pytest.raises(TypeError, match="give each row a key"):
+        quorate.Table().append("one")
+
+
 def test_a_node_has_its_old_methods():
     async def double(args):
         return 2 * args
