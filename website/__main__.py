@@ -23,7 +23,8 @@ DOCS, HERE, BUILD = ROOT / "docs", ROOT / "website", ROOT / "build"
 STAGED, SITE = BUILD / "docs", BUILD / "site"
 
 CODE_OR_LINK = re.compile(
-    r"^```.*?^```|\[(?P<text>[^\]]*)\]\((?P<path>[\w./-]+)(?P<anchor>#[\w-]+)?\)", re.MULTILINE | re.DOTALL
+    r"^```.*?^```|\[(?P<text>(?:[^\[\]]|\[[^\[\]]*\])*)\]\((?P<path>[\w./-]+)(?P<anchor>#[\w-]+)?\)",
+    re.MULTILINE | re.DOTALL,
 )
 TEST = re.compile(r"`(test_\w+)`")
 NOT_SEARCHED = "---\nsearch:\n  exclude: true\n---\n\n"
