@@ -1,10 +1,15 @@
-"""States in one SQLite file, for a single node, or for nodes on the same machine. SQLite does not work on a network share."""
+"""States in one SQLite file, for a single node, or for nodes on the same machine. SQLite does not work on a network share.
 
+Concurrent reads share a transaction, and concurrent claims share a commit.
+"""
+
+import asyncio
 import logging
 import sqlite3
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Coroutine, Sequence
+from contextvars import Context
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from quorate.consensus.engines.sql.port import DatabaseProblem
 from quorate.consensus.engines.sql.sqlite_connection import MEMORY, SqliteConnection, Work
@@ -12,10 +17,14 @@ from quorate.consensus.engines.sql.sqlite_place import warn_of_reloader, why_not
 
 from .checked import LOWEST, CheckedStore, must_exist
 from .port import KEYS_AT_ONCE, Changes, Fence, StateWrite, stale
+from .shared import Shared
 
 log = logging.getLogger("quorate.registry")
 
 T = TypeVar("T")
+State = tuple[Fence | None, dict[bytes, bytes]]
+
+READS_AT_ONCE, CLAIMS_AT_ONCE = 16, 120
 
 TABLES = "SELECT name FROM sqlite_master WHERE name IN ('quorate_fences', 'quorate_parts')"
 SCHEMA = """
@@ -63,9 +72,12 @@ class SqliteStates(CheckedStore):
         self.where = f"sqlite://{self._path}"
         self._file = SqliteConnection(self._path, synced=True, set_up=self._set_up)
         self._used = False
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._states = Shared(self._start, self._read_all, READS_AT_ONCE)
+        self._claims = Shared(self._start, self._claim_all, CLAIMS_AT_ONCE)
 
     async def fence(self, owner: bytes) -> Fence | None:
-        return await self._run(lambda database: _fence_of(database, owner))
+        return (await self._states.ask((owner, None)))[0]
 
     async def fences(self) -> dict[bytes, Fence]:
         query = "SELECT owner, fence FROM quorate_fences"
@@ -73,13 +85,8 @@ class SqliteStates(CheckedStore):
             lambda database: {owner: Fence.parse(text) for owner, text in database.execute(query)}
         )
 
-    async def read(self, owner: bytes, key: bytes) -> tuple[Fence | None, dict[bytes, bytes]]:
-        def read(database: sqlite3.Connection) -> tuple[Fence | None, dict[bytes, bytes]]:
-            database.execute("BEGIN")
-            query = "SELECT part, value FROM quorate_parts WHERE owner = ? AND key = ?"
-            return _fence_of(database, owner), dict(database.execute(query, (owner, key)))
-
-        return await self._run(read)
+    async def read(self, owner: bytes, key: bytes) -> State:
+        return await self._states.ask((owner, key))
 
     async def key_pages(self, owner: bytes) -> AsyncIterator[Sequence[bytes]]:
         query = "SELECT DISTINCT key FROM quorate_parts WHERE owner = ? AND key > ? ORDER BY key LIMIT ?"
@@ -95,7 +102,10 @@ class SqliteStates(CheckedStore):
 
     async def write(self, owner: bytes, key: bytes, fence: Fence, changes: Changes, since: Fence) -> None:
         write = StateWrite(owner, fence, since, {key: changes})
-        if not all(await self._store([write], adds=not must_exist(changes, since))):
+        adds = not must_exist(changes, since)
+        if adds and await self._claims.ask(write):
+            return
+        if not all(await self._store([write], adds=adds)):
             raise stale(self, fence)
 
     async def save_all(self, writes: Sequence[StateWrite]) -> Sequence[bool]:
@@ -106,7 +116,38 @@ class SqliteStates(CheckedStore):
             raise stale(self, fence)
 
     async def close(self) -> None:
+        self._states.close()
+        self._claims.close()
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
         await self._file.close()
+
+    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+        self._tasks.add(task := asyncio.create_task(work, name="quorate sqlite", context=Context()))
+        task.add_done_callback(self._tasks.discard)
+
+    async def _read_all(self, asked: Sequence[tuple[bytes, bytes | None]]) -> list[State]:
+        """Without a key, only the fence is read."""
+
+        def read(database: sqlite3.Connection) -> list[State]:
+            database.execute("BEGIN")
+            query = "SELECT part, value FROM quorate_parts WHERE owner = ? AND key = ?"
+            return [
+                (
+                    _fence_of(database, owner),
+                    {} if key is None else dict(database.execute(query, (owner, key))),
+                )
+                for owner, key in asked
+            ]
+
+        return await self._run(read)
+
+    async def _claim_all(self, claims: Sequence[StateWrite]) -> list[bool]:
+        """A statement can have only one write of each owner."""
+        chosen = {claim.owner: claim for claim in claims}
+        stored = dict(zip(chosen, await self._store([*chosen.values()], adds=True), strict=True))
+        return [chosen[claim.owner] is claim and stored[claim.owner] for claim in claims]
 
     async def _store(
         self, writes: Sequence[StateWrite], *, adds: bool = False, clears: bool = False
