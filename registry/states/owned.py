@@ -310,6 +310,18 @@ class Owned:
         self._marking = False
         self._error: Exception | None = None  # of the last attempt
 
+    @property
+    def at_rest(self) -> bool:
+        """Whether no operation is under way, and no state store was accepted after the claim."""
+        return not self._queue and (self._confirmed is None or not self._is_accepted_after(self._confirmed))
+
+    def last_mark(self) -> list[Op]:
+        """For the end of the ownership: what records its last change, unless the coordination store has that."""
+        item = self._stores.store.peek(IN_USE + self.name).value
+        if item is None or not self._recent or (mark := self._recent[-1][0].text().encode()) == item.value:
+            return []
+        return [Put(item.key, mark)]
+
     # States
 
     def load(self, key: bytes) -> Pending[tuple[Loaded, dict[bytes, bytes]]]:
