@@ -86,6 +86,14 @@ class Lineage:
             await self._store.txn([], [Delete(IS_COPY)])
         return True
 
+    async def entered(self) -> int | None:
+        """The number of the tenant for which `enter` would have nothing to do now, if there is one."""
+        async with self._lock:
+            era, last, marked = self._present_era(), await self._look(), self._marked
+        if last is None or not last.ownership == era == self._era or self._store.peek(IS_COPY).value:
+            return None
+        return marked[0].era if marked is not None and marked[1] == self._records else None
+
     async def knows_log(self, tenant: Fence) -> bool:
         """Whether this log has used the state store, or its original."""
         async with self._lock:

@@ -36,6 +36,7 @@ from quorate.registry.records.keys import IN_USE, STORED
 
 from .challenge import Challenge
 from .checked import LOWEST, Adapted, CheckedStore
+from .concurrency import both
 from .hinted_classes import HintedClasses
 from .lineage import Lineage
 from .port import Fence
@@ -81,6 +82,7 @@ class Tenancy:
         self._unchecked: bytes | None = None  # the owner of a check that has not ended, or has raised
         self._refused: bytes | None = None  # the owner of the last check, if that was a refusal
         self._taken: Fence | None = None  # the record that this node has written
+        self._admitted: tuple[int, ...] = ()  # the tenant, if the last check found it to be this cluster
         self._beats = count(1, 2)
 
     def open(self) -> None:
@@ -106,6 +108,16 @@ class Tenancy:
                 self._verdict = (self._begun, refusal)
             if self._verdict[1]:
                 raise StateUnavailable(self._verdict[1])
+
+    async def fence_of(self, owner: bytes) -> Fence | None:
+        """`require`, and read the owner's fence. While the tenant stays the same, the two share a round trip."""
+        if before := self._admitted:
+            _, last = await both(self.require(owner), self.database.fence(owner))
+            if self._admitted == before:
+                return last
+        else:
+            await self.require(owner)
+        return await self.database.fence(owner)
 
     def standing_refusal(self) -> str:
         """Why the last check refused this node, unless its cluster has become the tenant since; or ""."""
@@ -195,9 +207,16 @@ class Tenancy:
 
     async def _check(self, owner: bytes) -> str:
         """Returns why this cluster may not use the database, or ""."""
-        own, last = await self._cluster_id(), await self.database.fence(TENANT)
+        own = await self._cluster_id()
+        if self._lineage is None or not self._admitted:
+            last, entered = await self.database.fence(TENANT), None
+        else:
+            last, entered = await both(self.database.fence(TENANT), self._lineage.entered())
         if last is not None and last.ownership == own:
-            return await self._refusal_of_copy(last)
+            refusal = await (self.setting.refusal() if entered == last.era else self._refusal_of_copy(last))
+            self._admitted = () if refusal else last[:2]
+            return refusal
+        self._admitted = ()
         if await self._may_follow(last, owner):
             if refusal := await self.setting.refusal() or await self._refusal_of_empty():
                 return refusal
