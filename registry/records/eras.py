@@ -1,7 +1,7 @@
 """Tells when the store may have lost its latest records, as a database can in a failover."""
 
 from quorate.consensus import Store
-from quorate.consensus.engines.sql.store import SqlStore
+from quorate.consensus.capabilities import capabilities_of
 
 KEPT_ERAS = 32
 
@@ -10,13 +10,13 @@ class SeenEras:
     """The last eras in which a node has run. They are all of one database, because a copy begins with an era of its own."""
 
     def __init__(self, store: Store) -> None:
-        self._store = store
+        self._present = capabilities_of(store).era
         self._seen: tuple[int, ...] = ()
 
     def __call__(self) -> tuple[int, ...]:
         """The present one is last. Call this at least once in each session."""
-        if isinstance(self._store, SqlStore) and self._store.era not in (0, *self._seen):
-            self._seen = (*self._seen, self._store.era)[-KEPT_ERAS:]
+        if (era := self._present()) not in (0, *self._seen):
+            self._seen = (*self._seen, era)[-KEPT_ERAS:]
         return self._seen
 
 
@@ -29,7 +29,7 @@ class Eras:
 
     def changed(self) -> bool:
         """Whether this node has a session again, on another server than at the last call."""
-        if not isinstance(self._store, SqlStore) or not self._store.session.valid():
+        if not self._store.session.valid():
             return False
-        before, self._era = self._era, self._store.era
+        before, self._era = self._era, capabilities_of(self._store).era()
         return before not in (0, self._era)

@@ -22,9 +22,9 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import NamedTuple
 
-from quorate.consensus import Delete, NoQuorum, Put
+from quorate.consensus import Delete, NoQuorum, Put, Store
+from quorate.consensus.capabilities import capabilities_of
 from quorate.consensus.engines.sql.port import Identifiable
-from quorate.consensus.engines.sql.store import SqlStore
 from quorate.core import Clock, sleep, timeout
 from quorate.hashing import hash64
 from quorate.registry.errors import StaleFence
@@ -52,9 +52,10 @@ class Records(NamedTuple):
 class Lineage:
     """For one node of the tenant. `where` is the address of `database`, or "". Methods raise what the stores raise."""
 
-    def __init__(self, database: CheckedStore, where: str, store: SqlStore, clock: Clock) -> None:
+    def __init__(self, database: CheckedStore, where: str, store: Store, clock: Clock) -> None:
         self._database, self._store, self._clock = database, store, clock
         self._where = where
+        self._able = capabilities_of(store)
         self._lock = asyncio.Lock()
         self._era = 0  # in which this node was last let in
         self._records: Records | None = None
@@ -139,7 +140,7 @@ class Lineage:
     async def _own_records(self) -> Records:
         if self._records is None:
             states = await _names(self._database, self._where)
-            log = await _names(self._store.database, self._store.database.where)
+            log = await _names(self._able.database, getattr(self._able.database, "where", ""))
             both = [BOTH_AT + one + other for one in states for other in log]
             self._records = Records(both, [LOG_AT + one for one in log], [STATES_AT + one for one in states])
         return self._records
@@ -180,9 +181,9 @@ class Lineage:
 
     def _present_era(self, expected: int = 0) -> int:
         """Only a valid session shows that this log has no later era."""
-        if not self._store.session.valid() or expected not in (0, self._store.era):
+        if not self._store.session.valid() or expected not in (0, self._able.era()):
             raise NoQuorum("this node has no session")
-        return self._store.era
+        return self._able.era()
 
 
 def _mark_of(tenant: Fence) -> Fence:

@@ -26,9 +26,8 @@ from heapq import nlargest
 from itertools import count, islice
 from typing import Any
 
-from quorate.consensus import KeyValue, MemoryStore, NoQuorum, Put, Store, absent
-from quorate.consensus.engines.client.store_client import StoreClient
-from quorate.consensus.engines.sql.store import SqlStore
+from quorate.consensus import KeyValue, NoQuorum, Put, Store, absent
+from quorate.consensus.capabilities import capabilities_of
 from quorate.core import Clock, sleep, slices, timeout
 from quorate.hashing import hash64
 from quorate.registry.errors import StaleFence, StateUnavailable
@@ -68,14 +67,15 @@ class Tenancy:
         place: Place,
     ) -> None:
         self.setting = StatesSetting(store, place, self)
-        self._lineage = Lineage(database, place.where, store, clock) if isinstance(store, SqlStore) else None
+        able = capabilities_of(store)
+        self._lineage = None if able.database is None else Lineage(database, place.where, store, clock)
         self._challenge = Challenge(database, store, clock)
         self.database = database
         self.hinted = HintedClasses(database, store)
         self._store = store
         self._clock = clock
         self._task = task
-        self._lasting = not isinstance(store, MemoryStore)
+        self._lasting = able.lasting
         self._lock = asyncio.Lock()
         self._begun = 0  # checks
         self._verdict = (0, "")  # the number of the last check that has ended, and its refusal
@@ -303,8 +303,8 @@ class Tenancy:
     async def _cluster_id(self) -> int:
         """A cluster with a log has an id, and gets a new one when it is restored. Others keep one in their store."""
         store = self._store
-        if isinstance(store, StoreClient):
-            found = store.cluster_id
+        if (cluster_id := capabilities_of(store).cluster_id) is not None:
+            found = cluster_id()
             if not found:
                 raise NoQuorum("this node has not joined its cluster yet")
         else:

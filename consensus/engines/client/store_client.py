@@ -13,8 +13,9 @@ import asyncio
 import logging
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
-from functools import partial
+from functools import cached_property, partial
 
+from quorate.consensus.capabilities import Capabilities
 from quorate.consensus.errors import OutcomeUnknown, Overloaded, StoreError, StoreStopped, cause_of
 from quorate.consensus.session_keeper import Holder, SessionKeeper
 from quorate.consensus.state import commands
@@ -262,6 +263,10 @@ class StoreClient(ABC):
     def cluster_id(self) -> bytes:
         """The id of the cluster; b"" while it is not known."""
         return self._cluster_id()
+
+    @cached_property
+    def capabilities(self) -> Capabilities:
+        return Capabilities(cluster_id=self._cluster_id)
 
     @property
     def timing(self) -> Timing:

@@ -25,6 +25,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextvars import Context
 
+from quorate.consensus.capabilities import Capabilities
 from quorate.consensus.errors import NoQuorum, OutcomeUnknown, StoreStopped
 from quorate.consensus.session_keeper import Holder, SessionKeeper
 from quorate.consensus.state.commands import Request, encode, pack_txn, require_once
@@ -70,6 +71,8 @@ class MemoryStore:
 
     Create it on a running loop. `holder` is the name of the node, `creation` the number of its start.
     """
+
+    capabilities = Capabilities(lasting=False)
 
     def __init__(
         self,

@@ -9,9 +9,11 @@ import logging
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
+from functools import cached_property
 from itertools import count
 from math import inf
 
+from quorate.consensus.capabilities import Capabilities
 from quorate.consensus.engines.client.leader_client import Reply
 from quorate.consensus.engines.client.protocol import (
     ID_BYTES,
@@ -102,6 +104,15 @@ class SqlStore(StoreClient):
         self._tasks.start(self._keep_in_step())
         self._tasks.start(self._keep_signing())
         self._tick()
+
+    @cached_property
+    def capabilities(self) -> Capabilities:
+        return Capabilities(
+            cluster_id=self._cluster_id,
+            era=lambda: self.era,
+            link_patience_s=self._timing.busy_ttl_s,
+            database=self.database,
+        )
 
     @property
     def era(self) -> int:
