@@ -29,7 +29,7 @@ from contextlib import suppress
 from typing import Any, Protocol
 
 from quorate.consensus import Delete, OutcomeUnknown, StoreError, unchanged
-from quorate.consensus.engines.sql.store import SqlStore
+from quorate.consensus.capabilities import capabilities_of
 from quorate.core import (
     DecodeError,
     EncodeError,
@@ -463,7 +463,7 @@ class ShardOwner:
         site, lowlevel = self._site, self._site.node.lowlevel
         if (
             target is None
-            or not isinstance(site.store, SqlStore)
+            or capabilities_of(site.store).link_patience_s is None
             or site.transport.linked(target)
             or lowlevel.link_forbidden(target.node)
         ):
@@ -475,10 +475,9 @@ class ShardOwner:
 
     def _goes_by_store(self, target: Pid) -> bool:
         site, unreached = self._site, self._unreached
-        if unreached is not None and unreached[0] == target and isinstance(site.store, SqlStore):
-            return (
-                not site.transport.linked(target) and site.now() - unreached[1] > site.store.timing.busy_ttl_s
-            )
+        patience_s = capabilities_of(site.store).link_patience_s
+        if unreached is not None and unreached[0] == target and patience_s is not None:
+            return not site.transport.linked(target) and site.now() - unreached[1] > patience_s
         return site.transport.never_links(target.node)
 
     def _stays(self, why: str, level: int) -> None:
