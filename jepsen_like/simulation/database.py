@@ -18,9 +18,11 @@ from dataclasses import dataclass, field
 from typing import Any, Generic, Literal, Self, TypeVar
 
 from quorate.consensus.engines.sql.port import DatabaseProblem, Identity, Row, SnapshotId, View
+from quorate.consensus.engines.sql.state_tables import StateTables
 from quorate.consensus.store import SessionInfo
 from quorate.core import Clock, Entropy
 
+from .state_tables import SimStates
 from .tables import Tables
 
 T = TypeVar("T")
@@ -28,7 +30,7 @@ T = TypeVar("T")
 TroubleKind = Literal["refusing", "silent", "slow", "lost-reply", "late", "read-only", "full"]
 
 WHERE = "postgresql://database/sim"
-READS = frozenset({"read", "get_part"})
+READS = frozenset({"read", "get_part", "load"})
 
 
 @dataclass(slots=True, eq=False)
@@ -239,6 +241,7 @@ class SimLog:
 
     def __init__(self, server: DatabaseServer, node: str, clock: Clock) -> None:
         self.node = node
+        self.state_tables = StateTables()
         self._server = server
         self._clock = clock
         self._changed: Callable[[], None] | None = None
@@ -252,7 +255,16 @@ class SimLog:
         return self.node
 
     async def open(self, proposed: Identity | None) -> Identity:
-        return await self._ask("open", lambda tables: tables.open(proposed))
+        wanted = bool(self.state_tables.script)
+        found = await self._ask("open", lambda tables: tables.open(proposed, state_tables=wanted))
+        self.state_tables.opened(
+            WHERE, has_column=self._server.tables.has_state_tables, is_founder=found == proposed
+        )
+        return found
+
+    def tables_for_states(self) -> SimStates:
+        self.state_tables.make_with("simulated")
+        return SimStates(self._ask)
 
     async def attend(self, holder: str, creation: int, changed: Callable[[], None]) -> None:
         self._changed = changed

@@ -1,6 +1,6 @@
 """The tables of the simulated database. Each statement of `LogDatabase` is a method, and every change can be undone."""
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from typing import Any, NamedTuple
 
 from quorate.consensus.engines.sql.port import (
@@ -15,6 +15,7 @@ from quorate.consensus.engines.sql.port import (
     View,
 )
 from quorate.core import Clock
+from quorate.registry.states.port import Fence, StateWrite
 
 
 class Head(NamedTuple):
@@ -44,6 +45,9 @@ class Tables:
         self.log: dict[int, Row] = {}
         self.signs: dict[int, int] = {}
         self.parts: dict[tuple[int, int, int], bytes] = {}  # by row, token and part
+        self.has_state_tables = False  # since the founding
+        self.fences: dict[bytes, Fence] = {}
+        self.states: dict[bytes, dict[bytes, dict[bytes, bytes]]] = {}  # by owner, key and part
         self.read_rows = READ_ROWS
         self.trim_rows = TRIM_ROWS
         self._commits: list[_Commit] = []
@@ -68,8 +72,9 @@ class Tables:
         head = self._founded()
         return (head.era, head.server) == (era, self.server)
 
-    def open(self, proposed: Identity | None) -> Identity:
+    def open(self, proposed: Identity | None, *, state_tables: bool = False) -> Identity:
         if self.head is None and proposed is not None:
+            self.has_state_tables = state_tables
             self.head = Head(proposed, self._clock_us(), self.server, 1, NO_SNAPSHOT)
             self._founded_s = self._clock.monotonic()
             self.log[1] = Row(1, self.head.era, 0, b"")
@@ -139,6 +144,38 @@ class Tables:
             *((self.signs, each, None) for each in self.signs if each <= revision and each not in living),
         )
         return len(rows) == self.trim_rows
+
+    def state(self, owner: bytes, key: bytes) -> dict[bytes, bytes]:
+        return dict(self.states.get(owner, {}).get(key, {}))
+
+    def keys_of(self, owner: bytes) -> list[bytes]:
+        return [key for key, parts in self.states.get(owner, {}).items() if parts]
+
+    def store(self, writes: Sequence[StateWrite], *, adds: bool = False) -> list[bool]:
+        """Returns which writes were stored. With `adds`, they have no changes, and their owners may be new."""
+        if not adds and not self.is_current(self.log[self._founded().last].era):
+            raise DatabaseProblem(
+                "the database takes no states until the sessions of its last server have ended"
+            )
+        stored: list[bool] = []
+        cells: list[tuple[dict[Any, Any], Any, Any]] = []
+        for owner, fence, since, states in writes:
+            last = self.fences.get(owner)
+            stored.append(adds if last is None else since <= last <= fence)
+            if stored[-1]:
+                cells.append((self.fences, owner, fence))
+                for key, changes in states.items():
+                    parts = self.states.setdefault(owner, {}).setdefault(key, {})
+                    cells += [(parts, part, new) for part, new in changes.items() if new != parts.get(part)]
+        self._commit(*cells)
+        return stored
+
+    def erase(self, owner: bytes, fence: Fence) -> bool:
+        if self.fences.get(owner, fence) > fence:
+            return False
+        cells = [(parts, part, None) for parts in self.states.get(owner, {}).values() for part in parts]
+        self._commit((self.fences, owner, fence), *cells)
+        return True
 
     def _commit(self, *cells: tuple[dict[Any, Any], Any, Any], **columns: Any) -> None:
         """Set cells, where None deletes, and columns of the head."""

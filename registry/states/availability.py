@@ -2,6 +2,7 @@
 
 Only probes and refusals of the whole node decide, because the failure of one owner may be its own, such as a locked row.
 The first probe, and each after any failure, also writes. Otherwise a node only reads one record in `IDLE_S`.
+For tables beside the log, the node's session shows that the database works. So they are probed only once an owner's request has failed.
 """
 
 import asyncio
@@ -37,6 +38,9 @@ class Availability:
         self._failures_left = 1  # a database that has never worked gets no patience
         self._why = ""
         self.why_restart = ""  # the problem of the last probe, if only a restart can cure it
+        if tenancy.is_beside_log:
+            self._failures_left = FAILURES
+            self._probed.set()
 
     def why_not(self) -> str:
         """Why the database cannot be used, or ""."""
@@ -55,6 +59,8 @@ class Availability:
         self._doubted.set()
 
     async def run(self) -> None:
+        if self._tenancy.is_beside_log:
+            await self._doubted.wait()
         self.doubt()
         while True:
             write = self._doubted.is_set()

@@ -100,6 +100,12 @@ class Lineage:
         async with self._lock:
             return await self._has_any((await self._own_records()).log, _mark_of(tenant))
 
+    async def is_beside_log(self) -> bool:
+        """Whether the state store is the very database of the log."""
+        async with self._lock:
+            records = await self._own_records()
+        return any(LOG_AT + one.removeprefix(STATES_AT) in records.log for one in records.states)
+
     def forget_names(self) -> None:
         """The next call asks the servers again, which may have restarted."""
         self._records = None

@@ -12,7 +12,7 @@ in memory is a new cluster at each start. So it is the tenant only while it runs
 Earlier versions wrote no record. Their database goes to the lasting cluster whose own records name owners in it, even if a single
 node has come first. A single node cannot prove that, so it reads without a trace, and writes only if nobody else does.
 
-A copy of the tenant's log has its id too. `lineage.py` tells them apart.
+A copy of the tenant's log has its id too. `lineage.py` tells them apart. Tables beside the log are copied with it, and need none of that.
 
 The record decides who may raise fences. The fences alone keep the states right, also if two clusters become tenants at one moment.
 """
@@ -39,8 +39,9 @@ from .concurrency import both
 from .hinted_classes import HintedClasses
 from .lineage import Lineage
 from .port import Fence
-from .records import CLUSTER_ID, Stored, fence_in
+from .records import CLUSTER_ID, SETTING, Stored, fence_in
 from .setting import AT_ONCE, Place, StatesSetting
+from .tables import TABLES, names_tables
 
 log = logging.getLogger("quorate.registry")
 
@@ -68,7 +69,9 @@ class Tenancy:
     ) -> None:
         self.setting = StatesSetting(store, place, self)
         able = capabilities_of(store)
-        self._lineage = None if able.database is None else Lineage(database, place.where, store, clock)
+        self.is_beside_log = place.where == TABLES  # so the two lose writes only together
+        apart = able.database is not None and not self.is_beside_log
+        self._lineage = Lineage(database, place.where, store, clock) if apart else None
         self._challenge = Challenge(database, store, clock)
         self.database = database
         self.hinted = HintedClasses(database, store)
@@ -89,7 +92,8 @@ class Tenancy:
         """Record a lasting cluster now, so that the database is protected before its first use."""
         if self._lasting:
             self.database.serve(self._expects_states)
-            self._task(self._record())
+            if not self.is_beside_log:
+                self._task(self._record())
             self._task(self._challenge.keep_responding(self.setting.agrees))
         if self._lineage is not None:
             self._task(self._lineage.keep_beating())
@@ -173,6 +177,8 @@ class Tenancy:
 
     async def is_current(self, held: bool) -> bool:
         """See `Evidence`."""
+        if self._lineage is not None and names_tables(self._store.peek(SETTING).value):
+            return await self._lineage.is_beside_log()  # and not beside the original of a copied log
         if held:
             return await self._challenge.is_met()
         if not await self._lacks_writes():

@@ -27,6 +27,7 @@ from .postgres_line import Connection, Line
 from .postgres_lines import Lines, patiently
 from .postgres_schema import OUTDATED, READERS, WITNESS, creation, find, find_log, identify, quoted, upgrade
 from .postgres_url import read_url
+from .state_tables import COLUMN, StateTables
 
 log = logging.getLogger("quorate.consensus")
 
@@ -51,6 +52,7 @@ class PostgresLog:
 
     def __init__(self, url: str, password: Password | None = None) -> None:
         self.lines = Lines(read_url(url), password)  # the node's states may use them too
+        self.state_tables = StateTables()
         self.cookie_exposure = ""
         self._url = url
         self._url_due = inf
@@ -97,7 +99,13 @@ class PostgresLog:
                 f"these roles can read it: {readers}. Run REVOKE ALL ON {quoted(schema)}.quorate_head FROM each, and from the "
                 "roles that it is a member of"
             )
-        return Identity(head["cluster"], head["cookie"].decode())
+        found = Identity(head["cluster"], head["cookie"].decode())
+        self.state_tables.opened(self.where, has_column=COLUMN in head, is_founder=found == proposed)
+        return found
+
+    async def schema(self) -> str:
+        """The schema that has the store. Raises `DatabaseProblem` if there is none."""
+        return self._schema or await self._find(self._main)
 
     async def identities(self) -> Sequence[str]:
         schema = self._schema or await self._find(self._main)
@@ -190,7 +198,7 @@ class PostgresLog:
                     f"the database {self.where} has no store in the schema {schema}, but {witness} (process {process}). This "
                     "node waits for the restore. To begin with an empty store, stop that process"
                 )
-            script = creation(schema, proposed)
+            script = creation(schema, proposed, self.state_tables.script)
             await line.run(lambda connection: connection.execute(script), writes=True)
         self._schema = schema
         return schema

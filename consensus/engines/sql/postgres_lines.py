@@ -123,7 +123,9 @@ class Lines:
     def lanes(self, connection_limit: int | None) -> tuple[Lane, Lane]:
         """Make the lanes for the reads and the writes of states. Two connections are left for the log, wherever that is."""
         limit = max(CONNECTIONS, connection_limit or 0, self.connector.url.connection_limit or 0)
-        self._for_states = lines = [self._lookout, *(Line(self) for _ in range(limit - 3))]
+        if not self._for_states:  # several state stores share them
+            self._for_states = [self._lookout, *(Line(self) for _ in range(limit - 3))]
+        lines = self._for_states
         return Lane(lines[: len(lines) // 2]), Lane(lines[len(lines) // 2 :])
 
     def take_turns_with(self, states: "Lines") -> None:
@@ -203,7 +205,9 @@ class Lines:
                     self._judge(one, at_work)
             await asyncio.sleep(BETWEEN_LOOKS_S)
         self._abandoned.clear()
-        if not self._for_states and self.main.connected:  # or else that may have to borrow it
+        if (
+            self._used.isdisjoint(self._for_states[1:]) and self.main.connected
+        ):  # or else that may have to borrow it
             self._lookout.drop()
 
     def _judge(self, one: _Abandoned, at_work: dict[str, str] | None) -> None:

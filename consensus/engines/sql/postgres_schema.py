@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from .port import FORMAT, READ_BYTES, READ_ROWS, TRIM_ROWS, Identity
+from .state_tables import COLUMN, NAMES
 
 TRIM_PARTS = 16  # of snapshots, that one call deletes
 LOCK_TIMEOUT = "5s"  # a server does not notice that the client of a waiting statement has left
@@ -36,8 +37,13 @@ DURABLY = """set_config('client_min_messages', 'warning', true),
 
 _CLOCK_US = "(extract(epoch FROM clock_timestamp()) * 1000000)::bigint"
 # A restored table has another oid. A database that was copied from a template has another one itself.
-_SERVER = """concat_ws(' ', (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint,
-        (SELECT oid FROM pg_database WHERE datname = current_database()), 'quorate_head'::regclass::oid)"""
+_SERVER_OF = """concat_ws(' ', (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint,
+        (SELECT oid FROM pg_database WHERE datname = current_database()), {head})"""
+_SERVER = _SERVER_OF.format(head="'quorate_head'::regclass::oid")
+# True once all sessions of earlier servers have ended (`eras.py`). It locks the tables in the order of `_locks`.
+ERA_IS_OPEN = f"""(SELECT era FROM {{schema}}.quorate_log ORDER BY n DESC LIMIT 1) = (
+    SELECT era FROM {{schema}}.quorate_head WHERE one AND server = {_SERVER_OF.format(head="tableoid")}
+)"""
 _CURRENT = f"FROM quorate_head WHERE one AND format = {FORMAT} AND era = _era AND server = {_SERVER}"
 # A plan that was made for a small table must remain good when the table is full of dead rows.
 _PLANS = f"""set_config('search_path', quote_ident(_schema) || ', pg_temp', true),
@@ -275,9 +281,14 @@ SET LOCAL search_path = {quoted(schema)};
 """
 
 
-def creation(schema: str, identity: Identity) -> str:
-    """A script that makes the store unless it exists. It is one message and one transaction."""
+def creation(schema: str, identity: Identity, state_tables: str = "") -> str:
+    """A script that makes the store unless it exists. It is one message and one transaction. See `state_tables.py`."""
     routines = "".join(_ROUTINES)
+    more = f"""
+    IF NOT EXISTS (SELECT FROM pg_tables WHERE schemaname = current_schema() AND tablename IN {NAMES}) THEN
+        EXECUTE convert_from({_literal(state_tables.encode())}, 'UTF8');
+        ALTER TABLE quorate_head ADD {COLUMN} boolean NOT NULL DEFAULT true;
+    END IF;"""
     return f"""SET LOCAL role TO DEFAULT; {entrance(schema)}
 DO $$ BEGIN
     PERFORM FROM pg_tables WHERE schemaname = current_schema() AND tablename = 'quorate_head';
@@ -287,7 +298,7 @@ DO $$ BEGIN
     INSERT INTO quorate_head VALUES (
         true, {FORMAT}, {_literal(identity.cluster)}, {_literal(identity.cookie.encode())}, {_CLOCK_US}, {_SERVER}, 0, 0, 0
     );
-    INSERT INTO quorate_log SELECT 1, era, 0, '' FROM quorate_head;
+    INSERT INTO quorate_log SELECT 1, era, 0, '' FROM quorate_head;{state_tables and more}
 END $$
 """
 

@@ -18,6 +18,7 @@ from .port import FORMAT, READ_BYTES, READ_ROWS, TRIM_ROWS, DatabaseProblem, Ide
 from .sqlite_connection import RESTART, SqliteConnection
 from .sqlite_locks import HAS_LOCKS, NodeLocks, life_of
 from .sqlite_place import warn_of_reloader, why_not_local, why_not_private
+from .state_tables import COLUMN, NAMES, StateTables
 
 TABLES = (
     (
@@ -29,6 +30,8 @@ TABLES = (
     "quorate_snapshots (n INTEGER, token INTEGER, part INTEGER, data BLOB NOT NULL, PRIMARY KEY (n, token, part))",
 )
 EXISTS = "SELECT 1 FROM sqlite_master WHERE name = 'quorate_head'"
+ANY_STATE_TABLE = f"SELECT 1 FROM sqlite_master WHERE name IN {NAMES}"
+HAS_COLUMN = f"SELECT 1 FROM pragma_table_info('quorate_head') WHERE name = '{COLUMN}'"
 CURRENT = "FROM quorate_head WHERE era = ? AND server = ?"
 LAST = "SELECT coalesce(max(n), 0) FROM quorate_log"
 HEAD = f"SELECT cluster, era, server, ({LAST}), snapshot, token, size FROM quorate_head"
@@ -61,12 +64,17 @@ class SqliteLog:
             self._path, synced=True, leased=True, prepare=self._prepare, look=self._look
         )
         self._signs = SqliteConnection(self._path, synced=False, prepare=self._require_file)
+        self.state_tables = StateTables()
         self.cookie_exposure = ""
         self._founds = False
         self._changed: Callable[[], object] | None = None
         self._own = ""
         self._last = 0  # the row that this node has heard of
         self._lives: list[str] = []  # that have a session, the oldest first
+
+    @property
+    def path(self) -> Path:
+        return self._path
 
     async def own_host(self) -> str:
         return "127.0.0.1"
@@ -86,7 +94,9 @@ class SqliteLog:
                     lasting=True,
                 )
             self.cookie_exposure = why_not_private(self._path)
-            return Identity(cluster, cookie)
+            found, has_column = Identity(cluster, cookie), bool(database.execute(HAS_COLUMN).fetchall())
+            self.state_tables.opened(self.where, has_column=has_column, is_founder=found == proposed)
+            return found
 
         self._founds = proposed is not None
         return await self._log.run(work)
@@ -199,6 +209,10 @@ class SqliteLog:
                 "INSERT INTO quorate_head VALUES (?, ?, ?, ?, ?, 0, 0, 0)", [FORMAT, *identity, era, server]
             )
             database.execute(APPEND, [0, b"", era, server])
+            if self.state_tables.script and not database.execute(ANY_STATE_TABLE).fetchall():
+                for statement in self.state_tables.script.split(";"):
+                    database.execute(statement)
+                database.execute(f"ALTER TABLE quorate_head ADD {COLUMN} INTEGER DEFAULT 1")
 
     def _look(self, database: sqlite3.Connection) -> None:
         """Report new rows, lost files, and the death of the node before this one. In that ring, each death is seen."""

@@ -1,0 +1,34 @@
+"""Tables for states that are made with the log, in the transaction that founds its cluster.
+
+So all nodes agree whether the cluster began with them, and only the first node needs the right to create tables. The head of such
+a log has the column `COLUMN`, which earlier releases ignore. The registry says what the tables are.
+"""
+
+import logging
+from dataclasses import dataclass
+
+log = logging.getLogger("quorate.consensus")
+
+COLUMN = "has_state_tables"
+NAMES = "('quorate_fences', 'quorate_parts')"
+
+
+@dataclass(slots=True)
+class StateTables:
+    """A founding runs `script`, unless such tables exist. After `open`, `founded` says whether the cluster's founding has."""
+
+    script: str = ""
+    founded: bool = False
+
+    def make_with(self, script: str) -> None:
+        self.script = script
+
+    def opened(self, where: str, *, has_column: bool, is_founder: bool) -> None:
+        self.founded = has_column
+        if self.script and is_founder and not has_column:
+            log.warning(
+                "the tables quorate_fences and quorate_parts in %s are older than this new cluster, so it leaves them alone, and "
+                "every node keeps all states in memory. Give each cluster a schema or a file of its own. To continue with the "
+                "states in those tables, pass the address as `states` too, and run `quorate accept-states`",
+                where,
+            )

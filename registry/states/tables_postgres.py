@@ -1,0 +1,41 @@
+"""The tables of states in the schema of a PostgreSQL log, with its login and its lines. See `tables.py`."""
+
+from dataclasses import replace
+
+from quorate.consensus.engines.sql.port import DatabaseProblem
+from quorate.consensus.engines.sql.postgres import PostgresLog
+from quorate.consensus.engines.sql.postgres_connector import INCOMPLETE
+from quorate.consensus.engines.sql.postgres_schema import ERA_IS_OPEN, find
+
+from .postgres import PostgresStates
+from .postgres_schema import CREATION
+from .tables import TABLES
+
+
+class PostgresTables(PostgresStates):
+    """If the cluster was founded without the tables, the first write makes them."""
+
+    # After a failover or a restore, an earlier owner may act on writes that were lost, such as a debit whose credit it still sends.
+    condition = ERA_IS_OPEN
+
+    def __init__(self, log: PostgresLog) -> None:
+        super().__init__(log.url, log.lines.connector.password, log)
+        self.where = TABLES
+        self._log = log
+        log.state_tables.make_with(CREATION)
+
+    async def _lacks_expected_tables(self) -> bool:
+        if not self._log.state_tables.founded:
+            path = [await self._log.schema()]
+            if not (await self._reads.run(lambda one: find(one, path, "quorate_fences")))[1]:
+                return True
+        self._has_seen_tables = True
+        return False
+
+    async def _find_tables(self) -> str:
+        schema = await self._log.schema()
+        self._url = replace(self._url, schemas=(schema,))
+        return await super()._find_tables()
+
+    def _incomplete(self) -> DatabaseProblem:
+        return DatabaseProblem(f"the database {self._log.where} {INCOMPLETE}")
