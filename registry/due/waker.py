@@ -105,6 +105,8 @@ class Waker:
         earlier = self._wakes.get(key)
         if earlier is not None and earlier.hint == due:
             earlier.certain = True
+            if self._owned.front is not None and key in self._owned.front.wanted:
+                self._tidy_later()
             return
         if due is not None and self._outdated.get(key) == due:
             del self._outdated[key]
@@ -116,6 +118,19 @@ class Waker:
     def is_due(self, key: bytes) -> bool:
         wake = self._wakes.get(key)
         return wake is not None and wake.left_s(self._clock.wall()) <= 0
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the front was read, and the store has all hints as they should be."""
+        front = self._owned.front
+        return front is not None and not (front.wanted or self._tidies or self._untidy)
+
+    def next_hint(self) -> Hint | None:
+        """The hint that is due first. Call this only while the waker `is_settled`."""
+        assert self._owned.front is not None
+        now = self._clock.wall()
+        hints = map(Hint.decode, self._owned.front.stored.values())
+        return min(hints, key=lambda hint: hint.left_s(now), default=None)
 
     def gone(self, key: bytes) -> None:
         """An object has stopped, and its timers with it."""

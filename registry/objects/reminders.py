@@ -45,7 +45,13 @@ class Reminders:
         self._clock = clock
         self._by_key: dict[bytes, dict[str, Reminder]] = {}
         self._loading: Pending[None] | None = None
+        self._loaded = False
         self._shared: tuple[Steps, Pending[None]] | None = None  # the write that further steps may join
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the coordination store is known to have none."""
+        return not self._by_key and (self._loading is None or self._loaded)
 
     def load(self) -> Pending[None]:
         """Begin to deliver the reminders of earlier owners."""
@@ -149,6 +155,7 @@ class Reminders:
                 ahead = reminder if reminder.is_ahead(now) else ahead
                 if reminder.begun:
                     self.cut_off(reminder, partial(self.deliveries.interrupted, reminder))
+        self._loaded = True
         if ahead is not None:
             self.deliveries.warn_of_clock(ahead)
 
