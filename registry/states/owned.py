@@ -59,6 +59,7 @@ from quorate.registry.records.txn_groups import TxnGroups
 
 from .availability import Availability
 from .checked import Adapted, CheckedStore, checked, save_all_of
+from .concurrency import both
 from .coordination import REMINDERS, CoordinationStates
 from .hints import DUE, FLUSH, FLUSHED, FRONT, Front, Watcher
 from .key_index import KeyIndex, indexed_keys
@@ -506,19 +507,24 @@ class Owned:
         if seen is not None and self._record is not None and seen.mod_revision > self._record.mod_revision:
             self._record, self._confirmed = seen, None  # see `Sweeper.accept_state_store`
         while True:
-            since = self._confirmed or await self._claim()
-            if stores.tenancy is None:
-                parts = await stores.states.load(self.name, key)
-                intact = bool(parts) or await stores.states.fence(self.name) is not None
-            else:
-                last, parts = await stores.tenancy.database.read(self.name, key)
-                # A fence of another ownership has ended the claim too.
-                intact = not self._went_back(last, since) and last is not None and last[:2] == since[:2]
-            if intact:
+            parts = await (self._claim(key) if self._confirmed is None else self._read(key, self._confirmed))
+            if parts is not None:
                 if DUE in parts or (self.front is not None and key in self.front.stored):
                     self._saw(key, parts.get(DUE))
                 return Loaded(self._claims), parts
             self._confirmed = None
+
+    async def _read(self, key: bytes, since: Fence) -> dict[bytes, bytes] | None:
+        """Returns None if the claim has ended whose last write was `since`."""
+        stores = self._stores
+        if stores.tenancy is None:
+            parts = await stores.states.load(self.name, key)
+            intact = bool(parts) or await stores.states.fence(self.name) is not None
+        else:
+            last, parts = await stores.tenancy.database.read(self.name, key)
+            # A fence of another ownership has ended the claim too.
+            intact = not self._went_back(last, since) and last is not None and last[:2] == since[:2]
+        return parts if intact else None
 
     async def _visit(self, database: CheckedStore, key: bytes) -> tuple[Loaded, dict[bytes, bytes]]:
         """Read a state without raising its fence, which would lock out a cluster that still uses it."""
@@ -531,13 +537,10 @@ class Owned:
             await self._write_record(Stored(last.era + 1, database.name, only_read=True))
         return Loaded(0, parts), parts
 
-    async def _claim(self) -> Fence:
-        """Raise the fence in the state store, and return it."""
+    async def _claim(self, key: bytes) -> dict[bytes, bytes] | None:
+        """Raise the fence in the state store, and `_read` a state."""
         states, tenancy = self._stores.states, self._stores.tenancy
-        if tenancy is not None:
-            await tenancy.require(self.name)
-        await self._delete_removed()
-        last, stored = await states.fence(self.name), Stored.decode(self._record)
+        last, stored = await self._last_fence(), Stored.decode(self._record)
         first = not stored.store or stored.only_read
         if not first and (stored.store != states.name or last is None or last.era < stored.era):
             raise StateUnavailable(
@@ -560,12 +563,24 @@ class Owned:
             await self._index.before_claim(last, fence)
         await states.save(self.name, b"", fence, {})
         if first or era > stored.era:
-            await self._write_record(Stored(era, states.name))
+            _, parts = await both(self._write_record(Stored(era, states.name)), self._read(key, fence))
+        else:
+            parts = await self._read(key, fence)
         self._claims, self._confirmed = self._claims + 1, fence
         if self.front is not None:
             self.front = None
             self._watcher().open()
-        return fence
+        return parts
+
+    async def _last_fence(self) -> Fence | None:
+        """The fence in the state store, once this cluster may use that, and nothing is left of a removed singleton."""
+        states, tenancy = self._stores.states, self._stores.tenancy
+        if tenancy is not None:
+            last = await tenancy.fence_of(self.name)
+            if self._record is None or self._in_use is not None:
+                return last
+        await self._delete_removed()
+        return await states.fence(self.name)
 
     def _went_back(self, last: Fence | None, confirmed: Fence) -> bool:
         """Whether a database whose fence is `last` has lost the write `confirmed`. Logs what is known of the loss."""
