@@ -15,8 +15,9 @@ from msgpack import ExtType, packb, unpackb
 
 from quorate.core import Codec, DecodeError, EncodeError, TooLarge
 from quorate.core.values.codec import Code
+from quorate.registry.records.key_order import position
 from quorate.registry.records.keys import decode_name, encode_name
-from quorate.registry.transactions.parts import Changes, Readable, position
+from quorate.registry.transactions.parts import Changes, Readable
 
 from .unstorable import NOT_SAVED, StateEncodeError, StateTooLarge
 

@@ -7,8 +7,8 @@ from heapq import merge
 from threading import RLock
 from typing import Any, Protocol
 
+from quorate.registry.records.key_order import position
 from quorate.registry.records.keys import encode_name
-from quorate.registry.transactions.parts import position
 
 RECENT = 250  # rows that a scan reads before it drops those that are not needed
 
@@ -99,6 +99,12 @@ class Rows:
             if len(self.touched) >= 2 * self._kept:
                 self._source.drop_unneeded(self.touched, list(self.touched))
                 self._kept = len(self.touched)
+
+    def mark_stored(self, encoded: bytes) -> None:
+        """The source gets the change of this row ahead of the others."""
+        self.deleted.pop(encoded, None)
+        self._added.pop(encoded, None)
+        self._added_order, self._skipped = None, [0, 0]
 
     def count(self) -> int:
         return len(self._source.stored()) + len(self._added) - len(self.deleted)

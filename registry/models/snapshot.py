@@ -128,12 +128,18 @@ class Snapshot:
                 one.update(values)
         self.take()  # a set may now have another order
 
-    def is_held(self, also_in: Container[int], also_value: int = 0) -> bool:
+    def is_held(
+        self, also_in: Container[int], also_value: int = 0, apart_from: "Snapshot | None" = None
+    ) -> bool:
         """Whether the program refers to a part of the value, and so can still change it.
 
         The library's only references must be this snapshot, one for each object whose id is `also_in`, and `also_value` to the value.
+        The objects of the snapshot `apart_from` do not count.
         """
         objects = self.objects()
+        if apart_from is not None:
+            ignored = set(map(id, apart_from.objects()))
+            objects = [one for one in objects if id(one) not in ignored]
         for index in range(len(objects)):
             # One of the lists, `objects`, and the argument; then `value`, or else the parent and `_members`.
             own = (

@@ -10,7 +10,7 @@ It only reads the parts. Its caller applies what `changes` returns, or calls `fo
 """
 
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from threading import RLock
@@ -30,12 +30,13 @@ from .schema import Schema
 from .snapshot import Snapshot
 from .stored_table import Row, StoredTable
 from .table import Table
-from .unknown import UnknownFields, only_name
+from .unknown import Census, UnknownFields, census, only_name
 from .unstorable import Unstorable
 from .validator import unreadable
 
 LARGE = 2000  # the `Snapshot.size` from which a field should be a `Table`: some 500 small records
 LARGE_BYTES = 128 * 1024
+MANY_ROWS, ROWS_AT_ONCE = 500, 50  # a commit of more rows than the first takes them in slices of the second
 STATE = "self.state"
 
 
@@ -86,6 +87,9 @@ class ModelState:
         self._consumed: list[str] = []  # those that a validator has removed
         self._outdated: list[tuple[str, Snapshot]] = []  # former values that the program may refer to
         self._large: tuple[str, ...] = ()
+        self._early: Census | None = (
+            None  # if `early_changes` has yielded any: by what they have changed the census
+        )
 
     def instance(self) -> Any:
         """Raises `DecodeError` with the path of what does not validate."""
@@ -150,9 +154,37 @@ class ModelState:
             self._release()
         return changes
 
+    def has_many_rows(self) -> bool:
+        """Whether `changes` would hold up the loop."""
+        count = 0
+        for _, rows, _ in self._tables.values():
+            count += len(rows.touched) + len(rows.deleted)
+        return count > MANY_ROWS
+
+    def early_changes(self) -> Iterator[Changes]:
+        """Some of `changes`, in slices: the rows that the program has let go of. Raises what `changes` raises.
+
+        Apply each slice before other code runs, which may use the state. Call `changes` or `forget` afterwards.
+        """
+        for name, table in list(self._tables.items()):
+            keys = [*table.rows.touched, *table.rows.deleted]
+            for start in range(0, len(keys), ROWS_AT_ONCE):
+                if not self._current or getattr(self._instance, name, None) is not table.table:
+                    break
+                changes: Changes = {}
+                try:
+                    with self._lock:
+                        for key in keys[start : start + ROWS_AT_ONCE]:
+                            if self._accept_early(table, key, changes):
+                                self._release_early(table, key)
+                except Exception:
+                    yield changes  # the program may mend the row, and commit again
+                    raise
+                yield changes
+
     def forget(self) -> None:
         """Undo the changes since the last `changes`. What differs in the parts by then is read again by `instance`."""
-        self._current = False
+        self._current, self._early = False, None
         if self._instance is None:
             return
         with self._lock:
@@ -348,11 +380,12 @@ class ModelState:
                 )
         changes: Changes = {}
         rows = self._changed_rows(values, changes, unchanged) if self._tables else []
-        if names or rows or changes:
+        early = self._early
+        if names or rows or changes or early is not None:
             trip = RoundTrip(unchanged, self._plain)
             fields = self._checked_fields(names, values, trip)
             checked = [(one, key, self._checked_row(one, key, trip)) for one, key in rows] if rows else []
-            before = self._snapshots() if self._unknown.any else None
+            before = census(self._snapshots()) if self._unknown.any else None
             if rows or changes:
                 self._accept_rows(checked, changes)
             for name, snapshot, encoded in fields:
@@ -362,13 +395,54 @@ class ModelState:
                 if name not in self._large and field.is_large():
                     self._warn_of_size(name, field)
             if before is not None:
-                self._unknown.warn_of_dropped(before, self._snapshots())
+                growth = census(self._snapshots())
+                growth.update(early)
+                growth.subtract(before)
+                self._unknown.warn_of_dropped(growth)
         for field, assigned, encoded in drafts:
             field.snapshot.accept(assigned)
             field.store(encoded, changes)
-        if changes and not self._is_complete:
+        if (changes or early is not None) and not self._is_complete:
             self._complete(changes)
+        self._early = None
         return changes
+
+    def _accept_early(self, table: _TableField, key: bytes, changes: Changes) -> bool:
+        """Take the change of a row, unless `forget` may have to restore it for the program. Returns whether it can be released."""
+        (_, rows, source), by_id = table, self._unknown.by_id
+        old, new = source.known.get(key), None
+        if key in rows.touched:
+            if old is not None and old.snapshot.value is rows.touched[key]:
+                if old.snapshot.is_held(by_id, also_value=1):
+                    return False
+                if not old.supplied and old.snapshot.matches(rows.touched[key]):
+                    return True
+            new = self._checked_row(table, key, RoundTrip([], self._plain))
+        elif key not in rows.deleted:
+            return False
+        if old is not None and old.snapshot.is_held(by_id, apart_from=new.snapshot if new else None):
+            return False
+        if (data := new.stored if new else None) != source.stored().get(key):
+            changes[row_part(source.name, key)] = data
+            self._early = self._early or census(())
+            if self._unknown.any:
+                self._early.update(new.snapshot.census if new else ())
+                self._early.subtract(old.snapshot.census if old else ())
+        rows.mark_stored(key)
+        if new is None:
+            source.known.pop(key, None)
+            return False
+        source.known[key], rows.touched[key] = new, new.snapshot.value
+        return True
+
+    def _release_early(self, table: _TableField, key: bytes) -> None:
+        """A row that is held may share an object with another one. Only `_commit` sees both, so it checks the row again."""
+        row = table.source.known[key]
+        # References come first, because a thread may change a row and let go of it between the two checks.
+        if row.snapshot.is_held(self._unknown.by_id, also_value=1) or not row.snapshot.is_intact():
+            row.supplied = True
+        else:
+            del table.source.known[key], table.rows.touched[key]
 
     def _accept_rows(self, checked: list[tuple[_TableField, bytes, Row]], changes: Changes) -> None:
         for one, key, row in checked:

@@ -30,7 +30,7 @@ class Row:
 
     snapshot: Snapshot
     stored: bytes
-    supplied: bool = False  # a default factory has added to it, so it has to be saved
+    supplied: bool = False  # the next commit has to check it, as when a default factory has added to it
     steps: int = 0  # the comparisons that it has stayed for
 
 

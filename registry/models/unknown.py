@@ -21,6 +21,12 @@ from .records import ATOMS, UNKNOWN, Shape, assign, shape_of
 from .snapshot import Snapshot
 from .unstorable import Unstorable
 
+Census = Counter[tuple[type, tuple[str, ...]]]  # see `Snapshot.census`
+
+
+def census(snapshots: Iterable[Snapshot]) -> Census:
+    return Counter(one for snapshot in snapshots for one in snapshot.census)
+
 
 def only_name(found: Sequence[str], default: str) -> str:
     """The one name under which a field was found. Raises `Unstorable` if there are several."""
@@ -71,10 +77,8 @@ class UnknownFields:
             self._warned += (subject,)
             self._warn(text)
 
-    def warn_of_dropped(self, before: list[Snapshot], after: list[Snapshot]) -> None:
+    def warn_of_dropped(self, growth: Census) -> None:
         """Warn if a commit removes an object that has unknown fields, and adds one of its class that has none."""
-        growth = Counter(one for snapshot in after for one in snapshot.census)
-        growth.subtract(one for snapshot in before for one in snapshot.census)
         for (kind, names), count in growth.items():
             if names and count < 0 < growth[kind, ()]:
                 self.warn_once(

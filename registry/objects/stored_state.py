@@ -162,6 +162,9 @@ class PlainView:
         if (copies := self.copies.pop(one, None)) is not None:
             self._report(copies.lost(over=True))
 
+    def early_changes(self, one: Transaction) -> None:
+        """Each change is in the parts already."""
+
     def writing(self) -> None:
         self.replaced.clear()
         if (copies := self.copies.get(None)) is not None:

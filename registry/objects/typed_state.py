@@ -7,7 +7,7 @@ brings that up to date. Otherwise its next `self.state` does.
 """
 
 from asyncio import Task, current_task
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass
@@ -137,6 +137,7 @@ class ModelView:
     def _refresh_readers(self, one: Transaction) -> None:
         if not (self._collected and self._has_turn(one)):
             return
+        self._committed.thaw()
         readers, self._fresh, self._collected = self._fresh, {}, False
         for reader in readers:
             if reader.state.is_held():
@@ -192,6 +193,18 @@ class ModelView:
             raise RuntimeError(f"{self._host} {OUTSIDE}")
         return {}
 
+    def early_changes(self, one: Transaction) -> Iterator[Changes] | None:
+        return self._slices(one) if self._own.has_many_rows() and self._has_turn(one) else None
+
+    def _slices(self, one: Transaction) -> Iterator[Changes]:
+        for changes in self._own.early_changes():
+            if changes:
+                self._committed.freeze()
+                self._collected = True
+            yield changes
+            if not self._has_turn(one):
+                return
+
     def changed(self) -> bool:
         return self._own.changed()
 
@@ -201,6 +214,8 @@ class ModelView:
 
     def ended(self, one: Transaction) -> None:
         """A later change through a kept reference is noticed by `began`."""
+        if self._collected and self._has_turn(one):
+            self._committed.thaw()
 
     def writing(self) -> None:
         """All changes were collected before."""

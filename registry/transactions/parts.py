@@ -8,18 +8,16 @@
 
 from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from datetime import datetime
 from types import MappingProxyType
-from typing import Any, Protocol
+from typing import Protocol
 
-from quorate.core.runtime.real import UUID
-from quorate.registry.records.keys import decode_name, encode_name
+from quorate.registry.records.key_order import is_plain, position, sort, try_position
 from quorate.registry.states.buckets import REPLY
 
-AT_ONCE = 2000  # parts that are handled in one turn of the loop
+AT_ONCE = 500  # parts that are handled in one turn of the loop
 VERSION = b"\0version"
 LIFE = b"\0life"  # the identity of a state, for streams that go on. It lasts until the state is deleted, or saved empty
-SHORT_INTS = 128  # are encoded in one byte
+FEW_ROWS = 250  # whose keys can be decoded in one turn of the loop
 NO_ROWS: Mapping[bytes, bytes] = MappingProxyType({})
 
 Changes = dict[bytes, bytes | None]  # None: the part does not exist
@@ -44,15 +42,29 @@ class Readable(Protocol):
 
 
 class Parts:
-    """See `Readable`. `values` and `tables` are the user's. No table is empty."""
+    """See `Readable`. `values` and `tables` are the user's. No table is empty.
 
-    __slots__ = ("_orders", "own_tables", "tables", "values")
+    An iteration cannot await, and decoding keys takes far longer than sorting them. So until a large table is first iterated, each
+    new key that needs it is decoded immediately.
+    """
+
+    __slots__ = ("_orders", "_positions", "own_tables", "tables", "values")
 
     def __init__(self) -> None:
         self.values: dict[bytes, bytes] = {}
         self.tables: dict[bytes, dict[bytes, bytes]] = {}
         self.own_tables: dict[bytes, dict[bytes, bytes]] = {}
         self._orders: dict[bytes, list[bytes]] = {}  # of the tables that were iterated
+        self._positions: dict[bytes, dict[bytes, bytes]] = {}  # of the other large ones; see `sort`
+
+    def copy(self) -> "Parts":
+        new = Parts()
+        new.values.update(self.values)
+        new.tables.update((name, rows.copy()) for name, rows in self.tables.items())
+        new.own_tables.update((name, rows.copy()) for name, rows in self.own_tables.items())
+        new._orders.update((name, order.copy()) for name, order in self._orders.items())
+        new._positions.update((name, known.copy()) for name, known in self._positions.items())
+        return new
 
     def get(self, part: bytes) -> bytes | None:
         if 0 not in part:
@@ -65,7 +77,8 @@ class Parts:
 
     def in_order(self, name: bytes) -> Sequence[bytes]:
         if name not in self._orders and (rows := self.rows(name)):
-            self._orders[name] = _sorted(name, rows)
+            known = self._positions.pop(name, None)
+            self._orders[name] = sorted(rows, key=_order_of(name)) if known is None else sort(rows, known)
         return self._orders.get(name, ())
 
     def names(self) -> list[bytes]:
@@ -107,19 +120,37 @@ class Parts:
         if not rows:
             del tables[name]
             self._orders.pop(name, None)
-        elif (order := self._orders.get(name)) is not None and (before is None) != (data is None):
-            _reorder(order, name, key, added=before is None)
+            if name in self._positions:
+                del self._positions[name]
+        elif (before is None) != (data is None):
+            if name in self._orders:
+                _reorder(self._orders[name], name, key, added=before is None)
+            elif name in self._positions:
+                if data is None:
+                    self._positions[name].pop(key, None)
+                elif not is_plain(key):
+                    self._positions[name][key] = try_position(key)
+            elif part[0] and before is None and len(rows) > FEW_ROWS:
+                self._positions[name] = {one: try_position(one) for one in rows if not is_plain(one)}
         return before
 
 
 class EarlierParts:
     """Parts as they were before some changes. `before()` returns what the changed ones were. See `Readable`."""
 
-    __slots__ = ("_before", "_parts")
+    __slots__ = ("_before", "_live", "_parts")
 
     def __init__(self, parts: Parts, before: Callable[[], Changes]) -> None:
-        self._parts = parts
-        self._before = before
+        self._parts, self._before = self._live = parts, before
+
+    def freeze(self) -> None:
+        """Read from a copy until `thaw`. Each read pays for all changes, so call this before making many."""
+        if self._parts is self._live[0]:
+            before = self._before().copy()
+            self._parts, self._before = self._parts.copy(), lambda: before
+
+    def thaw(self) -> None:
+        self._parts, self._before = self._live
 
     def get(self, part: bytes) -> bytes | None:
         before = self._before()
@@ -175,44 +206,8 @@ def table_and_key(row: bytes) -> tuple[bytes, bytes]:
     return row[:end], row[end + 1 :]
 
 
-def position(encoded: bytes) -> tuple[Any, ...]:
-    """What sorts the encoded keys of a user's table."""
-    return *_rank(decode_name(encoded)), encoded
-
-
-def _rank(key: object) -> tuple[Any, ...]:
-    if isinstance(key, int | float):
-        return 0, key
-    if isinstance(key, str):
-        return 1, key
-    if isinstance(key, tuple):
-        return 2, tuple(map(_rank, key))
-    if isinstance(key, datetime):
-        return 4, key.utcoffset() is None, key
-    return 3, key if isinstance(key, bytes) else encode_name(key)
-
-
-def _order_of(name: bytes) -> Callable[[bytes], Any]:
+def _order_of(name: bytes) -> Callable[[bytes], bytes]:
     return position if name and name[0] else bytes
-
-
-def _sorted(name: bytes, rows: Mapping[bytes, bytes]) -> list[bytes]:
-    """An iteration cannot await, and decoding the keys takes far longer than sorting them. So that is avoided where possible."""
-    order = sorted(rows)
-    if _order_of(name) is position and (len(order) <= SHORT_INTS or not _bytes_decide(order)):
-        order.sort(key=position)
-    return order
-
-
-def _bytes_decide(order: list[bytes]) -> bool:
-    """Whether these keys, sorted as bytes, are all strings, all UUIDs or all natural numbers. Each kind sorts as its encoding does.
-
-    An encoding begins with its type, so both ends tell. Only between the short integers and the longer ones are there other types.
-    """
-    keys = [decode_name(key) for key in (*order[: SHORT_INTS + 1], order[-1])]
-    return set(map(type, keys)) in ({str}, {UUID}) or all(
-        type(key) is int and 0 <= key < 2**63 for key in keys
-    )
 
 
 def _reorder(order: list[bytes], name: bytes, key: bytes, *, added: bool) -> None:
