@@ -3,8 +3,8 @@
 Methods that take no transaction act on that of the running code. Tasks that a message starts share its transaction while it lasts.
 """
 
-from asyncio import Event, Future, current_task, get_running_loop
-from collections.abc import Awaitable, Callable, Generator, Mapping
+from asyncio import Event, Future, current_task, get_running_loop, sleep
+from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import Context, ContextVar
 from functools import partial
@@ -76,6 +76,10 @@ class View(Protocol):
 
     def changes(self, one: Transaction | None) -> Changes:
         """What the running code has changed in place since the last call. Raises if that cannot be stored, or is not allowed."""
+        ...
+
+    def early_changes(self, one: Transaction) -> Iterator[Changes] | None:
+        """If `changes` would hold up the loop, slices to apply before it. Nothing happens until they are iterated."""
         ...
 
     def changed(self) -> bool:
@@ -264,7 +268,18 @@ class Journal:
 
     def collect(self, one: Transaction) -> None:
         """Take in what it has changed in place. Raises what `View.changes` raises."""
-        changes = self.view.changes(one)
+        if changes := self.view.changes(one):
+            self._apply(one, changes)
+
+    async def collect_in_slices(self, one: Transaction) -> None:
+        """Like `collect`. Only its own task pauses, because the transaction might end while another one does."""
+        if (early := self.view.early_changes(one)) is not None and one.task is current_task():
+            for changes in early:
+                self._apply(one, changes)
+                await sleep(0)
+        self.collect(one)
+
+    def _apply(self, one: Transaction, changes: Changes) -> None:
         for part, data in changes.items():
             self.machine.change(one, part, data)
         if changes and self.closed:

@@ -103,7 +103,11 @@ def handle_plainly(
     one, machine = journal.begin(EXCLUSIVE), journal.machine
     try:
         result = call_method(method, server, args, kwargs)
-        if type(result) is CoroutineType or one.retires:
+        if (
+            type(result) is CoroutineType
+            or one.retires
+            or (journal.typed and journal.view.early_changes(one))
+        ):
             one.phase = STALLED
             return handle(journal, partial(_rest, journal, result), told, begun=one)
         result = journal.view.detached(result)
@@ -143,7 +147,7 @@ async def invoke(
         except Exit:
             journal.collect(one)
             raise
-        journal.collect(one)
+        await journal.collect_in_slices(one)
     except BaseException as error:
         if not isinstance(error, Exit):
             journal.view.detached(error)
@@ -170,7 +174,7 @@ def detached_arguments(
 
 async def prepare(journal: Journal, one: Transaction) -> None:
     """Do all that can still fail a transaction of a class with a model. Its commit has to follow without an `await`."""
-    journal.collect(one)
+    await journal.collect_in_slices(one)
     if one.retires:
         one.retires = False
         await journal.host.retire()

@@ -42,6 +42,7 @@ class Work:
     """What a transaction has done since its last commit."""
 
     before: Changes = field(default_factory=dict)  # what its parts were
+    after: Changes = field(default_factory=dict)  # what the same parts are now, whoever has changed them last
     names: set[bytes] = field(default_factory=set)  # of their values and tables
     effects: list[Effect] = field(default_factory=list)
     undos: list[Effect] = field(default_factory=list)
@@ -162,9 +163,11 @@ class TransactionMachine:
                 theirs.users[one] = None
                 if part in theirs.before:
                     self.work_of(one).users[other], other.undoable = None, False
+                    theirs.after[part] = data
         if before != data:
             work = self.unsaved.get(one) or self.unsaved.setdefault(one, Work())
             work.before.setdefault(part, before)
+            work.after[part] = data
             if name:
                 work.names.add(name)
                 one.edits += 1
@@ -175,7 +178,8 @@ class TransactionMachine:
         self._apart[part] = data
         self.first.pop(part, None)
         for work in self.unsaved.values():
-            work.before.pop(part, None)
+            if part in work.before:
+                del work.before[part], work.after[part]
 
     def change_with_next(self, part: bytes, data: bytes) -> None:
         """Make a change when a part of the user is next stored, so that a read stores nothing. `VERSION` goes with any part."""
@@ -205,10 +209,11 @@ class TransactionMachine:
         later = self.work_of(self.background)
         later.effects += work.effects
         if self.isolated:
-            self._apart.update({part: self.parts.get(part) for part in work.before})
+            self._apart |= work.after
         else:
             for part, before in work.before.items():
                 later.before.setdefault(part, before)
+            later.after |= work.after
             later.names |= work.names
             later.users |= work.users | {one: None}
             for used in self.unsaved.values():
@@ -233,8 +238,7 @@ class TransactionMachine:
         for each in saved:
             work = self.unsaved.pop(each)
             each.edits, each.undoable = 0, not work.before and each.undoable
-            for part in work.before:
-                changes[part] = parts.get(part)
+            changes |= work.after
             if self._drops and each not in self._retirers:
                 self._doubtful += tuple(work.effects)
             else:
@@ -256,12 +260,11 @@ class TransactionMachine:
     def _mark(self, changes: Changes) -> None:
         """Add the marks that wait for a change. A state that was emptied loses its own, so that nothing is left of it."""
         parts, marks = self.parts, Changes()
-        stored = [part for part, data in changes.items() if data is not None] if self.first else []
         for mark in list(self.first):
-            if any(part[0] or mark == VERSION for part in stored):
+            if any(part[0] or mark == VERSION for part, data in changes.items() if data is not None):
                 marks[mark] = self.first.pop(mark)
         for part, data in marks.items():
-            parts.set(part, data)
+            self._set(part, data)
         if not parts.has_content() and not self.unsaved:
             if parts.set(LIFE, None) is not None:
                 marks[LIFE] = None
@@ -269,9 +272,15 @@ class TransactionMachine:
                 self.first[VERSION], marks[VERSION] = version, None
         changes.update(marks)
 
+    def _set(self, part: bytes, data: bytes | None) -> None:
+        self.parts.set(part, data)
+        for work in self.unsaved.values():
+            if part in work.after:
+                work.after[part] = data
+
     def savepoint(self, one: Transaction) -> Savepoint:
         work = self.work_of(one)
-        values = {part: self.parts.get(part) for part in work.before}
+        values = work.after.copy()
         return Savepoint(work, values, len(work.effects), len(work.undos), one.edits, one.retires)
 
     def undo(self, one: Transaction, since: Savepoint | None = None) -> list[Effect]:
@@ -280,7 +289,8 @@ class TransactionMachine:
         if since is None or since.work is not work:
             since = Savepoint(self.unsaved.pop(one), {})
         for part in list(work.before):
-            self.parts.set(part, since.values[part] if part in since.values else work.before.pop(part))
+            self._set(part, since.values[part] if part in since.values else work.before.pop(part))
+        work.after = {part: work.after[part] for part in work.before}
         undos = work.undos[since.undos :]
         del work.effects[since.effects :], work.undos[since.undos :]
         one.edits, one.retires = since.edits, since.retires
