@@ -5,6 +5,7 @@ is gone. So while the ownership lasts, a read never meets a write in doubt.
 
 The first attempt at a save is part of a *batch*, which has the saves of all owners of the node, and is one commit. It needs no task of
 its own. If it fails, the save goes on alone like any other operation: in a task that belongs to the node, which finds out why.
+Consecutive saves of one state are one write, in a batch and alone.
 
 Before its first operation, an owner raises the fence in the store. After that, no late write of an earlier owner takes effect.
 That write begins a *claim*. A write has only the changed parts, so it is right only on the state that was loaded. Therefore:
@@ -25,6 +26,7 @@ from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import islice
 from math import inf
 from typing import Any, Generic, Literal, Protocol, TypeVar
 
@@ -80,7 +82,7 @@ FIRST_DELAY_S, MAX_DELAY_S = 0.1, 2.0
 REPORT_S = 10.0  # between two warnings of a node about its state store
 MARK_S = 10.0  # between two records of an owner's last write in the coordination store
 RECENT = 20  # writes whose keys an owner remembers, to say what was lost
-BATCH_OWNERS, OWNER_SAVES = 120, 30  # in one batch
+BATCH_OWNERS, OWNER_STATES = 120, 30  # in one batch
 BATCH_BYTES = 256 * 1024  # also of one write in a batch; a larger save goes alone
 SAVE_BYTES, PART_BYTES = 1024, 128  # added to their sizes, which also limits their numbers
 FINAL = (ClaimLost, StaleFence, StateUnavailable, TooLarge)  # errors that another attempt would raise again
@@ -227,6 +229,12 @@ class Save:
     ended: Callable[["Save", Exception | None], object]
     alone: bool = False  # its batch has failed
     in_doubt: bool = False  # and may have had its effect
+    joins: bool = True  # the next saves of its state, unless that was too large
+
+    def size_bytes(self) -> int:
+        changes = self.changes
+        content_bytes = sum(map(len, changes)) + sum(map(len, filter(None, changes.values())))
+        return SAVE_BYTES + PART_BYTES * len(changes) + content_bytes
 
 
 @dataclass(eq=False, slots=True)
@@ -381,9 +389,8 @@ class Owned:
                     break
                 if self.front is None and DUE in changes and self.keeps_hints:
                     break
-                size_bytes += SAVE_BYTES + PART_BYTES * len(changes)
-                size_bytes += sum(map(len, changes)) + sum(map(len, filter(None, changes.values())))
-                if size_bytes > BATCH_BYTES or len(self._in_batch) >= OWNER_SAVES:
+                size_bytes += save.size_bytes()
+                if size_bytes > BATCH_BYTES or len(states) >= OWNER_STATES:
                     break
                 states[save.key] = {**states[save.key], **changes} if save.key in states else changes
                 self._in_batch += (save,)
@@ -417,6 +424,29 @@ class Owned:
             self._error = error
             self._stores.report(self.name, error)
         self._begin_alone()
+
+    async def _save_alone(self, first: Save) -> None:
+        saves, size_bytes = [first], first.size_bytes()
+        for save in islice(self._queue, 1, None) if first.joins else ():
+            if not isinstance(save, Save) or save.token is not first.token:
+                break
+            if (size_bytes := size_bytes + save.size_bytes()) > BATCH_BYTES:
+                break
+            saves.append(save)
+        joined = first
+        if len(saves) > 1:
+            joined = replace(
+                first, changes={part: data for one in saves for part, data in one.changes.items()}
+            )
+        error = await self._run(partial(self._attempt_alone, joined), inf, in_doubt=first.in_doubt)
+        if joined is not first and isinstance(error, TooLarge) and error.outcome == "no":
+            first.token.refusal = None
+            for save in saves:
+                save.alone, save.joins = True, False
+            saves = []
+        self._end(len(saves))
+        for save in saves:
+            save.ended(save, error)
 
     async def _attempt_alone(self, save: Save) -> None:
         if save.token.refusal is None:
@@ -709,9 +739,7 @@ class Owned:
 
     async def _run_alone(self, one: Save | _Operation) -> None:
         if isinstance(one, Save):
-            error = await self._run(partial(self._attempt_alone, one), inf, in_doubt=one.in_doubt)
-            self._end(1)
-            one.ended(one, error)
+            await self._save_alone(one)
         else:
             one.result.set_result(await self._run(one.attempt, one.until, in_doubt=False))
             self._end(1)
