@@ -5,6 +5,8 @@
     rj/<name>  the record of a scheduler's job            durable; see `job_records.py`
     m/<node>   a member record                            in the session of that node
     mw/<node>  empty; its objects still work in a drain   in the session of that node; see `singletons/drain.py`
+    mu/<node>  empty; it has no member record, but is new  in the session of that node; see `singletons/old_clients.py`
+    mo/        empty; a client before 0.4.0 is connected   durable, written by the leader
     pr/<pool>/<id>  [pid] of a runner                     in the session of the runner; see `quorate/pools/runner.py`
     sw/<name>  which singleton is wanted                  durable
     sa/<name>  the node it is assigned to                 durable, written by controllers and `Keeper._fetch`
@@ -29,6 +31,7 @@
     sv/...     the journal of states on the voters        durable; see `states/journal.py`
 
 Entities and partitioned singletons live in partitions, which are owned as singletons are (`PartitionName`).
+`singletons/vacancy.py` says which records a partition without work keeps.
 
 Text is stored as it is, so that names can be listed by prefix. All other names are encoded by `canonical`,
 which keeps types apart and gives equal values equal bytes. The store's limit on keys determines the longest
@@ -47,6 +50,8 @@ RUNS = b"r/"
 SCHEDULED = b"rj/"
 MEMBERS = b"m/"
 WORKING = b"mw/"
+UNLISTED = b"mu/"
+OLD_CLIENTS = b"mo/"
 RUNNERS = b"pr/"
 WANTS = b"sw/"
 ASSIGNMENTS = b"sa/"
