@@ -7,7 +7,6 @@ object runs; in between, its `Agenda` has it started in time.
 from bisect import bisect_left
 from collections.abc import Sequence
 from functools import partial
-from heapq import heapify, heappop, heappush
 from typing import Any
 
 from quorate.core import slices
@@ -20,6 +19,7 @@ from .agenda import Agenda
 from .delivery import Deliveries, Due, remind
 from .reminder import AT_ONCE, BESIDE, OWED, Following, Reminder, loses_a_call, replacing
 from .rows import TABLE, decode_row, encode_row, part_of, reminders_in
+from .times import Times
 
 
 class StateReminders:
@@ -32,7 +32,7 @@ class StateReminders:
         self._agenda = agenda
         self._deliveries = deliveries
         self._given: dict[str, tuple[Reminder, bytes]] = {}  # to the deliveries, with their rows
-        self._times = _Times(journal)
+        self._times = Times()
         self._stopped = False
         agenda.watch(self._times.earliest)
 
@@ -126,20 +126,27 @@ class StateReminders:
             later = following(journal.clock.wall())
             journal.change_apart(part_of(reminder.name), encode_row(reminder.name, later) if later else None)
             journal.save_later()
-            self._times.follow(reminder.name)
+            self._times.follow(reminder.name, later)
             self._give(reminder.name)
 
     # Internal
 
     def _find(self, name: str) -> Reminder | None:
-        return _reminder_in(self._journal, name)
+        if (row := self._journal.parts.get(part_of(name))) is None:
+            return None
+        reminder = decode_row(self._journal.key, name, row)
+        reminder.runs = reminder.begun  # a start ends the deliveries of earlier processes
+        return reminder
+
+    def _follow(self, name: str) -> None:
+        self._times.follow(name, self._find(name))
 
     def _put(self, name: str, reminder: Reminder | None) -> None:
         journal = self._journal
         journal.change(part_of(name), None if reminder is None else encode_row(name, reminder))
         journal.after_commit(partial(self._give, name))
-        journal.on_undo(partial(self._times.follow, name))
-        self._times.follow(name)
+        journal.on_undo(partial(self._follow, name))
+        self._times.follow(name, reminder)
         if reminder is not None and not reminder.given_up:
             self._agenda.need(*reminder.hint)
 
@@ -158,38 +165,3 @@ class StateReminders:
             reminder = decode_row(self._journal.key, name, row)
             self._given[name] = reminder, row
             self._deliveries.add(reminder, self)
-
-
-class _Times:
-    """Finds the earliest reminder among the rows without reading them all."""
-
-    __slots__ = ("_heap", "_hints", "_journal")
-
-    def __init__(self, journal: Journal) -> None:
-        self._journal = journal
-        self._hints: dict[str, Hint] = {}
-        self._heap: list[tuple[Hint, str]] = []  # also with outdated hints
-
-    def follow(self, name: str) -> None:
-        """A row has changed."""
-        if (reminder := _reminder_in(self._journal, name)) is None or reminder.given_up:
-            self._hints.pop(name, None)
-        else:
-            self._hints[name] = reminder.hint
-            heappush(self._heap, (reminder.hint, name))
-        if len(self._heap) > 2 * len(self._hints):
-            self._heap = [(hint, each) for each, hint in self._hints.items()]
-            heapify(self._heap)
-
-    def earliest(self) -> Hint | None:
-        while self._heap and self._hints.get(self._heap[0][1]) != self._heap[0][0]:
-            heappop(self._heap)
-        return self._heap[0][0] if self._heap else None
-
-
-def _reminder_in(journal: Journal, name: str) -> Reminder | None:
-    if (row := journal.parts.get(part_of(name))) is None:
-        return None
-    reminder = decode_row(journal.key, name, row)
-    reminder.runs = reminder.begun  # a start ends the deliveries of earlier processes
-    return reminder

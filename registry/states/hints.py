@@ -51,6 +51,11 @@ class Hint(NamedTuple):
         return 0.0 if self.is_ahead(now) else min(self.at - now, self.longest_s)
 
 
+def earlier(one: bytes | None, other: bytes | None) -> bytes | None:
+    """Of two encoded hints. None is never."""
+    return min(one, other) if one and other else one or other
+
+
 class Watcher(Protocol):
     """Is told what an owner learns of the times of its objects."""
 
