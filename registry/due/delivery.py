@@ -14,13 +14,14 @@ from functools import partial
 from inspect import signature
 from typing import Any, Protocol
 
-from quorate.core import Backlog, Clock, DecodeError, Exit, safe_repr
+from quorate.core import Clock, DecodeError, Exit, safe_repr
 from quorate.core.goals import reachable
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.servers.replies import for_the_caller
 from quorate.registry.records.keys import decode_name
 from quorate.registry.transactions.messages import Unsaved
 
+from .budget import Budget
 from .reminder import ATTEMPTS, Following, Reminder
 from .timetable import SET_S, Timetable
 
@@ -76,6 +77,7 @@ class Due:
         await place.begin(reminder)
         if not self.current:
             return
+        self.deliveries.budget.release(reminder)  # the method may wait for long, which costs the node nothing
         try:
             reminder.runs = True
             DELIVERED.set(reminder)
@@ -160,19 +162,20 @@ class Deliveries:
         self,
         name: bytes,
         clock: Clock,
-        backlog: Backlog,
+        budget: Budget,
         deliver: Callable[[Due], None],
         log: Callable[[bytes], SafeLogger],
         moves: Callable[[], bool],
     ) -> None:
         self.log = log  # for records about an entity
+        self.budget = budget
         self._name = name  # of the shard
         self._clock = clock
         self._deliver = deliver
         self._moves = moves
         self._stopped = False
         self._places: dict[Reminder, Place] = {}
-        self._timetable = Timetable(clock, backlog, UNDER_WAY, self._send)
+        self._timetable = Timetable(clock, budget, UNDER_WAY, self._send)
 
     def add(self, reminder: Reminder, place: Place) -> None:
         self._places[reminder] = place

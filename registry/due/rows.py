@@ -6,11 +6,11 @@ from collections.abc import Collection, Mapping
 from quorate.core import DecodeError, slices, unpack
 from quorate.registry.states.hints import DUE
 from quorate.registry.states.owned import Loaded, Owned, Pending, Save
-from quorate.registry.transactions.parts import Readable
+from quorate.registry.transactions.parts import REMINDERS, Readable
 
 from .reminder import AT_ONCE, Reminder
 
-TABLE = b"\0reminder"
+TABLE = REMINDERS
 PREFIX = TABLE + b"\0"
 VERSION = b"\1"
 

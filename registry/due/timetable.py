@@ -6,7 +6,9 @@ from itertools import count
 from math import inf
 from typing import Generic, Protocol, TypeVar
 
-from quorate.core import Backlog, Clock, Timer
+from quorate.core import Clock, Timer
+
+from .budget import Budget
 
 WAIT_S = 60.0  # at most, before the wall clock is read again, because it may have been set
 SET_S = 1.0  # by which the wall clock may move against the monotonic one unnoticed
@@ -28,11 +30,14 @@ T = TypeVar("T", bound=Timed)
 
 
 class Timetable(Generic[T]):
-    """Calls `begin(item)` when an item is due, and fewer than `limit` others are under way. Items are compared by identity."""
+    """Calls `begin(item)` when an item is due, fewer than `limit` others are under way, and the node's `budget` allows it.
 
-    def __init__(self, clock: Clock, backlog: Backlog, limit: int, begin: Callable[[T], object]) -> None:
+    Items are compared by identity.
+    """
+
+    def __init__(self, clock: Clock, budget: Budget, limit: int, begin: Callable[[T], object]) -> None:
         self._clock = clock
-        self._backlog = backlog
+        self._budget = budget
         self._limit = limit
         self._begin = begin
         self._heap: list[tuple[float, int]] = []  # monotonic times, and numbers; also of removed items
@@ -43,6 +48,7 @@ class Timetable(Generic[T]):
         self._under_way: dict[T, float] = {}  # since when; the oldest first
         self._timer: Timer | None = None
         self._looks_at = inf
+        self._asks = False  # it waits for the budget
 
     def waits(self, item: T) -> bool:
         return item in self._numbers
@@ -68,11 +74,33 @@ class Timetable(Generic[T]):
     def done(self, item: T) -> None:
         """An item is no longer under way."""
         self._under_way.pop(item, None)
+        self._budget.release(item)
         self._arm()
 
     def clear(self) -> None:
         self._disarm()
         self._heap, self._items, self._numbers, self._under_way = [], {}, {}, {}
+
+    # For the budget
+
+    def take(self, most: int) -> list[T]:
+        self._follow_wall_clock()
+        now, due = self._clock.monotonic(), list[T]()
+        self._under_way = {one: since for one, since in self._under_way.items() if now < since + UNDER_WAY_S}
+        most = min(most, self._limit - len(self._under_way))
+        while self._heap and self._heap[0][0] <= now and len(due) < most:
+            if (item := self._items.pop(heappop(self._heap)[1], None)) is not None:
+                del self._numbers[item]
+                self._under_way[item] = now
+                due.append(item)
+        self._asks = bool(due)
+        self._arm()
+        return due
+
+    def begin(self, item: T) -> None:
+        self._begin(item)
+
+    # Internal
 
     def _disarm(self) -> None:
         if self._timer is not None:
@@ -81,7 +109,7 @@ class Timetable(Generic[T]):
 
     def _arm(self) -> None:
         """Have `_look` called when the next item can begin."""
-        if not self._heap:
+        if self._asks or not self._heap:
             return
         now = self._clock.monotonic()
         at = min(now + WAIT_S, self._heap[0][0])
@@ -105,14 +133,5 @@ class Timetable(Generic[T]):
             heapify(self._heap)
 
     def _look(self) -> None:
-        self._timer, self._looks_at = None, inf
-        self._follow_wall_clock()
-        now, due = self._clock.monotonic(), list[T]()
-        self._under_way = {one: since for one, since in self._under_way.items() if now < since + UNDER_WAY_S}
-        while self._heap and self._heap[0][0] <= now and len(self._under_way) < self._limit:
-            if (item := self._items.pop(heappop(self._heap)[1], None)) is not None:
-                del self._numbers[item]
-                self._under_way[item] = now
-                due.append(item)
-        self._backlog.add(self._begin, due)
-        self._arm()
+        self._timer, self._looks_at, self._asks = None, inf, True
+        self._budget.ask(self)

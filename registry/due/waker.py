@@ -16,6 +16,7 @@ from quorate.core import Backlog, Clock, QuorateError, Timer, backoff_s
 from quorate.registry.states.hints import DUE, Hint
 from quorate.registry.states.owned import Owned, Stores
 
+from .budget import Budget
 from .pages import FAR_S, Pages, is_page
 from .timetable import Timetable
 
@@ -59,9 +60,9 @@ class Wake:
         return backoff_s(self.tries - 1, FIRST_DELAY_S, MAX_DELAY_S)
 
 
-def wakes_of_node(clock: Clock, backlog: Backlog) -> Timetable[Wake]:
-    """The timetable that all wakers of a node share, and so its budget."""
-    return Timetable[Wake](clock, backlog, UNDER_WAY, lambda wake: wake.waker.begin(wake))
+def wakes_of_node(clock: Clock, budget: Budget) -> Timetable[Wake]:
+    """The timetable that all wakers of a node share."""
+    return Timetable[Wake](clock, budget, UNDER_WAY, lambda wake: wake.waker.begin(wake))
 
 
 class Waker:

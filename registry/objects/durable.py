@@ -22,6 +22,8 @@ from quorate.core.servers.inline_cell import InlineServerCell
 from quorate.registry.due import rows as reminder_rows
 from quorate.registry.due.agenda import Agenda
 from quorate.registry.due.delivery import Due, remind
+from quorate.registry.due.own_writes import OwnWrites
+from quorate.registry.due.row_reminders import RowReminders
 from quorate.registry.due.state_reminders import StateReminders
 from quorate.registry.due.waker import WAKE
 from quorate.registry.errors import ClaimLost
@@ -171,6 +173,7 @@ class Durable(Singleton[Any], Generic[Model]):
     _quorate_journal: Journal | None = None
     _quorate_stored: StoredState | None = None
     _quorate_due: Agenda | None = None
+    _quorate_has_rows = False  # for its reminders, without a model. Each start decides that
     _quorate_mail: Mail | None = None
     _quorate_kept: KeptReplies | None = None
 
@@ -294,21 +297,26 @@ class Durable(Singleton[Any], Generic[Model]):
         if self._quorate_dormant:
             return
         has_reminders = reminder_rows.TABLE in journal.parts.own_tables
-        shared = self._quorate_host().reminders(self.fence) if journal.typed or has_reminders else None
-        adopted = await shared.all_of(journal.key) if shared is not None and journal.typed else ()
+        shared = self._quorate_host().reminders(self.fence)
+        self._quorate_has_rows = not journal.typed and shared.stock.belong_in_states()
+        adopted = await shared.all_of(journal.key) if journal.typed or self._quorate_has_rows else ()
+        if (has_reminders or adopted) and isinstance(rows := self._quorate_own_writes(), RowReminders):
+            await rows.start(adopted)
+            await shared.forget(journal.key, adopted)
+            has_reminders, adopted = False, ()
 
         async def begin() -> None:
             take_over, conversion = super(Durable, self)._quorate_take_over, None
             if state is not None and unmarked(state) is not None and not takes_back:
                 conversion = Conversion(self, journal, has_own=self._quorate_checkpoints)
             await self._quorate_upgrade(journal)
-            if shared is not None and (has_reminders or adopted):
+            if has_reminders or adopted:
                 own = self._quorate_state_reminders()
                 await (out_of_state(journal, shared) if own is None else into_state(journal, own, adopted))
             await (take_over(state) if conversion is None else conversion.take_over(state, take_over))
 
         await handle(journal, begin, contained=False)
-        if shared is not None and adopted:
+        if adopted:
             await shared.forget(journal.key, adopted)
 
     async def _quorate_load(self) -> Journal:
@@ -338,8 +346,9 @@ class Durable(Singleton[Any], Generic[Model]):
             self._quorate_kept = None
         if self._quorate_reminders is not None:
             self._quorate_reminders.stop()
+            self._quorate_reminders = None
         if self._quorate_due is not None:
-            self._quorate_due = self._quorate_reminders = None
+            self._quorate_due = None
         if self._quorate_mail is not None:
             self._quorate_mail = None
             keeper.keep_mail(None)
@@ -378,10 +387,18 @@ class Durable(Singleton[Any], Generic[Model]):
         if self._quorate_model is None:
             return None
         deliveries = self._quorate_host("have reminders").reminders(self.fence).deliveries
-        if self._quorate_reminders is None:
+        if not isinstance(self._quorate_reminders, StateReminders):
             self._quorate_reminders = StateReminders(
                 self._quorate_loaded(), self._quorate_agenda(), deliveries
             )
+        return self._quorate_reminders
+
+    def _quorate_own_writes(self) -> OwnWrites:
+        shared = super()._quorate_own_writes()
+        if not self._quorate_has_rows:
+            return shared
+        if not isinstance(self._quorate_reminders, RowReminders):
+            self._quorate_reminders = RowReminders(self._quorate_loaded(), shared.deliveries)
         return self._quorate_reminders
 
     def _quorate_keep_replies(self) -> KeptReplies:
@@ -539,7 +556,7 @@ def _saving_callback(server: Durable[Any], callback: Callable[[], Any]) -> objec
 async def _remind(server: Durable[Any], delivery: Due) -> None:
     """Without a model, only the call of the method is a transaction."""
     own = server._quorate_reminders
-    await (remind(server, delivery) if own is None else own.handle(server, delivery))
+    await (own.handle(server, delivery) if isinstance(own, StateReminders) else remind(server, delivery))
 
 
 @_saving

@@ -1,4 +1,4 @@
-"""Moves the reminders of a starting object to the place that its class uses now: its state with a model, else the coordination store.
+"""Moves the reminders of a starting object between its state and the coordination store. See also `RowReminders.start`.
 
 They are stored in the new place before they are deleted in the old one, and no message is handled in between. If both places have a
 name, the coordination store wins: its reminder is the same, or was set later by a release that does not know the other place.

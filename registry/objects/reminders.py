@@ -1,57 +1,58 @@
-"""The reminders that the coordination store keeps: those of classes without a model. `due/delivery.py` delivers them.
+"""The reminders that the coordination store keeps. `due/delivery.py` delivers them.
 
-The owner of a singleton or a partition loads them when it starts. Each change is a write of its own, but the beginnings and ends of
-deliveries that wait for the store together share one.
+They are those of plain singletons and entities, and in some clusters those of a `Durable` without a model (`states/reminder_place.py`).
+The owner of a singleton or a partition loads them all. The beginnings and ends of deliveries that wait together share one write.
 """
 
+from asyncio import gather, sleep
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from inspect import isawaitable
-from typing import Any
 
-from quorate.core import Clock, TooLarge, call_method, pack, slices, unpack
-from quorate.registry.due.delivery import DELIVERED, UNDER_WAY, Deliveries
-from quorate.registry.due.reminder import (
-    AT_ONCE,
-    OWED,
-    Changed,
-    Following,
-    Reminder,
-    ReminderStatus,
-    loses_a_call,
-    replacing,
-    statuses_of,
-)
+from quorate.core import QuorateError, TooLarge, pack, slices
+from quorate.registry.due.delivery import UNDER_WAY, Deliveries
+from quorate.registry.due.own_writes import OwnWrites
+from quorate.registry.due.reminder import AT_ONCE, Changed, Following, Reminder
+from quorate.registry.due.rows import add_rows
 from quorate.registry.states.owned import Owned, Pending
+from quorate.registry.states.remains import LEFT
 
+from .reminder_stock import ReminderStock
+
+CARRIED = 16  # entities whose reminders are carried together
 SHARED = 2 * UNDER_WAY  # beginnings and ends of deliveries in one write, at most
 
 
 Steps = dict[Reminder, Following | None]  # ends of deliveries, and beginnings (None)
 
 
-def statuses_in(parts: Mapping[bytes, bytes], key: bytes) -> list[ReminderStatus]:
-    """The reminders of one entity, from the stored ones of its partition."""
-    return statuses_of(Reminder.decode(part, data) for part, data in parts.items() if unpack(part)[0] == key)
+class Reminders(OwnWrites):
+    """The reminders of one ownership. Changes count when the store has them.
 
+    `runs(key)` says whether an object runs. It is None if the class has no states to which reminders could be carried.
+    """
 
-class Reminders:
-    """The reminders of one ownership, a `Place`. Changes count when the store has them, and raise `ClaimLost` and `TooLarge`."""
-
-    def __init__(self, owned: Owned, clock: Clock, deliveries: Deliveries) -> None:
-        self.deliveries = deliveries
+    def __init__(
+        self, owned: Owned, stock: ReminderStock, deliveries: Deliveries, runs: Callable[[bytes], bool] | None
+    ) -> None:
+        super().__init__(stock.stores.clock, deliveries)
+        self.stock = stock
         self._owned = owned
-        self._clock = clock
-        self._by_key: dict[bytes, dict[str, Reminder]] = {}
+        self._runs = runs if owned.keeps_hints else None
+        self._unread = stock.stores.has_reminders(owned.name)  # earlier owners may have left some
         self._loading: Pending[None] | None = None
-        self._loaded = False
         self._shared: tuple[Steps, Pending[None]] | None = None  # the write that further steps may join
+        self._carried: set[bytes] = (
+            set()
+        )  # keys that `carry` is at, until anything else changes their reminders
+        if self._unread:
+            stock.load_later(self)
 
     @property
     def is_empty(self) -> bool:
         """Whether the coordination store is known to have none."""
-        return not self._by_key and (self._loading is None or self._loaded)
+        return not (self._by_key or self._unread)
 
     def load(self) -> Pending[None]:
         """Begin to deliver the reminders of earlier owners."""
@@ -59,38 +60,26 @@ class Reminders:
             self._loading = self._owned.run(self._load)
         return self._loading
 
-    async def of(self, key: bytes) -> Mapping[str, Reminder]:
-        if self._loading is not None:
-            await self._loading.result()
-        own = self._by_key.get(key, {})
-        return {name: reminder for name, reminder in own.items() if reminder.is_listed}
-
-    async def statuses(self, key: bytes) -> list[ReminderStatus]:
-        """All reminders of an entity, also those that were given up."""
-        await self.of(key)
-        return statuses_of(self._by_key.get(key, {}).values())
+    def stop(self) -> None:
+        self.deliveries.stop()
+        self.stock.forget(self)
 
     async def all_of(self, key: bytes) -> list[Reminder]:
         """All reminders of an entity, after the changes that have begun."""
-        await self.of(key)
-        if key in self._by_key:
+        if await self._stored(key):
             await self._change(key, dict).result()
         return list(self._by_key.get(key, {}).values())
 
     async def set(self, reminder: Reminder, *, starts: bool, timed: bool) -> bool:
-        """See `replacing`. Returns whether that `loses_a_call`."""
-        loses = False
-
-        def changes() -> Changed:
-            nonlocal loses
-            own = self._by_key.get(reminder.key, {})
-            new = replacing(reminder, own.get, self._clock.wall(), starts=starts, timed=timed)
-            loses = loses_a_call(reminder, own.get(reminder.name), new)
-            return new
-
         await self.load().result()
-        await self._change(reminder.key, changes).result()
-        return loses
+        return await super().set(reminder, starts=starts, timed=timed)
+
+    def cancel(self, key: bytes, name: str | None) -> Pending[None] | None:
+        if self._unread:
+            self.load()
+        return None if self._loading is None else super().cancel(key, name)
+
+    # From and to the states
 
     async def adopt(self, key: bytes, reminders: Sequence[Reminder]) -> None:
         """Store reminders as they are, unless their names are taken."""
@@ -105,57 +94,77 @@ class Reminders:
             deleted: Changed = {one.name: None for one in some}
             await self._change(key, deleted.copy).result()
 
-    def cancel(self, key: bytes, name: str | None) -> Pending[None] | None:
-        """Begin to cancel one reminder of an entity, or all (None). Returns None if there never were any.
+    async def carry(self) -> bool:
+        """Move the reminders of sleeping entities into their states. Returns whether none are left."""
+        async for keys in slices(list(self._by_key), CARRIED):
+            if not (self.stock.belong_in_states() and self._owned.lasts()):
+                return False
+            self._carried = set(keys)
+            await gather(*map(self._copy_to_state, keys))
+            if names := [
+                (key, name) for key in keys if key in self._carried for name in self._by_key.get(key, ())
+            ]:
+                self._shared = None
+                await self._owned.run(partial(self._delete, names)).result()
+        return not self._by_key
 
-        If a reminder cancels itself by name, its delivery is still owed, because the changes of its method are not saved yet.
-        """
-        caller = DELIVERED.get()
-        spared = caller if caller is not None and caller.runs else None
+    async def _copy_to_state(self, key: bytes) -> None:
+        """A start that begins meanwhile reads the state after this write, or else there is none."""
 
-        def changes() -> Changed:
-            own = self._by_key.get(key, {})
-            if name is None:
-                return dict.fromkeys(own)
-            names = [one for one in (name + OWED, name) if one in own]
-            if any(own[one] is spared for one in names):
-                return {name + OWED: spared, name: None}
-            return dict.fromkeys(names)
+        def sleeps() -> bool:
+            assert self._runs is not None
+            return (
+                key in self._carried and not self._runs(key) and 0 < len(self._by_key.get(key, ())) <= AT_ONCE
+            )
 
-        return None if self._loading is None else self._change(key, changes)
+        with suppress(QuorateError):  # `Owned` reports it
+            if sleeps():
+                token, parts = await self._owned.load(key).result()
+                if sleeps() and LEFT not in parts:
+                    await add_rows(self._owned, key, token, parts, self._by_key[key].values()).result()
+                    return
+        self._carried.discard(key)
+
+    async def _delete(self, names: Sequence[tuple[bytes, str]]) -> None:
+        await self._owned.save_reminders(dict.fromkeys(pack([key, name]) for key, name in names))
+        for key, name in names:
+            self._put(key, name, None)
 
     # For deliveries
 
     async def begin(self, reminder: Reminder) -> None:
         await self._record(reminder, None)
 
-    async def call(self, server: Any, method: str, args: Sequence[object]) -> None:
-        if isawaitable(result := call_method(server._quorate_methods[method], server, tuple(args), {})):
-            await result
-
     async def handled(self, reminder: Reminder, following: Following) -> None:
         await self._record(reminder, following)
 
-    def cut_off(self, reminder: Reminder, following: Following) -> None:
-        self._change(
-            reminder.key,
-            lambda: (
-                {reminder.name: following(self._clock.wall())} if self.deliveries.is_current(reminder) else {}
-            ),
-        )
-
     # Internal
 
+    async def _stored(self, key: bytes) -> list[Reminder]:
+        if self._unread:
+            await self.load().result()
+        return list(self._by_key.get(key, {}).values())
+
     async def _load(self) -> None:
+        if not self._unread:
+            await self._decode(await self._owned.load_reminders())
+            return
+        async with self.stock.reading:
+            parts = await self._owned.load_reminders()
+            async with self.stock.decoding:
+                await self._decode(parts)
+                await sleep(0)  # or many small ones would share a turn
+        self._unread = False
+
+    async def _decode(self, parts: Mapping[bytes, bytes]) -> None:
         ahead, now = None, self._clock.wall()
-        async for some in slices((await self._owned.load_reminders()).items(), AT_ONCE):
+        async for some in slices(parts.items(), AT_ONCE):
             for part, data in some:
                 reminder = Reminder.decode(part, data)
                 self._put(reminder.key, reminder.name, reminder)
                 ahead = reminder if reminder.is_ahead(now) else ahead
                 if reminder.begun:
                     self.cut_off(reminder, partial(self.deliveries.interrupted, reminder))
-        self._loaded = True
         if ahead is not None:
             self.deliveries.warn_of_clock(ahead)
 
@@ -193,9 +202,7 @@ class Reminders:
             else:
                 self._put(one.key, one.name, later)
 
-    def _change(self, key: bytes, changes: Callable[[], Mapping[str, Reminder | None]]) -> Pending[None]:
-        """Store `changes()`, which is called after all earlier changes were made."""
-
+    def _change(self, key: bytes, changes: Callable[[], Changed]) -> Pending[None]:
         async def attempt() -> None:
             if new := changes():
                 parts = {pack([key, name]): one.encode(name) if one else None for name, one in new.items()}
@@ -204,18 +211,10 @@ class Reminders:
                 self._put(key, name, reminder)
 
         self._shared = None  # later steps must not overtake this change
+        self._carried.discard(key)
         return self._owned.run(attempt)
 
     def _put(self, key: bytes, name: str, reminder: Reminder | None) -> None:
-        own = self._by_key.setdefault(key, {})
-        earlier = own.pop(name, None)
-        if earlier is not None and earlier is not reminder and earlier.name == name:
-            self.deliveries.remove(earlier)
-        if reminder is not None:
-            own[name] = reminder
-            if reminder.name != name:  # it is owed now, and already on its way
-                reminder.name, reminder.every_s = name, None
-            elif reminder is not earlier:
-                self.deliveries.add(reminder, self)
-        elif not own:
-            del self._by_key[key]
+        if not self._by_key and self._runs is not None and self._owned.lasts():
+            self.stock.carry_later(self)
+        super()._put(key, name, reminder)

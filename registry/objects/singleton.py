@@ -44,7 +44,9 @@ from quorate.core.scheduling.call_context import current_process
 from quorate.core.servers.replies import for_the_caller
 from quorate.core.values.message_types import RegisteredType, field_names_of, field_types
 from quorate.registry.due.delivery import remind
+from quorate.registry.due.own_writes import OwnWrites
 from quorate.registry.due.reminder import Reminder, first_time
+from quorate.registry.due.row_reminders import RowReminders
 from quorate.registry.due.state_reminders import StateReminders
 from quorate.registry.errors import NotASingleton
 from quorate.registry.logs import LOGGER
@@ -267,7 +269,7 @@ class Singleton(GenServer, Generic[State]):
     _quorate_work: Work | None = None
     _quorate_failure: Exception | None = None  # what `run` has raised
     _quorate_keeper: HostServices | None = None
-    _quorate_reminders: StateReminders | None = None
+    _quorate_reminders: StateReminders | RowReminders | None = None
     _quorate_checkpoint_at: float | None = None
     _quorate_dormant = False  # see `outbox/mail.py`
     _quorate_takes_over = False  # `take_over` is in progress
@@ -467,8 +469,8 @@ class Singleton(GenServer, Generic[State]):
         timed = after_s is not None or at is not None
 
         async def write() -> None:
-            reminder, shared = make(), self._quorate_host().reminders(self.fence)
-            if await shared.set(reminder, starts=self._quorate_is_starting(), timed=timed):
+            reminder, place = make(), self._quorate_own_writes()
+            if await place.set(reminder, starts=self._quorate_is_starting(), timed=timed):
                 _warn_of_lost_call(self, reminder)
 
         if (own := self._quorate_state_reminders()) is None:
@@ -514,8 +516,12 @@ class Singleton(GenServer, Generic[State]):
         return self._quorate_takes_over or (control is not None and not control.used)
 
     def _quorate_state_reminders(self) -> StateReminders | None:
-        """None if the coordination store keeps the reminders of this class."""
+        """None if the class has no model."""
         return None
+
+    def _quorate_own_writes(self) -> OwnWrites:
+        """The reminders of a class without a model. Raises `ClaimLost`."""
+        return self._quorate_host().reminders(self.fence)
 
     @overload
     def cancel_reminder(self: WithModel, name: str | Callable[..., object]) -> Done: ...
@@ -531,7 +537,7 @@ class Singleton(GenServer, Generic[State]):
 
         async def write() -> None:
             keeper = self._quorate_host("cancel reminders")
-            if (cancelled := keeper.reminders(self.fence).cancel(keeper.key, title)) is not None:
+            if (cancelled := self._quorate_own_writes().cancel(keeper.key, title)) is not None:
                 await cancelled.result()
 
         if (own := self._quorate_state_reminders()) is None:
@@ -544,8 +550,8 @@ class Singleton(GenServer, Generic[State]):
         keeper = self._quorate_host("have reminders")
         if (own := self._quorate_state_reminders()) is not None:
             return {one.name: one.at for one in await own.all() if one.is_listed}
-        shared = await keeper.reminders(self.fence).of(keeper.key)
-        return {name: reminder.at for name, reminder in shared.items()}
+        found = await self._quorate_own_writes().of(keeper.key)
+        return {name: reminder.at for name, reminder in found.items()}
 
     async def retire(self) -> None:
         """End this singleton or entity, and delete its state and its reminders. `hand_over` is not called.

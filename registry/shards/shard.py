@@ -363,7 +363,7 @@ class Shard:
             change.set_result(None)
         if self.over and not self.active and (on_end := self._on_end) is not None:
             if self._reminders is not None:
-                self._reminders.deliveries.stop()
+                self._reminders.stop()
             if self._waker is not None:
                 self._waker.stop()
             if self._process is not None:
@@ -827,12 +827,11 @@ class Shard:
     def reminders(self) -> Reminders:
         """Those of earlier owners are delivered from the first call on."""
         if self._reminders is None:
+            site, runs = self.site, self.active.__contains__ if issubclass(self.kind, Durable) else None
             deliveries = Deliveries(
-                self.lease.name, self.site.clock, self.site.starts, self._remind, self.log, self._moves
+                self.lease.name, site.clock, site.due, self._remind, self.log, self._moves
             )
-            self._reminders = Reminders(self.stored(), self.site.clock, deliveries)
-            if self.site.stores.has_reminders(self.lease.name):
-                self._reminders.load()
+            self._reminders = Reminders(self.stored(), site.reminders, deliveries, runs)
         return self._reminders
 
 

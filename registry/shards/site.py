@@ -12,9 +12,11 @@ from weakref import WeakSet
 
 from quorate.consensus import Store
 from quorate.core import Backlog, ConfigError, EncodeError, Pid, ProcessNode, Ref, Subject, TooLarge
+from quorate.registry.due.budget import Budget
 from quorate.registry.due.waker import wakes_of_node
 from quorate.registry.logs import log_about
 from quorate.registry.objects.children import Children
+from quorate.registry.objects.reminder_stock import ReminderStock
 from quorate.registry.objects.singleton import Singleton, state_types
 from quorate.registry.objects.versions import Versioned
 from quorate.registry.outbox.post import Post
@@ -78,7 +80,8 @@ class Site:
         self.ref = ref
         self.post = Post(node, store, ref, transport.task)
         self.starts = Backlog(self.clock, STARTS_AT_ONCE)
-        self.wakes = wakes_of_node(self.clock, self.starts)
+        self.due = Budget(self.clock, self.starts)
+        self.wakes = wakes_of_node(self.clock, self.due)
         self.due_kinds: dict[str, None] = {}  # classes whose states may have had something due here
         self.stops = Backlog(self.clock)
         self.pacer = Pacer(node, self.stops)
@@ -95,6 +98,7 @@ class Site:
             self._readable,
             partial(report_removal, node),
         )
+        self.reminders = ReminderStock(self.stores)
         node.exports.export(Versioned, "quorate.Versioned")
         self.no_state = self.encode_state(None, "None")
         self._reports: dict[str, dict[bytes, int]] = {}  # fences by name, for the line that will list them

@@ -19,6 +19,8 @@ from quorate.core import Codec, DecodeError, pack, slices, unpack
 from quorate.registry.records.keys import MEMBERS, STORED
 from quorate.registry.records.members import decode_member
 
+from . import reminder_place
+from .coordination import CoordinationStates
 from .records import SETTING, Stored
 
 AT_ONCE = 500  # records that are decoded in one turn of the loop
@@ -106,7 +108,9 @@ class StatesSetting:
         if held:
             self._agreed = item
         else:
-            await self._store.txn([unchanged(SETTING, item.mod_revision if item else 0)], [self._put()])
+            if_new = [] if used else [reminder_place.record(own.name != CoordinationStates.name)]
+            guard = unchanged(SETTING, item.mod_revision if item else 0)
+            await self._store.txn([guard], [self._put(), *if_new])
         return None
 
     async def _used(self) -> Counter[str]:

@@ -7,6 +7,7 @@ from asyncio import Event, Future, current_task, get_running_loop, sleep
 from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import Context, ContextVar
+from dataclasses import replace
 from functools import partial
 from typing import Any, Protocol
 from weakref import ref
@@ -16,6 +17,7 @@ from quorate.core.processes.turns import TurnWait
 from quorate.core.scheduling.call_context import CURRENT_PID
 from quorate.core.servers.generators import DELETED
 from quorate.registry.errors import ClaimLost
+from quorate.registry.states.hints import DUE, IMMEDIATELY, Hint, earlier
 from quorate.registry.states.owned import Loaded, Owned, Save
 
 from .parts import AT_ONCE, Changes, EarlierParts, Parts
@@ -102,6 +104,8 @@ class Journal:
     __slots__ = (
         "__weakref__",
         "_awaited_turns",
+        "_due",
+        "_due_aside",
         "_next_write",
         "_timer",
         "_token",
@@ -137,12 +141,15 @@ class Journal:
         self.retired: ClaimLost | None = None  # nothing is saved any more
         self.saved_at: float | None = None
         self._token: Loaded
+        self._due: bytes | None = None  # the part `DUE` as of the last commit
+        self._due_aside: bytes | None = None  # that of the rows aside. The store gets the earlier one
         self._timer: Timer | None = None
         self._next_write: Event | None = None  # if somebody waits for it
         self._awaited_turns: dict[Transaction, Future[Exception | None]] = {}
 
     async def load(self) -> None:
         self._token, loaded = await self.owned.load(self.key).result()
+        self._due = loaded.get(DUE)
         async for some in slices(loaded.items(), AT_ONCE):
             for part, data in some:
                 self.parts.set(part, data)
@@ -238,6 +245,35 @@ class Journal:
             self.save_later()
         else:
             self._write_all(self.machine.background)
+
+    # Rows that no transaction sees
+
+    def set_aside(self, table: bytes) -> None:
+        """Forget a loaded table of the library, and the part `DUE` unless that may be for the outbox."""
+        self.parts.own_tables.pop(table, None)
+        self._due_aside = self._due
+        if self._due != Hint(IMMEDIATELY).encode():
+            self._due = None
+            self.parts.set(DUE, None)
+
+    def save_aside(self, rows: Changes, due: bytes | None, waiter: Waiter) -> None:
+        """Write such rows, and the time at which they need the object. That works after a crash too, until the next start."""
+        token = self._token
+        if (stored := earlier(self._due, due)) != earlier(self._due, self._due_aside):
+            rows = rows | {DUE: stored}
+        if token.refusal is not None:  # they do not depend on what was refused, but the time may
+            token, rows = replace(token, refusal=None), rows | {DUE: Hint(IMMEDIATELY).encode()}
+        self._due_aside = due
+
+        def ended(_: Save, error: Exception | None) -> None:
+            if error is not None and self.owned.lasts() and self.host.alive() and not self.closed:
+                self.host.refused(error)
+            waiter(error or token.refusal)
+
+        if rows and self.retired is None:
+            self.owned.save(Save(self.key, token, rows, ended))
+        else:
+            waiter(None)
 
     # The steps of a transaction, for `messages.py`
 
@@ -373,6 +409,9 @@ class Journal:
 
     def _carry_out(self, write: Write) -> None:
         if write.changes:
+            if DUE in write.changes:
+                self._due = write.changes[DUE]
+                write.changes[DUE] = earlier(self._due, self._due_aside)
             self.owned.save(Save(self.key, self._token, write.changes, self._write_ended))
         else:
             for effect in write.effects:

@@ -13,11 +13,13 @@ from typing import Protocol
 
 from quorate.registry.records.key_order import is_plain, position, sort, try_position
 from quorate.registry.states.buckets import REPLY
+from quorate.registry.states.hints import DUE
 
 AT_ONCE = 500  # parts that are handled in one turn of the loop
 VERSION = b"\0version"
 LIFE = b"\0life"  # the identity of a state, for streams that go on. It lasts until the state is deleted, or saved empty
 FEW_ROWS = 250  # whose keys can be decoded in one turn of the loop
+REMINDERS = b"\0reminder"  # a table
 NO_ROWS: Mapping[bytes, bytes] = MappingProxyType({})
 
 Changes = dict[bytes, bytes | None]  # None: the part does not exist
@@ -94,9 +96,14 @@ class Parts:
         return bool(self.values or self.tables)
 
     def version(self) -> int | None:
-        """The `state_version` that has written the state. None if nothing is stored."""
-        data = self.get(VERSION)
-        return int(data) if data is not None else 0 if self.has_content() or self.own_tables else None
+        """The `state_version` that has written the state. None if nothing is stored, or only reminders."""
+        if (data := self.get(VERSION)) is not None:
+            return int(data)
+        others = bool(self.own_tables)
+        if REMINDERS in self.own_tables:
+            rows = sum(len(rows) for name, rows in self.own_tables.items() if name != REMINDERS)
+            others = rows > (self.get(DUE) is not None)
+        return 0 if others or self.has_content() else None
 
     def forget_order(self, name: bytes) -> None:
         """Makes it faster to delete many rows."""

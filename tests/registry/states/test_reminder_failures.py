@@ -11,7 +11,6 @@ from quorate import Singleton
 from quorate.core import pack, unpack
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.due.reminder import ATTEMPTS, PAUSE_S, Reminder, ReminderStatus
-from quorate.registry.objects.reminders import statuses_in
 
 from .support import both, cluster, find, move, owner
 
@@ -28,7 +27,7 @@ class Timer(Singleton[None], name="timer"):
         host = self._quorate_host()
         return [
             (one.state, one.attempts, one.error)
-            for one in await host.reminders(self.fence).statuses(host.key)
+            for one in await self._quorate_own_writes().statuses(host.key)
         ]
 
     async def pending(self) -> list[str]:
@@ -48,10 +47,10 @@ class Timer(Singleton[None], name="timer"):
     async def work_long(self) -> None:
         self.ring()
         await asyncio.sleep(1000 if len(self.begun) == 1 else 0)
-        self.state = await self.statuses()
+        self.found = await self.statuses()
 
     def seen(self) -> Any:
-        return self.state
+        return self.found
 
     async def end_object(self) -> None:
         self.ring()
@@ -211,7 +210,7 @@ def test_reminders_that_were_interrupted_together_are_repeated_apart() -> None:
 
 def test_records_have_the_seven_fields_of_earlier_releases_in_front() -> None:
     earlier = ["ring", b"", 1000.0, None, 5.0, 2, 1001.0]
-    parts = {pack([key, "bell"]): pack(earlier) for key in (b"k", b"other")}
-    assert statuses_in(parts, b"k") == [ReminderStatus("bell", "ring", 1000.0, None, "retrying", 2, None)]
-    begun = replace(Reminder.decode(pack([b"k", "bell"]), pack(earlier)), begun=True)
+    reminder = Reminder.decode(pack([b"k", "bell"]), pack(earlier))
+    assert reminder.status() == ReminderStatus("bell", "ring", 1000.0, None, "retrying", 2, None)
+    begun = replace(reminder, begun=True)
     assert list(unpack(begun.encode("bell"))[:7]) == earlier
