@@ -101,6 +101,10 @@ class Sender:
 
     def close(self) -> None:
         self._closed = True
+        if self._journal.committed.rows(ROWS) and self._journal.retired is None:
+            self._post.unsent[self._address] = None
+        else:
+            self._post.unsent.pop(self._address, None)
         if self._overtaking is not None:
             self._overtaking.cancel()
             self._overtaking = None

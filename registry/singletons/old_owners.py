@@ -1,10 +1,12 @@
 """Warns of members before 0.4.0 that could own objects with an outbox, or with reminders in their state.
 
-Placement cannot keep the objects from them, because such a member may be the one that places them.
+Placement cannot keep the objects from them, because such a member may be the one that places them. Nothing that is stored
+can stop its deletions either. A rollback that first stops all nodes never shows such a member, so the last node warns too.
 """
 
 import logging
 
+from quorate.registry.outbox.rows import describe
 from quorate.registry.shards.site import Site
 
 log = logging.getLogger("quorate.registry")
@@ -19,6 +21,8 @@ class OldOwners:
 
     def look(self) -> None:
         """Call this periodically."""
+        if self._site.post.unsent and self._has_successors():
+            self._site.post.unsent.clear()
         for kind in self._site.due_kinds:
             old = [
                 one for one in self._site.directory.members.values() if not one.library and one.suits(kind)
@@ -33,3 +37,24 @@ class OldOwners:
                     kind,
                     ", ".join(sorted(one.node for one in old)),
                 )
+
+    def close(self) -> None:
+        """Call this when the node's objects have stopped."""
+        post = self._site.post
+        if (senders := [*(post.unsent | post.failing)]) and not self._has_successors():
+            log.warning(
+                "%s%s stopped with unsent messages of after_save, and no other node can send them now. They are stored for the "
+                "next node with Quorate 0.4.0 or later. An earlier release does not send them, and its retire and delete erase "
+                "them. Before a rollback, start this release again without callers, and wait until `quorate outbox` is empty",
+                describe(senders[0]),
+                f" and {len(senders) - 1:,} more" if len(senders) > 1 else "",
+            )
+
+    def _has_successors(self) -> bool:
+        site = self._site
+        others = [
+            one
+            for one in site.directory.members.values()
+            if one.library and not one.draining and one.node != site.node.name
+        ]
+        return all(any(one.suits(kind) for one in others) for kind in site.due_kinds)
