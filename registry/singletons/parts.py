@@ -125,6 +125,7 @@ class Parts:
             self._tick_timer.cancel()
         self._session_watch.cancel()
         self._leader_watch.cancel()
+        self._old_owners.close()
         self.directory.close()
         self._renames.close()
         self.sweeper.close()
