@@ -52,6 +52,7 @@ class Dependents:
         "_tasks",
         "_timer",
         "_until",
+        "not_before",
         "program",
         "used",
     )
@@ -71,6 +72,8 @@ class Dependents:
         self._dead = False  # the process
         self._stopped = False  # `end` was called since `allow`
         self.program = Program(type(getattr(owner, "server", None)), owner.kernel.clock)
+        # While it is set, a new task begins after the future that this returns, or is cancelled with it.
+        self.not_before: Callable[[], asyncio.Future[None]] | None = None
         self.used = False  # there has been a dependent. The owner may reset it
 
     def __len__(self) -> int:
@@ -140,7 +143,8 @@ class Dependents:
 
     def start(self, steps: Coroutine[Any, Any, Any], create: Callable[..., Any]) -> Any:
         """Create a task that belongs to the process."""
-        dependent = DependentSteps(self._gate_of_next(), self._lasts_s, steps, self.program)
+        after = None if self.not_before is None else self.not_before()
+        dependent = DependentSteps(self._gate_of_next(), self._lasts_s, steps, self.program, after)
         task = create(dependent)
         self.used = True
         if not task.done():  # an eager task may be done already
@@ -252,6 +256,7 @@ class DependentSteps(Coroutine[Any, Any, Any]):
     """The coroutine of a task that belongs to a gated process. To debuggers it looks like the wrapped coroutine."""
 
     __slots__ = (
+        "_after",
         "_cleanup",
         "_closing",
         "_gate",
@@ -271,7 +276,9 @@ class DependentSteps(Coroutine[Any, Any, Any]):
         lasts_s: Callable[[], float],
         steps: Coroutine[Any, Any, Any],
         program: Program,
+        after: asyncio.Future[None] | None = None,
     ) -> None:
+        self._after = after  # see `Dependents.not_before`
         self._gate = gate
         self._lasts_s = lasts_s
         self._steps = steps
@@ -310,6 +317,12 @@ class DependentSteps(Coroutine[Any, Any, Any]):
             raise as_error(leaving) from leaving
 
     def _resume(self, error: BaseException | None) -> Any:
+        if self._after is not None:
+            after, self._after = self._after, None
+            if after.cancelled():
+                error = asyncio.CancelledError()
+            elif error is None and not after.done():
+                return next(after.__await__())
         if self._owed:
             self._owed = False
             if error is not None:

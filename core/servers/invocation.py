@@ -8,6 +8,7 @@ caller that nothing happened.
 import inspect
 from asyncio import CancelledError
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping, Sequence
+from functools import partial
 from types import CoroutineType, coroutine
 from typing import Any, ClassVar, Protocol
 
@@ -16,7 +17,6 @@ from quorate.core.processes.calls import Request
 from quorate.core.processes.cell import Cell
 from quorate.core.processes.refusals import no_method
 from quorate.core.processes.status import ServerStatus
-from quorate.core.scheduling.task_driver import awaiting
 from quorate.core.scheduling.tracing import Handling
 from quorate.core.scheduling.withheld import Withheld
 from quorate.core.values.pid import Down, ExitSignal
@@ -123,13 +123,19 @@ def invoke_traced(
         handling.end(_failure(error))
         raise
     if type(result) is Withheld:
-        result = awaiting(result)
+        result.watch(partial(_end_span, handling))
+        return result
     if type(result) is not CoroutineType:
         handling.end(None)
         return result
     steps = _await_traced(handling, result)
     steps.send(None)  # into its `try`, so that the span also ends if the method is cancelled before it starts
     return steps
+
+
+def _end_span(handling: Handling, error: BaseException | None) -> BaseException | None:
+    handling.end(None if error is None else _failure(error))
+    return error
 
 
 async def _await_traced(handling: Handling, steps: Coroutine[Any, Any, Any]) -> Any:

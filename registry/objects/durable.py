@@ -16,9 +16,9 @@ from quorate.core.processes.crash_report import report_failure
 from quorate.core.processes.turns import TurnWait
 from quorate.core.scheduling.output_gate import OUTPUT_GATE
 from quorate.core.scheduling.task_driver import awaiting
+from quorate.core.scheduling.withheld import Withheld
 from quorate.core.servers.control import SystemTask
 from quorate.core.servers.generators import Producer
-from quorate.core.servers.inline_cell import InlineServerCell
 from quorate.registry.due import rows as reminder_rows
 from quorate.registry.due.agenda import Agenda
 from quorate.registry.due.delivery import Due, remind
@@ -46,16 +46,21 @@ from quorate.registry.transactions.messages import (
     Unsaved,
     detached_arguments,
     handle,
+    handle_eagerly,
     handle_plainly,
     invoke,
+    is_plain,
     kind_of,
     result_of,
+    runs_ahead,
 )
 from quorate.registry.transactions.outputs import GATE
 from quorate.registry.transactions.parts import LIFE, VERSION
+from quorate.registry.transactions.transaction_machine import Transaction
 
 from .awaitables import Awaited, Done, WithModel, coroutine_function
 from .conversion import Conversion, before_own_checkpoint, makes_checkpoints, mark_of, verbatim
+from .convoy import ConvoyCell
 from .former_arguments import former_digests
 from .kept_replies import KeptReplies, KeyedCaller
 from .reminder_moves import into_state, out_of_state
@@ -86,7 +91,7 @@ def yields_unsaved(method: F) -> F:
     return method
 
 
-class _Cell(InlineServerCell):
+class _Cell(ConvoyCell):
     """Runs `handle_info`, `handle_continue` and the other callbacks as transactions, like the methods."""
 
     __slots__ = ()
@@ -149,6 +154,9 @@ class Durable(Singleton[Any], Generic[Model]):
 
     * A caller never learns of a change that is not durable. While the store is away, the reply waits. That includes a reply
       through `caller()`, which commits the changes of its own call so far.
+    * Queued calls and casts of `def` methods share a commit, and fail together with it. So such a method may see changes that are
+      not durable yet; its casts, publications and tasks wait for them. An `async def` method begins after the commits of earlier
+      messages, so use that to act outside. Without a model, nothing is shared beside jobs, tasks or `@reentrant` calls.
     * A generator's changes are saved before each item (see `yields_unsaved`). If its stream is closed between a change and the next
       `yield`, it has 30 s to get there. After that, the object starts again from the store.
     * An earlier owner cannot overwrite a later one. If the store refuses a write for good, the object crashes, and starts
@@ -191,7 +199,7 @@ class Durable(Singleton[Any], Generic[Model]):
             name: one for name, one in cls._quorate_methods.items() if one is not Durable.retire
         }
         cls._quorate_set_methods(
-            {name: _saving(method, own=name in (DELETE, RECONCILE)) for name, method in raw.items()}
+            {name: _unkeyed(name, method) for name, method in raw.items()}
             | {name + ONCE: _keyed(name, method) for name, method in raw.items() if name.isidentifier()}
             | {REMINDER: _remind, WAKE: _wake}
             | methods_for(raw, hook_of(cls))
@@ -567,39 +575,76 @@ def _wake(server: Durable[Any]) -> object:
     return None
 
 
+def _unkeyed(name: str, method: Method) -> Method:
+    saving = _saving(method, own=name in (DELETE, RECONCILE))
+    return runs_ahead(saving) if name.isidentifier() and is_plain(method) else saving
+
+
 def _keyed(name: str, method: Method) -> Method:
     """The variant of a method for calls with a key."""
     kind = kind_of(method)
 
-    async def keyed(
-        server: Durable[Any], token: bytes, first: float | None, /, *args: Any, **kwargs: Any
-    ) -> Any:
+    def answer(
+        message: Transaction,
+        server: Durable[Any],
+        token: bytes,
+        first: float | None,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+    ) -> Coroutine[Any, Any, Any]:
         journal, kernel = server._quorate_loaded(), server._quorate_cell.kernel
         kept = server._quorate_kept or server._quorate_keep_replies()
-        if journal.typed:
-            args, kwargs = detached_arguments(journal, args, kwargs)
-        message, run = (
-            journal.begin(kind, kept.served()),
-            partial(invoke, journal, method, server, args, kwargs),
-        )
+        run = partial(invoke, journal, method, server, args, kwargs)
 
         async def run_beside() -> Any:
             with kept.follow(message, kernel.new_pid()):
                 return await run()
 
         former = partial(former_digests, kernel.exports, method, name, args, kwargs)
-        answer = partial(
-            kept.answer, token, first, method, message, run if kind is EXCLUSIVE else run_beside, former
-        )
+        return kept.answer(token, first, method, message, run if kind is EXCLUSIVE else run_beside, former)
+
+    async def keyed(
+        server: Durable[Any], token: bytes, first: float | None, /, *args: Any, **kwargs: Any
+    ) -> Any:
+        journal, kept = server._quorate_loaded(), server._quorate_kept
+        if journal.typed:
+            args, kwargs = detached_arguments(journal, args, kwargs)
+        message = journal.begin(kind, () if kept is None else kept.served())
+        work = partial(answer, message, server, token, first, args, kwargs)
+        return await _repeatably(journal, handle(journal, work, begun=message))
+
+    def keyed_plainly(
+        server: Durable[Any], token: bytes, first: float | None, /, *args: Any, **kwargs: Any
+    ) -> Any:
+        journal, kept = server._quorate_loaded(), server._quorate_kept
+        if journal.machine.turns or (kept is not None and kept.is_busy()):
+            return keyed(server, token, first, *args, **kwargs)
+        if journal.typed:
+            args, kwargs = detached_arguments(journal, args, kwargs)
         try:
-            return await handle(journal, answer, begun=message)
+            result = handle_eagerly(journal, answer, server, token, first, args, kwargs)
         except Exception as error:
-            not_saved = error is journal.machine.failure or (
-                isinstance(error, ClaimLost) and error is not journal.retired
-            )
-            if not_saved and not isinstance(error, TooLarge):
-                raise Unsaved(error) from error  # so the caller repeats the call
+            if _is_unsaved(journal, error):
+                raise Unsaved(error) from error
             raise
+        if type(result) is Withheld:
+            result.watch(lambda error: Unsaved(error) if error and _is_unsaved(journal, error) else error)
+        return _repeatably(journal, result) if type(result) is CoroutineType else result
 
     vars(keyed)["_quorate_reentrant"] = kind is not EXCLUSIVE
-    return keyed
+    return runs_ahead(keyed_plainly) if is_plain(method) else keyed
+
+
+async def _repeatably(journal: Journal, steps: Coroutine[Any, Any, Any]) -> Any:
+    try:
+        return await steps
+    except Exception as error:
+        if _is_unsaved(journal, error):
+            raise Unsaved(error) from error
+        raise
+
+
+def _is_unsaved(journal: Journal, error: BaseException) -> bool:
+    """Whether the caller should repeat a call with a key, as it does after `Unsaved`."""
+    lost = isinstance(error, ClaimLost) and error is not journal.retired
+    return (lost or error is journal.machine.failure) and not isinstance(error, TooLarge)

@@ -116,6 +116,10 @@ class KeptReplies:
         """Whether `served` needs the chain of the call."""
         return bool(self._calling)
 
+    def is_busy(self) -> bool:
+        """Whether a call with a key is in progress, for which `answer` might wait."""
+        return bool(self._running)
+
     def served(self) -> tuple[Transaction, ...]:
         """The calls with a key that wait for the running code. Its changes count as theirs too."""
         return (

@@ -7,7 +7,15 @@ from typing import Any, Protocol
 from quorate.core import CallRejected, NotCallable, QuorateError, reentrant, slices
 from quorate.registry.due.waker import WAKE
 from quorate.registry.routing.messages import decode_answer
-from quorate.registry.transactions.messages import Method, handle, invoke, kind_of
+from quorate.registry.transactions.messages import (
+    Method,
+    handle,
+    handle_eagerly,
+    invoke,
+    is_plain,
+    kind_of,
+    runs_ahead,
+)
 
 from .mail import Mail
 from .protocol import CONFIRM, DELIVER, DROP, LIST, REFUSED, RETRY, Attempt
@@ -49,8 +57,17 @@ def _once(method: Method) -> Method:
             mail.sender.own_method_raised(key_of(attempt.stream, attempt.number), error)
             raise
 
+    def deliver_plainly(server: Server, /, *fields: Any) -> Any:
+        mail, attempt = server._quorate_need_mail(), Attempt(*fields)
+        journal = mail.journal
+        # An object sends itself its effects outside, so these do not run ahead of a commit.
+        is_own = (attempt.shard, attempt.entity) == (journal.owned.name, journal.key)
+        if is_own or server._quorate_dormant or journal.machine.turns:
+            return deliver(server, *fields)
+        return handle_eagerly(journal, mail.receiver.answer, attempt, method, server)
+
     vars(deliver)["_quorate_reentrant"] = hasattr(method, "_quorate_reentrant")
-    return deliver
+    return runs_ahead(deliver_plainly) if is_plain(method) else deliver
 
 
 def _telling(hook: Method) -> Method:

@@ -309,7 +309,7 @@ class Journal:
 
     async def collect_in_slices(self, one: Transaction) -> None:
         """Like `collect`. Only its own task pauses, because the transaction might end while another one does."""
-        if (early := self.view.early_changes(one)) is not None and one.task is current_task():
+        if (early := self.view.early_changes(one)) is not None and (one.eager or one.task is current_task()):
             for changes in early:
                 self._apply(one, changes)
                 await sleep(0)

@@ -8,10 +8,11 @@
 | is cancelled               | undo                        | abort                         |
 """
 
-from asyncio import current_task
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from asyncio import current_task, sleep
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping, Sequence
 from functools import partial
-from types import CoroutineType
+from inspect import iscoroutinefunction, unwrap
+from types import CoroutineType, coroutine
 from typing import Any
 
 from quorate.core import CallCycle, CallRejected, Exit, RemoteError, call_method
@@ -21,7 +22,7 @@ from quorate.core.servers.generators import Producer
 from quorate.core.servers.replies import expected_in
 from quorate.core.values.text import exception_parts
 
-from .journal import EXCLUSIVE, OPEN, SAVE_S, STALLED, Journal
+from .journal import EXCLUSIVE, OPEN, RUNNING, SAVE_S, STALLED, Journal
 from .parts import LIFE
 from .transaction_machine import Kind, Life, Phase, Transaction
 
@@ -37,6 +38,17 @@ def kind_of(method: Method) -> Kind:
     if not hasattr(method, "_quorate_reentrant"):
         return EXCLUSIVE
     return Kind.ENDLESS if hasattr(method, "_quorate_streams") else Kind.REENTRANT
+
+
+def is_plain(method: Method) -> bool:
+    """Whether it is a `def` method, also beneath its decorators."""
+    return not (iscoroutinefunction(method) or iscoroutinefunction(unwrap(method)))
+
+
+def runs_ahead(method: Method) -> Method:
+    """Mark a method that does all its work through `handle_plainly`, or in a coroutine that it returns. See `objects/convoy.py`."""
+    vars(method)["_quorate_runs_ahead"] = True
+    return method
 
 
 async def handle(
@@ -100,7 +112,7 @@ def handle_plainly(
     told: Told,
 ) -> Any:
     """`handle` for a `def` method, which needs no task. Only its reply waits. Nothing else may have the turn."""
-    one, machine = journal.begin(EXCLUSIVE), journal.machine
+    one, machine, answer = journal.begin(EXCLUSIVE), journal.machine, None
     try:
         result = call_method(method, server, args, kwargs)
         if (
@@ -108,8 +120,9 @@ def handle_plainly(
             or one.retires
             or (journal.typed and journal.view.early_changes(one))
         ):
-            one.phase = STALLED
-            return handle(journal, partial(_rest, journal, result), told, begun=one)
+            one.phase, rest = STALLED, handle(journal, partial(_rest, journal, result), told, begun=one)
+            one.unbegun += (result, rest) if type(result) is CoroutineType else (rest,)
+            return rest
         result = journal.view.detached(result)
         if journal.typed:
             journal.collect(one)
@@ -117,21 +130,51 @@ def handle_plainly(
         if one.retires and isinstance(error, Exit):
             one.phase = STALLED
             return handle(journal, partial(_raise_when_written, journal, error, told), told, begun=one)
-        if (answer := _after_error(journal, one, error, told, contained=True)) is not None:
-            journal.write(one)
-        journal.end(one)
+        result, answer = None, _after_error(journal, one, error, told, contained=True, unseen=True)
         if answer is None:
+            journal.end(one)
             raise
-        return _raise_when_written(journal, answer, told)
     journal.write(one)
     journal.end(one)
+    if answer is not None and (isinstance(answer, Exit) or not machine.writes):
+        return _raise_when_written(journal, answer, told)
     if not machine.writes:
         if machine.failure is not None:
             raise _unsaved(machine.failure, told)
         return result
-    reply = Withheld(result)
+    reply = Withheld(result, answer)
     journal.when_written(partial(_release, reply, told) if told else reply.release)
     return reply
+
+
+def handle_eagerly(journal: Journal, work: Callable[..., Coroutine[Any, Any, Any]], *args: Any) -> Any:
+    """`handle_plainly` for the coroutine `work(transaction, *args)`, which awaits only `invoke` of a `def` method."""
+    return handle_plainly(journal, _first_step, work, args, {}, ())
+
+
+def _first_step(work: Callable[..., Coroutine[Any, Any, Any]], *args: Any) -> Any:
+    """Returns the result, or a coroutine for the rest if `invoke` needs a task after all."""
+    one = RUNNING.get()[1]
+    assert one is not None
+    steps, one.eager = work(one, *args), True
+    try:
+        steps.send(None)
+    except StopIteration as done:
+        return done.value
+    finally:
+        one.eager = False
+    one.unbegun += (steps,)
+    return _go_on(steps)
+
+
+async def _go_on(steps: Coroutine[Any, Any, Any]) -> Any:
+    return await _resumed(steps)
+
+
+@coroutine
+def _resumed(steps: Any) -> Generator[Any, None, Any]:
+    """`await` refuses a coroutine that has begun."""
+    return (yield from steps)
 
 
 async def invoke(
@@ -161,7 +204,12 @@ async def result_of(
 ) -> Any:
     """Call a `def` or `async def` method."""
     result = call_method(method, server, args, kwargs)
-    return journal.view.detached(await result if type(result) is CoroutineType else result)
+    if type(result) is CoroutineType:
+        if (one := RUNNING.get()[1]) is not None and one.eager:
+            one.unbegun += (result,)
+            await sleep(0)  # the rest needs a task
+        result = await result
+    return journal.view.detached(result)
 
 
 def detached_arguments(
@@ -189,9 +237,18 @@ def _refuse_cycle(journal: Journal) -> None:
 
 
 def _after_error(
-    journal: Journal, one: Transaction, error: BaseException, told: Told, *, contained: bool
+    journal: Journal,
+    one: Transaction,
+    error: BaseException,
+    told: Told,
+    *,
+    contained: bool,
+    unseen: bool = False,
 ) -> BaseException | None:
-    """Apply the table. Returns what to raise after the commit, or None if the transaction is aborted."""
+    """Apply the table. Returns what to raise after the commit, or None if the transaction is aborted.
+
+    If its changes are `unseen` by other code, they do not spoil the writes of earlier messages.
+    """
     declared = isinstance(error, CallRejected) or expected_in(error, told) is not None
     if isinstance(error, Exit) and journal.typed:
         try:
@@ -202,6 +259,8 @@ def _after_error(
     if isinstance(error, Exit) or (declared and not journal.typed):
         return error
     journal.view.detached(error)
+    if unseen and journal.machine.writes and not journal.typed:
+        journal.undo(one)
     journal.abort(one)
     if declared:
         return error

@@ -12,13 +12,17 @@ what is committed. In a class without, all code sees all changes. A transaction 
 * After a failed write, nothing more is written, and all later replies fail.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
+from contextvars import Context
 from dataclasses import dataclass, field
 from enum import Enum, auto
+from typing import Any
 
 from quorate.core.goals import reachable
 
 from .parts import LIFE, VERSION, Changes, Parts, table_and_key
+
+LARGE_BYTES, PART_BYTES = 64 * 1024, 64  # of a write that a store might refuse for its size
 
 Effect = Callable[[], object]
 Waiter = Callable[[Exception | None], object]  # gets the reason why the store lacks the state, if any
@@ -60,6 +64,8 @@ class Transaction:
     edits: int = 0  # since its last commit, other than marks
     before_write: Effect | None = None  # called if changes for it are saved before it is over
     retires: bool = False  # its commit deletes the object
+    eager: bool = False  # it runs a coroutine without a task
+    unbegun: tuple[Coroutine[Any, Any, Any], ...] = ()  # to close if it never goes on after `STALLED`
     task: object = None  # that runs it
     sender: object = None  # the process of that task
 
@@ -71,6 +77,17 @@ class Write:
     changes: Changes
     effects: list[Effect]
     waiters: list[Waiter] = field(default_factory=list)
+
+
+@dataclass(eq=False, slots=True)
+class Effects:
+    """A `Waiter` for effects that have no write of their own, so that they follow the replies of earlier messages."""
+
+    effects: list[Effect]
+
+    def __call__(self, failure: Exception | None) -> None:
+        for effect in self.effects if failure is None else ():
+            Context().run(effect)
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,7 +150,7 @@ class TransactionMachine:
 
     def end(self, one: Transaction) -> Transaction | None:
         """A transaction is over, after its commit or its abort. Returns the one that gets the turn by this."""
-        one.phase, one.task = Phase.OVER, None
+        one.phase, one.task, one.unbegun = Phase.OVER, None, ()
         if one in self.turns:
             at = self.turns.index(one)
             self.turns = self.turns[:at] + self.turns[at + 1 :]
@@ -142,6 +159,16 @@ class TransactionMachine:
                 self._drops |= self.life is not Life.LIVING
                 return self.turns[0]
         return None
+
+    def may_run_ahead(self) -> bool:
+        """Whether another message may run before the writes under way have ended. It would fail with them, so none follows a large one."""
+        if not self.writes or self.turns or self.failure is not None or self.life is not Life.LIVING:
+            return False
+        changes = self.writes[-1].changes
+        size_bytes = PART_BYTES * len(changes)
+        return size_bytes < LARGE_BYTES and (
+            size_bytes + sum(map(len, changes)) + sum(map(len, filter(None, changes.values()))) < LARGE_BYTES
+        )
 
     # Changes
 
@@ -253,8 +280,8 @@ class TransactionMachine:
             write = Write(changes, effects)
             self.writes += (write,)
             return write
-        if self.writes:
-            self.writes[-1].effects += effects
+        if self.writes and effects:
+            self.writes[-1].waiters.append(Effects(effects))
         return Write({}, [] if self.writes else effects)
 
     def _mark(self, changes: Changes) -> None:

@@ -6,7 +6,7 @@ from .plants import assert_found, edited
 from .search import explore
 from .transaction_world import SMALL
 
-TYPED, UNTYPED = SMALL
+TYPED, UNTYPED, WITH_A_READ, _ = SMALL
 EDITS = {
     "two transactions have the turn": (
         TYPED,
@@ -22,6 +22,18 @@ EDITS = {
         "uncommitted",
     ),
     "an effect of a refused write": (TYPED, "write.effects = []", "pass", "before it is stored"),
+    "a read acts before the commit that it has seen": (
+        WITH_A_READ,
+        "[] if self.writes else effects",
+        "effects",
+        "before it is stored",
+    ),
+    "a read's effect goes with the write": (
+        WITH_A_READ,
+        "waiters.append(Effects(effects))",
+        "effects += effects",
+        "overtakes",
+    ),
     "a reply saves another's half": (UNTYPED, "if each in work.users and other", "if other", "uncommitted"),
 }
 

@@ -1,9 +1,10 @@
 """The transactions of one object: the real `TransactionMachine` and `Parts`, with a store that is slow, and may refuse a write.
 
 Each message appends its letter to two parts, with an `await` in between, and has one effect. Then it commits or fails. The next
-message may begin while earlier writes are under way.
+message may begin while earlier writes are under way. A *read* changes nothing, but has an effect too.
 
 * An effect or a reply leaves only when the store has the whole message, and all that the message has seen.
+* Replies leave in the order of the commits, and no effect overtakes the reply of an earlier message.
 * With isolation, neither the store nor a reader ever sees half of a message, or anything of one that has failed.
 * Without, the store has half of a message only if another one has used it.
 * Unless the object has failed, each message ends, and the store has what is in memory.
@@ -15,19 +16,27 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from quorate.registry.transactions.parts import EarlierParts, Parts
-from quorate.registry.transactions.transaction_machine import Kind, Phase, Transaction, TransactionMachine
+from quorate.registry.transactions.transaction_machine import (
+    Effects,
+    Kind,
+    Phase,
+    Transaction,
+    TransactionMachine,
+)
 
 from .world import State, Step, World
 
 OVERLAP = "two writes are under way"
 UNDONE = "a message fails after a change, while a write is under way"
+READ_AHEAD = "a read sees a change that is not stored"
+READ = ""
 PARTS = {"x": b"x", "y": b"y\0row", "u": b"u", "v": b"v"}
 
 
 @dataclass
 class Message:
     transaction: Transaction
-    written: dict[bytes, bytes] = field(default_factory=dict)
+    written: dict[bytes, bytes] = field(default_factory=dict)  # or seen by a read
     committed: bool = False
     used: bool = False  # by another message, before its commit
     effects: int = 0
@@ -40,6 +49,7 @@ class Object:
         self.messages: dict[str, Message] = {}
         self.store: dict[bytes, bytes | None] = {}
         self.refused = False
+        self.unanswered: list[str] = []  # in the order of their commits
 
     def leave(self, effects: list[str], replies: list[str]) -> None:
         for letter in (*effects, *(replies if self.machine.failure is None else ())):
@@ -49,14 +59,16 @@ class Object:
             )
             assert message.committed and stored, f"{letter} is told before it is stored"
         for letter in effects:
+            assert letter == self.unanswered[0], f"the effect of {letter} overtakes a reply"
             self.messages[letter].effects += 1
         for letter in replies:
+            assert letter == self.unanswered.pop(0), f"the reply of {letter} overtakes another"
             self.messages[letter].replied = True
 
 
 @dataclass
 class Messages(World):
-    """`changes` has the two parts of each message."""
+    """`changes` has the two parts of each message, or `READ`."""
 
     changes: tuple[str, ...]
     isolated: bool
@@ -104,7 +116,15 @@ class Messages(World):
         here = state["object"]
         machine, message = here.machine, here.messages[letter]
         one, message.committed = message.transaction, True
-        if not self.isolated:
+        here.unanswered.append(letter)
+        if reads := not message.written:
+            machine.read(one, None)
+            message.written = {part: machine.parts.get(part) or b"" for part in PARTS.values()}
+            for other in b"".join(message.written.values()).decode():
+                here.messages[other].used |= not here.messages[other].committed and not self.isolated
+            if machine.writes:
+                state.reach(READ_AHEAD)
+        if reads or not self.isolated:
             machine.work_of(one).effects.append(letter)
         write = machine.commit(one, machine.saved_with(one))
         machine.end(one)
@@ -128,7 +148,12 @@ class Messages(World):
         write, here.refused = here.machine.written("refused" if refused else None), refused
         if not refused:
             here.store.update(write.changes)
-        here.leave(write.effects, write.waiters)
+        here.leave(write.effects, [])
+        for waiter in write.waiters:
+            if not isinstance(waiter, Effects):
+                here.leave([], [waiter])
+            elif here.machine.failure is None:
+                here.leave(waiter.effects, [])
 
     def check(self, state: State) -> None:
         here = state["object"]
@@ -150,7 +175,9 @@ class Messages(World):
 
 
 SMALL = [Messages(("xy", "uy"), isolated, faults=1) for isolated in (True, False)]
+SMALL += [Messages(("xy", READ), isolated, faults=1, goals=(READ_AHEAD,)) for isolated in (True, False)]
 LARGE = [
+    Messages(("xy", READ, "yu", READ, "ux"), True, faults=2, goals=(OVERLAP, UNDONE, READ_AHEAD)),
     Messages(("xy", "yu", "ux", "xv", "vy"), True, faults=3),
     Messages(("xy", "yu", "uv"), False, faults=2),
 ]

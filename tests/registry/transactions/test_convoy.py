@@ -1,0 +1,221 @@
+"""The queued messages of an object share a commit, and nothing that they have seen gets out before it."""
+
+import asyncio
+
+import pytest
+
+import quorate
+from tests.registry.states.support import Database
+
+from .support import Ear, Refusal, Typed, Untyped, numbered, on_bench
+
+both = pytest.mark.parametrize("kind", [Typed, Untyped])
+
+
+def cents(self):
+    return self.read().get("cents", 0)
+
+
+def put(self, name, value):
+    if isinstance(self, Typed):
+        setattr(self.state, name, value)
+    else:
+        self.state[name] = value
+
+
+def add(self):
+    put(self, "cents", cents(self) + 1)
+    return cents(self)
+
+
+def refuse(self):
+    raise Refusal(cents(self))
+
+
+async def queued(bench, *codes, keyed=False):
+    """Make calls that are all in the mailbox when the first one begins. Returns them a moment after that."""
+    opened = asyncio.Event()
+    calls = [bench.do(lambda _: opened.wait())]
+    for place, code in enumerate(codes, 1):
+        how, run = code if isinstance(code, tuple) else ("plain", code)
+        calls.append(bench.do(run, how=how, key=place if keyed else None))
+    await asyncio.sleep(0.1)
+    opened.set()
+    await asyncio.sleep(0.1)
+    return calls[1:]
+
+
+async def outcomes(calls):
+    results = await asyncio.gather(*calls, return_exceptions=True)
+    return [type(one) if isinstance(one, Exception) else one for one in results]
+
+
+def refuse_next_write(database):
+    async def save(*_):
+        del database.save
+        raise quorate.StaleFence("refused")
+
+    database.save, database.down = save, False
+
+
+def limit_writes(database, limit_bytes):
+    async def save(owner, key, fence, changes):
+        if (size_bytes := sum(map(len, filter(None, changes.values())))) > limit_bytes:
+            raise quorate.TooLarge("too large", size_bytes=size_bytes, limit_bytes=limit_bytes)
+        await Database.save(database, owner, key, fence, changes)
+
+    database.save = save
+
+
+@both
+@pytest.mark.parametrize("keyed", [False, True])
+@on_bench()
+async def test_queued_calls_share_a_commit(bench, kind, keyed):
+    for _ in range(1 + keyed):
+        assert await outcomes(await queued(bench, *[add] * 64, keyed=keyed)) == list(range(1, 65))
+    assert len(bench.database.written) == 1
+    assert await bench.stored() == {"cents": 64}
+
+
+@both
+@on_bench()
+async def test_deliveries_of_outboxes_share_a_commit(bench, kind):
+    opened, credit = asyncio.Event(), numbered(add)
+    busy = bench.do(lambda _: opened.wait())
+    pay = numbered(lambda self: bench.ref.after_save(kind.plain, credit))
+    await asyncio.gather(*(bench.node.entity(kind, key).call(kind.plain, pay) for key in range(10)))
+    await asyncio.sleep(0.5)
+    opened.set()
+    await busy
+    assert await bench.stored() == {"cents": 10}
+    assert sum(b"cents" in changes for changes in bench.database.written) <= 2
+
+
+@both
+@on_bench()
+async def test_all_replies_wait_for_the_commit_and_keep_their_order(bench, kind):
+    bench.database.down, order = True, []
+    calls = await queued(bench, add, cents, lambda self: self.caller().reply("early"), refuse, add, cents)
+    for call in calls:
+        call.add_done_callback(order.append)
+    await asyncio.sleep(1)
+    assert not order
+    bench.database.down = False
+    assert await outcomes(calls) == [1, 1, "early", Refusal, 2, 2]
+    assert order == calls
+
+
+@both
+@pytest.mark.parametrize("stored", [True, False])
+@pytest.mark.parametrize(
+    "way", ["cast", "publish", "task", "coroutine", "keyed coroutine", "async def", "continue"]
+)
+@on_bench()
+async def test_nothing_acts_outside_on_an_unsaved_change(bench, kind, way, stored):
+    ear, shipped = await bench.node.start(Ear), []
+    bench.node.groups.join("ears", ear)
+
+    async def ship(paid):
+        shipped.append(paid)
+
+    code = {
+        "cast": lambda self: ear.cast(Ear.hear, cents(self)),
+        "publish": lambda self: self.node.groups.publish("ears", cents(self)),
+        "task": lambda self: bool(asyncio.create_task(ship(cents(self)))),
+        "async def": ("awaited", lambda self: shipped.append(cents(self))),
+        "continue": lambda self: self.continue_with(numbered(lambda self: shipped.append(cents(self)))),
+    }.get(way, lambda self: ship(cents(self)))
+    bench.database.down = True
+    calls = await queued(bench, add, code, keyed=way == "keyed coroutine")
+    assert shipped + await ear.call(Ear.heard) == []
+    bench.database.down = False
+    if not stored:
+        refuse_next_write(bench.database)
+    await outcomes(calls)
+    saved = await bench.stored()
+    assert bool(saved) == (stored or way == "keyed coroutine")
+    assert sum(shipped + await ear.call(Ear.heard)) == saved.get("cents", 0)
+
+
+@both
+@on_bench()
+async def test_all_fail_with_their_commit_and_later_calls_go_on(bench, kind):
+    bench.database.down = True
+    calls = await queued(bench, add, cents, refuse, add)
+    later = bench.do(add, how="plain")
+    refuse_next_write(bench.database)
+    assert await outcomes(calls) == [quorate.RemoteError, *[quorate.CalleeExited] * 3]
+    assert {call.exception().outcome for call in calls[1:]} == {"unknown"}
+    assert await later == 1
+
+
+@both
+@on_bench()
+async def test_calls_with_keys_are_repeated_if_their_commit_fails(bench, kind):
+    refuse_next_write(bench.database)
+    assert sorted(await outcomes(await queued(bench, add, add, add, keyed=True))) == [1, 2, 3]
+    assert await bench.stored() == {"cents": 3}
+
+
+@both
+@pytest.mark.parametrize("keyed", [False, True])
+@on_bench()
+async def test_a_crash_or_an_exit_fails_no_other_message(bench, kind, keyed):
+    calls = await queued(bench, add, add, lambda self: add(self) / 0, add, kind.stop, add, keyed=keyed)
+    assert await outcomes(calls) == [1, 2, quorate.RemoteError, 3, None, 4]
+    assert await bench.stored() == {"cents": 4}
+
+
+@both
+@on_bench()
+async def test_a_message_that_is_too_large_fails_no_other(bench, kind):
+    limit_writes(bench.database, 70_000)
+    calls = await queued(bench, add, add, lambda self: put(self, "tags", ["x" * 80_000]), add)
+    assert await outcomes(calls) == [1, 2, quorate.RemoteError, 3]
+    assert await bench.stored() == {"cents": 3}
+
+
+@on_bench(Untyped)
+async def test_messages_that_are_too_large_together_are_saved_one_by_one(bench):
+    limit_writes(bench.database, 1000)
+    calls = await queued(bench, *[lambda self, name=name: put(self, name, "x" * 600) for name in "abc"])
+    assert await outcomes(calls) == [None] * 3
+    assert list(await bench.stored()) == list("abc")
+
+
+@both
+@on_bench()
+async def test_a_later_message_cannot_change_a_reply_or_a_cast_that_waits(bench, kind):
+    ear, seen = await bench.node.start(Ear), []
+
+    def note(self):
+        seen.append(add(self))
+        ear.cast(Ear.hear, seen)
+        return seen
+
+    assert await outcomes(await queued(bench, add, note, note, note)) == [1, [2], [2, 3], [2, 3, 4]]
+    assert await ear.call(Ear.heard) == [[2], [2, 3], [2, 3, 4]]
+
+
+@on_bench(Untyped)
+async def test_a_task_does_not_overtake_the_cast_of_a_message(bench):
+    ear, told = await bench.node.start(Ear), asyncio.Event()
+
+    async def follow():
+        await told.wait()
+        ear.cast(Ear.hear, "task")
+
+    await bench.do(lambda _: bool(asyncio.create_task(follow())))
+    await outcomes(await queued(bench, add, lambda _: (ear.cast(Ear.hear, "message"), told.set())))
+    assert await ear.call(Ear.heard) == ["message", "task"]
+
+
+@both
+@on_bench()
+async def test_only_so_many_run_ahead_and_a_kill_fails_only_those(bench, kind):
+    bench.database.down, pids = True, []
+    calls = await queued(bench, add, *[lambda self: pids.append(self.pid)] * 110)
+    assert len(pids) == 100
+    bench.node.exit(pids[0], "kill")
+    bench.database.down = False
+    assert await outcomes(calls) == [quorate.CalleeExited] * 101 + [None] * 10
