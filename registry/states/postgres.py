@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Sequence
 from dataclasses import replace
 from functools import partial
 from hashlib import sha256
+from operator import methodcaller
 from typing import Any
 
 import asyncpg
@@ -34,6 +35,7 @@ log = logging.getLogger("quorate.registry")
 State = tuple[Fence | None, dict[bytes, bytes]]
 
 READS_AT_ONCE, CLAIMS_AT_ONCE = 16, 120
+LONE_PARTS = 6  # each number of parts up to this has a statement of its own
 
 
 class PostgresStates(CheckedStore):
@@ -43,6 +45,7 @@ class PostgresStates(CheckedStore):
     """
 
     name = "postgres"
+    condition = "true"  # SQL with `{schema}`. Unless it holds, a write that changes states is left out
 
     def __init__(self, url: str, password: Password | None = None, beside: LogDatabase | None = None) -> None:
         self._url = read_url(url)
@@ -95,7 +98,18 @@ class PostgresStates(CheckedStore):
             await patiently(lambda: self._store_alone(write, sql.ADDITIONS))
 
     async def save_all(self, writes: Sequence[StateWrite]) -> Sequence[bool]:
-        return await self._store_without_waiting(writes)
+        values = _lone_values(writes[0]) if len(writes) == 1 and self._schema else None
+        if not values:
+            return await self._store_without_waiting(writes)
+        owner, fence, since, _ = writes[0]
+        statement = sql.writing_alone(quoted(self._schema), self.condition, len(values) // 3)
+        fetch = methodcaller("fetch", statement, owner, fence.text(), since.text(), *values)
+        try:
+            return [bool(await self._writes.run(fetch, writes=True))]
+        except DatabaseProblem as problem:
+            if not must_wait(problem):
+                raise
+            return [False]
 
     async def delete(self, owner: bytes, fence: Fence) -> None:
         write = StateWrite(owner, fence, LOWEST, {})
@@ -164,7 +178,7 @@ class PostgresStates(CheckedStore):
         columns = *zip(*fences, strict=True), *(zip(*changes, strict=True) if changes else [()] * 4)
         if None in columns[-1]:
             more = *more, sql.DELETIONS
-        statement = sql.writing(quoted(self._schema or await self._find_tables()), *more)
+        statement = sql.writing(quoted(self._schema or await self._find_tables()), self.condition, *more)
         rows = await self._writes.run(lambda connection: connection.fetch(statement, *columns), writes=True)
         stored = set(rows[0][0])
         return [place in stored for place in range(1, len(writes) + 1)]
@@ -199,6 +213,17 @@ class PostgresStates(CheckedStore):
 
     def _incomplete(self) -> DatabaseProblem:
         return DatabaseProblem(f"the database {self.where} {INCOMPLETE}")
+
+
+def _lone_values(write: StateWrite) -> list[bytes] | None:
+    """The arguments of `writing_alone` for its parts. None if it has many, or deletes any."""
+    values: list[bytes] = []
+    for key, changes in write.states.items():
+        for part, value in changes.items():
+            if value is None or len(values) == 3 * LONE_PARTS:
+                return None
+            values += key, part, value
+    return values
 
 
 def _login(url: PostgresUrl) -> PostgresUrl:

@@ -87,7 +87,7 @@ SELECT ARRAY(SELECT key FROM found WHERE key IS NOT NULL LIMIT $4)
 # The look-ups are subqueries, because a join could hash all rows. So are the arrays: if the server knew their sizes, it would plan each
 # small batch anew. The first line locks the tables in the order of `pg_restore --clean`, so that the two do not deadlock.
 _WRITE = f"""
-WITH first AS (SELECT FROM {{schema}}.quorate_parts), given AS (
+WITH first AS (SELECT FROM {{schema}}.quorate_parts), allowed AS (SELECT WHERE {{condition}}), given AS (
     SELECT * FROM unnest(
         (SELECT $1::bytea[] FROM set_config('lock_timeout', '50ms', true)), (SELECT $2::text[]), (SELECT $3::text[])
     ) WITH ORDINALITY AS given (owner, fence, since, place)
@@ -95,7 +95,7 @@ WITH first AS (SELECT FROM {{schema}}.quorate_parts), given AS (
     SELECT * FROM given, LATERAL (
         SELECT ctid AS found FROM {{schema}}.quorate_fences WHERE owner = given.owner AND sha256(owner) = sha256(given.owner)
         AND (fence BETWEEN given.since AND given.fence) IS TRUE FOR UPDATE SKIP LOCKED
-    ) AS stored
+    ) AS stored WHERE EXISTS (SELECT FROM allowed)
 ), raised AS (
     UPDATE {{schema}}.quorate_fences SET fence = locked.fence FROM locked WHERE ctid = found RETURNING place, locked.owner
 ), changes AS (
@@ -107,6 +107,17 @@ WITH first AS (SELECT FROM {{schema}}.quorate_parts), given AS (
     ON CONFLICT (sha256(owner), sha256(key), sha256(part)) DO UPDATE SET value = excluded.value
 ) {{more}}
 SELECT ARRAY(SELECT place FROM raised {{added}}), {DURABLY}
+"""
+# One owner's new values, without arrays, for a fraction of the work. With one fence it cannot deadlock, so it may wait briefly for that.
+_LONE_WRITE = f"""
+WITH first AS (SELECT FROM {{schema}}.quorate_parts), allowed AS (
+    SELECT WHERE set_config('lock_timeout', '50ms', true) IS NOT NULL AND {{condition}}
+), raised AS (
+    UPDATE {{schema}}.quorate_fences SET fence = $2 WHERE owner = $1 AND sha256(owner) = sha256($1)
+    AND (fence BETWEEN $3 AND $2) IS TRUE AND EXISTS (SELECT FROM allowed) RETURNING owner
+)
+INSERT INTO {{schema}}.quorate_parts SELECT * FROM raised, (VALUES {{values}}) AS changes
+ON CONFLICT (sha256(owner), sha256(key), sha256(part)) DO UPDATE SET value = excluded.value RETURNING {DURABLY}
 """
 DELETIONS = """, deleted AS (
     DELETE FROM {schema}.quorate_parts WHERE ctid = ANY (ARRAY(
@@ -136,7 +147,19 @@ def reading(schema: str, query: str) -> str:
 
 
 @lru_cache
-def writing(schema: str, *more: str) -> str:
+def writing(schema: str, condition: str, *more: str) -> str:
     """The statement for all writes, with `DELETIONS`, `ERASURE` or `ADDITIONS`. It returns the places of those that it has stored."""
     added = "UNION ALL SELECT place FROM added JOIN given USING (owner)" if ADDITIONS in more else ""
-    return _WRITE.format(schema=schema, more="".join(more).format(schema=schema), added=added)
+    condition = "true" if more == (ADDITIONS,) else condition.format(schema=schema)
+    return _WRITE.format(
+        schema=schema, condition=condition, more="".join(more).format(schema=schema), added=added
+    )
+
+
+@lru_cache
+def writing_alone(schema: str, condition: str, parts: int) -> str:
+    """It takes the owner, the fence and `since`, and then the key, the name and the value of each part. It has rows if it has stored them."""
+    values = ", ".join(
+        f"(${at}::bytea, ${at + 1}::bytea, ${at + 2}::bytea)" for at in range(4, 4 + 3 * parts, 3)
+    )
+    return _LONE_WRITE.format(schema=schema, condition=condition.format(schema=schema), values=values)
