@@ -41,6 +41,10 @@ async def open_accounts(host: Host, first: int, end: int, step: int = 1) -> None
     await for_each(add, range(first, end, step), ENTITIES)
 
 
+def _share(client: int, clients: int, entities: int) -> Iterator[int]:
+    return itertools.cycle(range(client % entities, entities, clients))
+
+
 async def write(
     host: Host, own: list[int], clients: int, seconds: float, entities: int = ENTITIES, keyed: bool = False
 ) -> float:
@@ -51,17 +55,17 @@ async def write(
         ref = entity(Account, next(share))
         return (ref.once(next(keys)) if keyed else ref).call(Account.add, 1)
 
-    return await rate([partial(add, itertools.cycle(range(one, entities, clients))) for one in own], seconds)
+    return await rate([partial(add, _share(one, clients, entities)) for one in own], seconds)
 
 
-async def update(host: Host, url: str, own: list[int], clients: int, seconds: float) -> float:
+async def update(host: Host, url: str, own: list[int], clients: int, seconds: float, rows: int) -> float:
     if not host.kept:
         host.kept["statements"] = [await (await asyncpg.connect(url)).prepare(UPDATE) for _ in own]
 
     def add(statement: Any, share: Iterator[int]) -> Any:
         return statement.fetchval(next(share), 1)
 
-    shares = [itertools.cycle(range(one, ENTITIES, clients)) for one in own]
+    shares = [_share(one, clients, rows) for one in own]
     return await rate(
         [partial(add, *pair) for pair in zip(host.kept["statements"], shares, strict=True)], seconds
     )
@@ -127,21 +131,23 @@ async def without_voters(
     return nodes
 
 
-async def _durable_without_voters(site: Site, store: Callable[[Site], Awaitable[str]], clients: int) -> Round:
-    return writers(site, await without_voters(site, store, [Account]), clients)
+async def _durable_without_voters(
+    site: Site, store: Callable[[Site], Awaitable[str]], clients: int, entities: int = ENTITIES
+) -> Round:
+    return writers(site, await without_voters(site, store, [Account]), clients, entities)
 
 
 async def _sqlite_updates(site: Site) -> Round:
     return (await site.worker()).bind(update_sqlite, str(site.folder() / "peer.db"), site.size.round_s)
 
 
-async def _updates(site: Site, clients: int) -> Round:
+async def _updates(site: Site, clients: int, rows: int = ENTITIES) -> Round:
     url = await site.shared(postgres.start)
     await postgres.execute(url, TABLE)
     shares = spread([await site.worker() for _ in range(min(3, clients))], clients)
 
     async def total() -> float:
-        work = [one.run(update, url, own, clients, site.size.round_s) for one, own in shares]
+        work = [one.run(update, url, own, clients, site.size.round_s, rows) for one, own in shares]
         return sum(await asyncio.gather(*work))
 
     return total
@@ -183,14 +189,21 @@ def rows() -> list[Row]:
         ),
         Row(
             "postgres-writes",
-            [Figure("PostgreSQL: `Durable` writes, 64 clients", "/s")],
+            [Figure("PostgreSQL: `Durable` writes, 64 clients", "/s", Target(least=1.5))],
             'As `durable`, on three nodes with only `store="postgresql://..."`. They use the same server as the peer.',
             partial(_durable_without_voters, store=postgres.start, clients=64),
             {peer: partial(_updates, clients=64)},
         ),
         Row(
+            "postgres-one-key",
+            [Figure("PostgreSQL: `Durable` writes, 64 clients on one key", "/s", Target(least=3))],
+            "As `postgres-writes`, but all clients add to the same entity, or to the same row.",
+            partial(_durable_without_voters, store=postgres.start, clients=64, entities=1),
+            {peer: partial(_updates, clients=64, rows=1)},
+        ),
+        Row(
             "postgres-writes-one",
-            [Figure("PostgreSQL: `Durable` writes, 1 client", "/s")],
+            [Figure("PostgreSQL: `Durable` writes, 1 client", "/s", Target(least=0.35))],
             "As `postgres-writes`, with one client.",
             partial(_durable_without_voters, store=postgres.start, clients=1),
             {peer: partial(_updates, clients=1)},
