@@ -107,6 +107,7 @@ from .pools.service import STATUS_S, Pools
 from .presets import Preset
 from .rejoining import SecondCluster, heal
 from .release import VERSION
+from .state_stores import StateStores
 from .topology.keeper import TopologyKeeper
 from .topology.policy import NodeInfo, Rule, Topology
 from .watchdog.keeper import WatchdogKeeper, watchdog_of
@@ -270,6 +271,7 @@ class Node(ProcessNode):
             settings.tls.use_for(name)
         self._states = settings.state_store()
         self._closes_states = isinstance(states, str)
+        self._on_voters: VoterStates | None = None  # once `states` or a move has named them
         here = NodeInfo(
             self.name, frozenset(roles), zone, dict(settings.labels.tags), settings.setup.keeps_log
         )
@@ -476,7 +478,7 @@ class Node(ProcessNode):
         """Say whether the node works, for the checks of a process manager or load balancer."""
         singletons = self._singletons if self._started else None
         health = health_of(
-            self._failed, self._store, singletons, self._states, self._settings.timing, self._why_not_ready
+            self._failed, self._store, singletons, self._on_voters, self._settings.timing, self._why_not_ready
         )
         if health.ready and singletons is not None and (why := singletons.why_not_listed()):
             return replace(health, ready=False, why=why)
@@ -538,8 +540,8 @@ class Node(ProcessNode):
         if isinstance(store, RaftStore):
             await store.wait_for_successor(until - clock.monotonic())
         self._warn_of_lost_majority()
-        if isinstance(self._states, VoterStates):
-            await self._states.wait_for_copies(until - clock.monotonic())
+        if self._on_voters is not None:
+            await self._on_voters.wait_for_copies(until - clock.monotonic())
         return report
 
     def _warn_of_lost_majority(self) -> None:
@@ -706,10 +708,13 @@ class Node(ProcessNode):
             warn_of_loopback(self.name, settings.contacts)
         listed = self.listed and not settings.hidden
         self._registry = Registry(self, store, listed=listed, contacts=settings.setup.contacts)
-        if settings.on_voters:
-            self._states = VoterStates(
-                replicas_of(self, store), None if disk is None else self._database_on(disk)
-            )
+
+        def on_voters() -> VoterStates:
+            if self._on_voters is None:
+                database = None if disk is None else self._database_on(disk)
+                self._on_voters = VoterStates(replicas_of(self, store), database)
+            return self._on_voters
+
         self._singletons = Singletons(
             self,
             store,
@@ -718,7 +723,8 @@ class Node(ProcessNode):
             labels=settings.labels,
             listed=listed,
             declares=RUNNER not in settings.labels.roles,
-            states=self._states,
+            states=on_voters() if settings.on_voters else self._states,
+            opener=StateStores(settings, store, on_voters, lambda: self._cookie),
             library=VERSION,
             refused=self._has_failed,
             # Singletons may need the applications, and states that are parked under old names.
@@ -756,6 +762,9 @@ class Node(ProcessNode):
         if self._states is not None and self._closes_states and self._store is not None:
             self._closes_states = False
             await self._states.close()
+        if (on_voters := self._on_voters) is not None:
+            self._on_voters = None
+            await on_voters.close()
         await self._stop_processes()
         if self._pools is not None:
             await self._pools.close()

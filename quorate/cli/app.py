@@ -34,6 +34,7 @@ from .singletons import (
     uncordon,
     unpin,
 )
+from .states import states_app
 from .store import store_app
 
 
@@ -55,6 +56,7 @@ app.add_typer(certs_app)
 app.add_typer(jepsen_app)
 app.add_typer(jobs_app)
 app.add_typer(members_app)
+app.add_typer(states_app)
 app.add_typer(store_app)
 for command in (
     once,

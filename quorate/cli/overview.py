@@ -36,6 +36,7 @@ GROUPS = {
         "uncordon": "Let a cordoned node get singletons again.",
         "drain": "Make a node hand everything over to the others.",
         "members": "List the nodes, and change which of them vote.",
+        "states": "Move the stored states to another state store.",
     },
     "Recover": {
         "backup": "Write the whole store to a file.",

@@ -141,7 +141,8 @@ def accept_states(
     """
     hidden, lacks = _hidden_states(at, access)
     question = (
-        f"{lacks}. Lock any other cluster out of the state store, and treat states that it lacks as empty?"
+        f"{lacks}. Lock any other cluster out of the state store, and treat states that it lacks as empty? To keep them, "
+        "use `quorate states move` instead."
     )
     if not yes and not output.confirms(question):
         raise CommandFailed("nothing was changed")

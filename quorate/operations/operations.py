@@ -59,6 +59,7 @@ class Operations:
         node.admin.add("change_singleton", self._change_singleton)
         node.admin.add("hidden_states", self._hidden_states)
         node.admin.add("accept_states", self._accept_states)
+        node.admin.add("move_states", self._move_states)
         node.admin.add("cordon", self._cordon)
         node.admin.add("drain", self._drain)
         node.admin.add("died", self._died)
@@ -221,6 +222,13 @@ class Operations:
     async def _accept_states(self, _: Any) -> object:
         await self._parts.singletons.accept_state_store()
         return self._node.name
+
+    async def _move_states(self, address: Any) -> object:
+        """Without an address, this only says how far a move is."""
+        move = self._parts.singletons.states_move
+        if address is not None:
+            await move.begin(str(address))
+        return (await move.status())._asdict()
 
     async def _cordon(self, cordoned: Any) -> object:
         self._parts.singletons.cordoned = cordoned

@@ -173,7 +173,7 @@ class Catalog:
 
         async def load() -> bool:
             nonlocal parts
-            parts = await self._stores.states.load(name, key)
+            parts = await self._stores.states_of(name).load(name, key)
             return bool(parts)
 
         checkpoint = state_in(await self.site.store.get(entity_key(name, key)))
@@ -230,7 +230,7 @@ class Catalog:
 
         async def read() -> bool:
             for key in doubtful[:DOUBTS_LIMIT]:
-                parts = await self._stores.states.load(name, key)
+                parts = await self._stores.states_of(name).load(name, key)
                 if only_remains(parts):
                     deleted.add(key)
             return True
@@ -261,10 +261,11 @@ class Catalog:
 
         Returns why they cannot be read, or "".
         """
-        states, store = self._stores.states, self.site.store
+        store = self.site.store
         stored = Stored.decode(
             await store.get(STORED + name) if shard is None else store.peek(STORED + name).value
         )
+        states = self._stores.homes.of(stored).states
         inherited = self._stores.tenancy is not None and self._may_be_durable(partition_named(name).kind)
         if not stored.store and not inherited:
             return ""
@@ -275,8 +276,11 @@ class Catalog:
             )
 
         async def attempt() -> str:
+            states = self._stores.states_of(name)
             try:
                 found = await read()
+                while states is not (states := self._stores.states_of(name)):  # they have moved meanwhile
+                    found = await read()
             except StateUnavailable as error:
                 return str(error)
             if not found and stored.store and not stored.only_read and await states.fence(name) is None:

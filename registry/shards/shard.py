@@ -794,7 +794,7 @@ class Shard:
     def may_have_stored(self) -> bool:
         """Whether the class is `Durable`, or was."""
         stored = Stored.decode(self.site.store.peek(STORED + self.lease.name).value)
-        return issubclass(self.kind, Durable) or stored.store == self.site.stores.states.name
+        return issubclass(self.kind, Durable) or stored.store == self.site.stores.homes.of(stored).states.name
 
     def stored(self) -> Owned:
         """The way to the state store."""

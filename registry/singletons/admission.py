@@ -39,7 +39,7 @@ class Admission:
     def __init__(
         self, site: Site, changed: Callable[[], None], refused: Callable[[Exception], None], *, hosts: bool
     ) -> None:
-        self._site, self._store, self._setting = site, site.store, site.stores.setting
+        self._site, self._store, self._stores = site, site.store, site.stores
         self._changed, self._refused, self._hosts = changed, refused, hosts
         self._key = member_key(site.node.name)
         self._checking = False
@@ -58,7 +58,7 @@ class Admission:
 
     def has_states(self) -> bool:
         """See `Member`."""
-        return bool(self._durable) and self._setting.agrees()
+        return bool(self._durable) and self._stores.setting.agrees()
 
     def look(self, kinds: frozenset[str]) -> None:
         """Begin to check, if anything is in doubt. The node offers these classes."""
@@ -72,7 +72,11 @@ class Admission:
     def _is_due(self) -> bool:
         if self.is_refused or not self._store.session.id:
             return False
-        if not self._may_join or self._name_is_taken() or (self._durable and not self._setting.agrees()):
+        if (
+            not self._may_join
+            or self._name_is_taken()
+            or (self._durable and not self._stores.setting.agrees())
+        ):
             return True
         self.why_not = ""
         return not self.passed and self._store.peek(self._key).value is not None
@@ -112,8 +116,8 @@ class Admission:
         # Two first nodes do not see each other, so each looks again when it has its record.
         self.passed |= is_listed or bool(seniors) or not self._hosts
         self.why_not = difference and (
-            f"{difference}, so no Durable class starts here. Correct `states`. If the states were moved or are lost, run "
-            "`quorate accept-states`"
+            f"{difference}, so no Durable class starts here. Correct `states`; `quorate states move` then changes the store. "
+            "If the states were copied or are lost, run `quorate accept-states`"
         )
         self._tell(self.why_not)
 
@@ -154,7 +158,7 @@ class Admission:
             return ""
         try:
             async with timeout(self._site.clock, STATES_S):
-                return await self._setting.difference()
+                return await self._stores.setting.difference()
         except StoreError:
             raise
         except Exception:  # noqa: BLE001 -- a database that is away must not stop what needs no state
@@ -163,10 +167,7 @@ class Admission:
     def _other_states(self, others: Sequence[Member], difference: str) -> Obstacle | None:
         for one in others if difference else ():
             if one.has_states if one.library else any(map(one.suits, self._durable)):
-                text = (
-                    f"{difference}. Give it the same `states` as {one.node}. To change them, stop all nodes, copy the "
-                    "states, start the nodes, and run `quorate accept-states`"
-                )
+                text = f"{difference}. Give it the same `states` as {one.node}. To change them, run `quorate states move`"
                 return Obstacle(one, ConfigError(text))
         return None
 

@@ -39,9 +39,8 @@ class HintSearch:
         self._searches = False
 
     def open(self) -> None:
-        if self._site.stores.tenancy is not None:
-            store = self._site.store
-            self._watches = [store.watch(HAS_HINTS, self._recorded), store.watch(SETTING, self._accepted)]
+        store = self._site.store
+        self._watches = [store.watch(HAS_HINTS, self._recorded), store.watch(SETTING, self._accepted)]
 
     def close(self) -> None:
         for watch in self._watches:
@@ -103,7 +102,8 @@ class HintSearch:
 
     def _accepted(self, _: Sequence[Event]) -> None:
         self._searched = {}
-        self._site.starts.add(self._tell_owner, list(self._shards))
+        if self._site.stores.tenancy is not None:
+            self._site.starts.add(self._tell_owner, list(self._shards))
 
     def _tell_owner(self, name: bytes) -> None:
         if (shard := self._shards.get(name)) is not None:

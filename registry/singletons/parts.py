@@ -33,6 +33,8 @@ from quorate.registry.routing.local_arguments import LocalArguments
 from quorate.registry.routing.router import Router
 from quorate.registry.routing.transport import REPLIES, SingletonTransport
 from quorate.registry.shards.site import HostConfig, Site
+from quorate.registry.states.mover import Mover
+from quorate.registry.states.owned import Owned
 from quorate.registry.states.port import StateStore
 from quorate.registry.states.sweeper import Sweeper
 
@@ -87,6 +89,7 @@ class Parts:
         )
         self.router.after_save = Entrance(node.kernel, directory, partial(identity_of, store)).after_save
         self.sweeper = Sweeper(self.host.site.stores)
+        self.mover = Mover(node.name, self.host.site.stores, lambda: directory.members.values(), self._owned)
         self._dropped_jobs = DroppedJobs(self.host.site)
         self._hint_search = HintSearch(self.host.site, self.host.shards, self.wants.add_partition)
         self._old_owners = OldOwners(self.host.site)
@@ -136,6 +139,7 @@ class Parts:
         await self.router.close()
         await self.transport.close()
         await self.host.keeper.close()
+        await self.host.site.stores.homes.close()
 
     def loop_delay_s(self) -> float:
         return max(0.0, self._clock.monotonic() - self._due, *self._late_s)
@@ -243,6 +247,7 @@ class Parts:
         self.transport.submit(self.router.tick)
         self.transport.submit(self.record.write)
         self.controller.tick()
+        self.mover.look()
         self._hint_search.look()
         self._old_owners.look()
         if get is not None:
@@ -290,6 +295,10 @@ class Parts:
                 return
             else:
                 return
+
+    def _owned(self, name: bytes) -> Owned | None:
+        shard = self.host.shards.get(name)
+        return None if shard is None else shard.stored()
 
     def _ref(self, name: bytes, key: bytes) -> Ref[Any]:
         return self.router.entity(name, key) if key else self.router.ref(name)

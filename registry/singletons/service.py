@@ -49,6 +49,7 @@ from quorate.registry.records.members import (
 from quorate.registry.records.singleton_records import SingletonSpec
 from quorate.registry.records.statuses import DrainReport, SingletonStatus, status_of
 from quorate.registry.shards.site import HostConfig
+from quorate.registry.states.homes import Opener
 from quorate.registry.states.port import StateStore
 from quorate.registry.states.sweeper import Hidden
 from quorate.registry.survey import Survey
@@ -92,6 +93,7 @@ class Singletons:
         settle_s: float = SETTLE_S,
         library: str = "",
         refused: Callable[[Exception], None] = lambda error: None,
+        opener: Opener | None = None,
     ) -> None:
         offer = partial(
             MemberRecord,
@@ -105,6 +107,9 @@ class Singletons:
         parts = self._parts = Parts(
             node, store, disk, states, config or HostConfig(), offer, max_moves, settle_s
         )
+        if opener is not None:
+            parts.host.site.stores.homes.equip(opener)
+        self.states_move = parts.mover.requests  # for `quorate states move`
         self._record = parts.record
         self._only_calls = not listed
         self._declares = declares  # whether its exports start loops, jobs and the managers of pools

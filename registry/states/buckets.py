@@ -141,7 +141,7 @@ def without_replies(path: bytes, records: Sequence[KeyValue]) -> list[Op]:
 def too_large(what: str, size_bytes: int, limit_bytes: int) -> TooLarge:
     return TooLarge(
         f"the state is too large for the coordination store: {what} {size_bytes} bytes, over the limit of {limit_bytes}; "
-        "nothing was stored. Use a database: Node(states=...)",
+        "nothing was stored. Use a database: `quorate states move`",
         size_bytes=size_bytes,
         limit_bytes=limit_bytes,
     )

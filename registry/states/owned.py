@@ -60,17 +60,18 @@ from quorate.registry.records.keys import (
 from quorate.registry.records.txn_groups import TxnGroups
 
 from .availability import Availability
-from .checked import Adapted, CheckedStore, checked, save_all_of
+from .checked import Adapted, CheckedStore
 from .concurrency import both
 from .coordination import REMINDERS, CoordinationStates
 from .hints import DUE, FLUSH, FLUSHED, FRONT, Front, Watcher
+from .homes import Home, Homes, States
 from .key_index import KeyIndex, indexed_keys
 from .port import Changes, Fence, SaveAll, StateStore, StateWrite
 from .records import Stored, fence_in
 from .remains import deletion, only_remains
-from .setting import Place, StatesSetting
+from .setting import StatesSetting
 from .tenancy import Tenancy
-from .voters import VoterStates
+from .transfer import Claim, Overtaken, Transfer
 
 log = logging.getLogger("quorate.registry")
 
@@ -108,7 +109,7 @@ def reminders_of(name: bytes) -> bytes:
 class Stores:
     """The stores of one node. Reminders are in the coordination store, and so are states if `states` is None.
 
-    There are a `tenancy` and an `availability` if the states are in a database outside the cluster. There are `batches` if their store can commit any.
+    The properties are those of the present `Home`, which a move of the states replaces.
     """
 
     def __init__(
@@ -127,23 +128,36 @@ class Stores:
         self.clock = clock
         self.task = task
         self.reminders = CoordinationStates(store, groups, readable)
-        self.states: CoordinationStates | VoterStates | CheckedStore = self.reminders
-        self.tenancy: Tenancy | None = None
-        self.availability: Availability | None = None
-        where = getattr(states, "where", "")
-        own = Place(
-            (self.reminders if states is None else states).name, where if isinstance(where, str) else ""
-        )
-        if isinstance(states, VoterStates):
-            self.states = states
-        elif states is not None:
-            self.states = database = checked(states)
-            self.tenancy = Tenancy(database, store, clock, task, own)
-            self.availability = Availability(self.tenancy, clock)
-        self.setting = StatesSetting(store, own) if self.tenancy is None else self.tenancy.setting
-        save_all = save_all_of(self.reminders if states is None else states)
-        self.batches = save_all and Batcher(clock, task, _next_batch, partial(self._commit, save_all))
+        self.homes = Homes(store, clock, task, self.reminders, states)
+        self._batches: dict[Home, Batcher[Owned, Batch]] = {}
         self._report_at = -inf
+
+    @property
+    def states(self) -> States:
+        return self.homes.present().states
+
+    @property
+    def tenancy(self) -> Tenancy | None:
+        return self.homes.present().tenancy
+
+    @property
+    def availability(self) -> Availability | None:
+        return self.homes.present().availability
+
+    @property
+    def setting(self) -> StatesSetting:
+        return self.homes.present().setting
+
+    def states_of(self, name: bytes) -> States:
+        """The state store of one owner."""
+        return self.homes.of(Stored.decode(self.store.peek(STORED + name).value)).states
+
+    def batches(self, home: Home) -> "Batcher[Owned, Batch] | None":
+        """None if its store cannot commit any."""
+        if home.save_all is not None and home not in self._batches:
+            commit = partial(self._commit, home.save_all)
+            self._batches[home] = Batcher(self.clock, self.task, _next_batch, commit)
+        return self._batches.get(home)
 
     async def _commit(self, save_all: SaveAll, batch: "Batch") -> None:
         owners, writes = batch
@@ -161,7 +175,7 @@ class Stores:
 
     def needs_index(self, name: bytes) -> bool:
         """Whether this is a partition of entities, and its state store cannot list them."""
-        unable = isinstance(self.states, Adapted) and self.states.entity_keys is None
+        unable = isinstance(states := self.states, Adapted) and states.entity_keys is None
         return unable and is_partition(name) and not holds_singletons(name)
 
     async def key_pages(self, name: bytes) -> AsyncIterator[Sequence[bytes]]:
@@ -170,7 +184,7 @@ class Stores:
         if keys is not None:
             yield keys
             return
-        async for some in self.states.key_pages(name):
+        async for some in self.states_of(name).key_pages(name):
             yield some
 
     def has_reminders(self, name: bytes) -> bool:
@@ -184,13 +198,18 @@ class Stores:
     async def delete(self, name: bytes, stored: Stored, revision: int) -> None:
         """Delete what a removed singleton has stored. All its fences are below `revision`. Raises what the stores raise."""
         if stored.store:
-            if self.tenancy is not None:
-                await self.tenancy.require(name)
+            home = self.homes.of(stored)
+            if home.tenancy is not None:
+                await home.tenancy.require(name)
             with suppress(DecodeError, StateUnavailable):  # a removal is the cure for an unreadable state
-                await self._deleting(name, await self.states.load(name, b""))
+                await self._deleting(name, await home.states.load(name, b""))
             # The coordination store forgets the era of a deleted owner, so the next one may have a lower era.
-            last = await self.states.fence(name) if self.states is self.reminders else None
-            await self.states.delete(name, Fence(stored.era if last is None else last.era, revision, 0))
+            last = await home.states.fence(name) if home.states is self.reminders else None
+            await home.states.delete(name, Fence(stored.era if last is None else last.era, revision, 0))
+            for other in self.homes.in_use():
+                if other is not home and stored.copy_era:
+                    with suppress(StaleFence):  # an earlier move has deleted it
+                        await other.states.delete(name, Fence(stored.copy_era, revision, 0))
         await self.reminders.delete(reminders_of(name), Fence(0, revision, 0))
 
     def report(self, name: bytes, error: Exception) -> None:
@@ -242,6 +261,7 @@ class _Operation:
     attempt: Callable[[], Awaitable[Any]]
     until: float
     result: asyncio.Future[Any]
+    limit_s: float | None
 
 
 Batch = tuple[list["Owned"], list[StateWrite]]
@@ -311,12 +331,13 @@ class Owned:
         self._index: KeyIndex | None = None
         if stores.needs_index(self.name):
             self._index = KeyIndex(stores.store, stores.states, self.name, lease.txn)
-        self._batches = stores.batches if self._index is None else None
+        self._enter(stores.homes.present())
         self._accepted: tuple[KeyValue | None, int] = (None, 0)  # see `_is_accepted_after`
         self._claims = 0
         self._confirmed: Fence | None = None  # the last write under the present claim; None without a claim
         self._recent: deque[tuple[Fence, bytes]] | None = None  # the last changes, with their keys
         self._marking = False
+        self._annex: Owned | None = None
         self._error: Exception | None = None  # of the last attempt
 
     @property
@@ -337,7 +358,7 @@ class Owned:
         """Read a state, and a token for its changes. The result also raises `StateUnavailable` and `StaleFence`."""
 
         async def attempt() -> tuple[Loaded, dict[bytes, bytes]]:
-            tenancy = self._stores.tenancy
+            tenancy = self._home.tenancy
             if tenancy is not None and await tenancy.is_visitor():
                 return await self._visit(tenancy.database, key)
             return await self._load(key)
@@ -474,10 +495,10 @@ class Owned:
         await self._store(key, token, changes)
 
     async def _store(self, key: bytes, token: Loaded, changes: Changes) -> None:
-        stores, since = self._stores, self._confirmed
+        since = self._confirmed
         if since is None or token.claim != self._claims:
             raise StaleFence(
-                f"the state store ({stores.states.name}) has lost writes, or was taken over or accepted, after this state had "
+                f"the state store ({self._home.states.name}) has lost writes, or was taken over or accepted, after this state had "
                 "been loaded, so nothing was stored"
             )
         if self._is_accepted_after(since):
@@ -487,10 +508,10 @@ class Owned:
         fence = self._fence(since.era)
         if self._index is not None:
             await self._index.before_write(key, {} if key == FRONT else changes, since, fence)
-        if stores.tenancy is None:
-            await stores.states.save(self.name, key, fence, changes)
+        if self._home.tenancy is None:
+            await self._home.states.save(self.name, key, fence, changes)
         else:
-            await self._write(stores.tenancy.database, key, fence, changes, since)
+            await self._write(self._home.tenancy.database, key, fence, changes, since)
         self._confirm(fence, {key: changes})
 
     def _is_accepted_after(self, since: Fence) -> bool:
@@ -507,7 +528,7 @@ class Owned:
         for key in states:
             if DUE in states[key]:
                 self._saw(key, states[key][DUE])
-        if self._stores.tenancy is None:
+        if self._home.tenancy is None:
             return
         if self._recent is None:
             self._recent = deque(maxlen=RECENT)
@@ -533,7 +554,7 @@ class Owned:
             raise
 
     async def _load(self, key: bytes) -> tuple[Loaded, dict[bytes, bytes]]:
-        stores, seen = self._stores, self._stores.store.peek(STORED + self.name).value
+        seen = self._stores.store.peek(STORED + self.name).value
         if seen is not None and self._record is not None and seen.mod_revision > self._record.mod_revision:
             self._record, self._confirmed = seen, None  # see `Sweeper.accept_state_store`
         while True:
@@ -546,12 +567,11 @@ class Owned:
 
     async def _read(self, key: bytes, since: Fence) -> dict[bytes, bytes] | None:
         """Returns None if the claim has ended whose last write was `since`."""
-        stores = self._stores
-        if stores.tenancy is None:
-            parts = await stores.states.load(self.name, key)
-            intact = bool(parts) or await stores.states.fence(self.name) is not None
+        if self._home.tenancy is None:
+            parts = await self._home.states.load(self.name, key)
+            intact = bool(parts) or await self._home.states.fence(self.name) is not None
         else:
-            last, parts = await stores.tenancy.database.read(self.name, key)
+            last, parts = await self._home.tenancy.database.read(self.name, key)
             # A fence of another ownership has ended the claim too.
             intact = not self._went_back(last, since) and last is not None and last[:2] == since[:2]
         return parts if intact else None
@@ -568,32 +588,40 @@ class Owned:
         return Loaded(0, parts), parts
 
     async def _claim(self, key: bytes) -> dict[bytes, bytes] | None:
-        """Raise the fence in the state store, and `_read` a state."""
-        states, tenancy = self._stores.states, self._stores.tenancy
-        last, stored = await self._last_fence(), Stored.decode(self._record)
+        """Raise the fence in the state store, and `_read` a state. During a move, it also stops a `Transfer` by another node."""
+        homes = self._stores.homes
+        await self._delete_removed()
+        layout, guard = homes.layout(), homes.guard()
+        self._enter(homes.of(Stored.decode(self._record)))
+        states, tenancy = self._home.states, self._home.tenancy
+        last = await (states.fence(self.name) if tenancy is None else tenancy.fence_of(self.name))
+        stored = Stored.decode(self._record)
         first = not stored.store or stored.only_read
-        if not first and (stored.store != states.name or last is None or last.era < stored.era):
+        if not first and not stored.is_in(states.name, last):
             raise StateUnavailable(
-                f"its state was kept in {stored.store}, but this node's store ({states.name}) does not have it. Give all nodes the "
-                "same `states`. If it was moved or is lost, run `quorate accept-states`"
+                f"its state was kept in {stored.store}, but this node's store ({states.name}) does not have it. Correct "
+                "`states`; see `quorate states move`, `quorate accept-states`"
             )
-        if first and (refusal := await self._stores.setting.refusal()):
+        if first and (refusal := await self._home.setting.refusal()):
             raise StateUnavailable(refusal)
         if not self._claims and (marked := fence_in(self._in_use)):
             self._went_back(last, marked)
         era = stored.era
         if last is not None and (first or tenancy is not None):  # it may be that of another cluster
             era = max(era, last.era + (last > (last.era, self._lease.fence, self._writes)))
-        if era > stored.era:
-            # Only the present owner can write the record, so `last` is not of a later one. Once the record names a store, its
-            # era must not be ahead of that store.
-            await self._write_record(replace(stored, era=era) if first else stored)
+        # Only the present owner can write the record, so `last` is not of a later one. Once the record names a store, its era
+        # must not be ahead of that store.
+        if era > stored.era and not await self._try_record(replace(stored, era=era) if first else stored):
+            return None
         fence = self._fence(era)
         if self._index is not None:
             await self._index.before_claim(last, fence)
         await states.save(self.name, b"", fence, {})
-        if first or era > stored.era:
-            _, parts = await both(self._write_record(Stored(era, states.name)), self._read(key, fence))
+        if first or era > stored.era or layout.is_split:
+            record = Stored(era, states.name, move=layout.arrival()) if first else replace(stored, era=era)
+            recorded, parts = await both(self._try_record(record, guard), self._read(key, fence))
+            if not recorded:
+                return None
         else:
             parts = await self._read(key, fence)
         self._claims, self._confirmed = self._claims + 1, fence
@@ -602,15 +630,34 @@ class Owned:
             self._watcher().open()
         return parts
 
-    async def _last_fence(self) -> Fence | None:
-        """The fence in the state store, once this cluster may use that, and nothing is left of a removed singleton."""
-        states, tenancy = self._stores.states, self._stores.tenancy
-        if tenancy is not None:
-            last = await tenancy.fence_of(self.name)
-            if self._record is None or self._in_use is not None:
-                return last
-        await self._delete_removed()
-        return await states.fence(self.name)
+    def _enter(self, home: Home) -> None:
+        self._home = home
+        self._batches = self._stores.batches(home) if self._index is None else None
+
+    def transfer(self) -> Pending[None]:
+        """Take the states to the target of a move. Loaded states stay valid. The result raises what `Transfer.run` raises."""
+
+        async def attempt() -> Any:
+            try:
+                return await self._transfer()
+            except Exception as error:  # noqa: BLE001 -- the mover repeats it, so that other operations need not wait
+                return error
+
+        return self.run(attempt, limit_s=None)
+
+    async def _transfer(self) -> None:
+        stores = self._stores
+        async with timeout(stores.clock, ATTEMPT_S):
+            await self._load(FRONT)
+        if self._confirmed is None or self._record is None:
+            raise Overtaken
+        claim = Claim(self._confirmed, self._fence, self._lease.txn, self.lasts)
+        transfer = Transfer(stores.store, stores.homes, stores.clock, self._record, claim)
+        try:
+            self._confirmed, self._recent = await transfer.run(), None
+        finally:
+            self._record = transfer.record
+        self._enter(transfer.target)
 
     def _went_back(self, last: Fence | None, confirmed: Fence) -> bool:
         """Whether a database whose fence is `last` has lost the write `confirmed`. Logs what is known of the loss."""
@@ -631,7 +678,7 @@ class Owned:
         keys = ", ".join(f"{decode_name(key)!r:.100}" for key in dict.fromkeys(lost) if key and key[0])
         log.error(
             "the state store (%s) has gone back in time, as after a failover or a restore: it has lost %s of %r%s. %s",
-            self._stores.states.name,
+            self._home.states.name,
             what,
             decode_name(self.name),
             keys and f", with changes of {keys}",
@@ -671,8 +718,10 @@ class Owned:
         self._watcher().found(keys)
 
     def annex(self) -> "Owned":
-        """Further states of a partition, which no release lists as entities. Call this at most once."""
-        return Owned(self._stores, _Annex(self._lease), self.lasts, self._watcher)
+        """Further states of a partition, which no release lists as entities."""
+        if self._annex is None:
+            self._annex = Owned(self._stores, _Annex(self._lease), self.lasts, self._watcher)
+        return self._annex
 
     def _flush_some(self, front: Front) -> Pending[None]:
         ended: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
@@ -684,8 +733,8 @@ class Owned:
         if not self._stores.has_hints(self.name):
             await self._lease.txn([], [Put(HAS_HINTS + self.name, b"")], [])
         token, hints = await self._load(FRONT)
-        if self._stores.tenancy is not None:
-            await self._stores.tenancy.hinted.add(partition_named(self.name).kind)
+        if self._home.tenancy is not None:
+            await self._home.tenancy.hinted.add(partition_named(self.name).kind)
         if self.front is None:
             self.front = Front(token.claim, hints)
             self._watcher().found(hints)
@@ -701,8 +750,8 @@ class Owned:
     async def load_reminders(self) -> dict[bytes, bytes]:
         """Read all reminders. For use inside `run`."""
         await self._delete_removed()
-        if self._in_use is None:
-            await self._write_record(Stored.decode(self._record))
+        while self._in_use is None:
+            await self._try_record(Stored.decode(self._record))
         await self.save_reminders({})
         return await self._stores.reminders.load(reminders_of(self.name), b"")
 
@@ -712,10 +761,16 @@ class Owned:
 
     # Both
 
-    def run(self, attempt: Callable[[], Awaitable[T]], *, patience_s: float = inf) -> Pending[T]:
+    def run(
+        self,
+        attempt: Callable[[], Awaitable[T]],
+        *,
+        patience_s: float = inf,
+        limit_s: float | None = ATTEMPT_S,
+    ) -> Pending[T]:
         """Await `attempt()` after all earlier operations, and again until it succeeds, for at most `patience_s` seconds."""
         result: asyncio.Future[T | Exception] = asyncio.get_running_loop().create_future()
-        self._queue.append(_Operation(attempt, self._stores.clock.monotonic() + patience_s, result))
+        self._queue.append(_Operation(attempt, self._stores.clock.monotonic() + patience_s, result, limit_s))
         if len(self._queue) == 1:
             self._begin()
         return Pending(result)
@@ -741,7 +796,7 @@ class Owned:
         if isinstance(one, Save):
             await self._save_alone(one)
         else:
-            one.result.set_result(await self._run(one.attempt, one.until, in_doubt=False))
+            one.result.set_result(await self._run(one.attempt, one.until, one.limit_s, in_doubt=False))
             self._end(1)
 
     def _task_ended(self, task: "asyncio.Task[None]") -> None:
@@ -756,7 +811,12 @@ class Owned:
             one.result.cancel()
 
     async def _run(
-        self, attempt: Callable[[], Awaitable[T]], until: float, *, in_doubt: bool
+        self,
+        attempt: Callable[[], Awaitable[T]],
+        until: float,
+        limit_s: float | None = ATTEMPT_S,
+        *,
+        in_doubt: bool,
     ) -> T | Exception:
         clock, backoff = self._stores.clock, Backoff(FIRST_DELAY_S, MAX_DELAY_S)
         outcome: Literal["no", "unknown"] = "unknown" if in_doubt else "no"
@@ -766,10 +826,10 @@ class Owned:
             if self._error is not None and clock.monotonic() > until:
                 error, self._error = self._error, None
                 return StateUnavailable(
-                    f"cannot load its state from {self._stores.states.name}: {_text(error)}"
+                    f"cannot load its state from {self._home.states.name}: {_text(error)}"
                 )
             try:
-                async with timeout(clock, ATTEMPT_S):
+                async with timeout(clock, limit_s):
                     result = await attempt()
             except FINAL as error:
                 return error.with_outcome(outcome)
@@ -799,18 +859,21 @@ class Owned:
             reachable("states: a new singleton deletes what a removed one of its name has left")
             stored = Stored.decode(self._record)
             await self._stores.delete(self.name, stored, self._lease.fence)
-            await self._write_record(Stored(stored.era))
+            await self._write_record(stored.emptied())
 
     async def _write_record(self, stored: Stored) -> None:
         """Raises `ClaimLost`, and `StoreError`."""
+        while not await self._try_record(stored):
+            pass
+
+    async def _try_record(self, stored: Stored, *guards: Compare) -> bool:
+        """Returns False if the record has changed, or a guard fails. Raises as `_write_record`."""
         key, in_use = STORED + self.name, IN_USE + self.name
+        same = unchanged(key, 0 if self._record is None else self._record.mod_revision)
         puts = [Put(key, stored.encode()), Put(in_use, b"")]
-        while True:
-            revision = 0 if self._record is None else self._record.mod_revision
-            result = await self._lease.txn([unchanged(key, revision)], puts, [Get(key), Get(in_use)])
-            self._record, self._in_use = result.results[:2]
-            if result.succeeded:
-                return
+        result = await self._lease.txn([same, *guards], puts, [Get(key), Get(in_use)])
+        self._record, self._in_use = result.results[:2]
+        return result.succeeded
 
 
 def _text(error: Exception) -> str:

@@ -7,12 +7,14 @@ several addresses, and because earlier releases wrote no record:
 * While nothing is stored, it is that of the running nodes. If none uses one, the next node chooses.
 * A copy has the fences too. So a database at another address must show a new write of the running nodes (`challenge.py`). If none
   runs, it must have the last writes that the coordination store knows of.
+
+During a move, the layout chooses the stores of all nodes. A database then only has to name the cluster as its tenant.
 """
 
 import asyncio
 from collections import Counter
 from contextlib import suppress
-from typing import NamedTuple, Protocol
+from typing import Protocol
 
 from quorate.consensus import KeyValue, Put, Store, unchanged
 from quorate.core import Codec, DecodeError, pack, slices, unpack
@@ -21,19 +23,10 @@ from quorate.registry.records.members import decode_member
 
 from . import reminder_place
 from .coordination import CoordinationStates
-from .records import SETTING, Stored
+from .layout import Layout
+from .records import LAYOUT, SETTING, Place, Stored
 
 AT_ONCE = 500  # records that are decoded in one turn of the loop
-
-
-class Place(NamedTuple):
-    """The name of a state store, and its address if it has one."""
-
-    name: str
-    where: str = ""
-
-    def __str__(self) -> str:
-        return self.where or self.name
 
 
 class Evidence(Protocol):
@@ -58,13 +51,25 @@ class StatesSetting:
         self._store, self.own, self._evidence = store, own, evidence
         self._lock = asyncio.Lock()
         self._agreed: KeyValue | None = None
+        self._agreed_move = 0
+
+    def recorded(self) -> Place | None:
+        item = self._store.peek(SETTING).value
+        return None if item is None else _place_in(item)
+
+    def record(self) -> Put:
+        """What makes this node's state store the cluster's."""
+        return Put(SETTING, pack([*self.own, self._store.session.id]))
 
     def agrees(self) -> bool:
         """Whether this node is known to have the cluster's state store."""
         item = self._store.peek(SETTING).value
         if item is not None and item != self._agreed and _place_in(item) == self.own:
             self._agreed = item
-        return item is not None and item == self._agreed
+        if item is not None and item == self._agreed:
+            return True
+        layout = self._layout()
+        return layout.moves and layout.number == self._agreed_move
 
     async def difference(self) -> str:
         """Returns both values if they differ, or "". Records this node's if the cluster is free to take it."""
@@ -77,10 +82,10 @@ class StatesSetting:
     async def refusal(self) -> str:
         """`difference` for callers, who get only the first 180 characters."""
         difference = await self.difference()
-        return difference and f"correct `states`, or run `quorate accept-states`: {difference}"
-
-    async def accept(self) -> None:
-        await self._store.txn([], [self._put()])
+        return (
+            difference
+            and f"correct `states` (see `quorate states move`, `quorate accept-states`): {difference}"
+        )
 
     async def _compare(self) -> Place | None:
         used, own = await self._used(), self.own
@@ -88,6 +93,13 @@ class StatesSetting:
         recorded = None if item is None else _place_in(item)
         if recorded == own:
             return None
+        if (layout := self._layout()).moves:
+            if self._evidence is not None and not await self._evidence.knows_cluster(False):
+                return Place(own.name, f"another database ({own.name})")
+            self._agreed_move = layout.number
+            return None
+        if recorded and own in layout.outdated:
+            return recorded
         held = item is not None and await self._is_held(item)
         has_address = recorded is not None and recorded.name == own.name
         if used:
@@ -110,7 +122,7 @@ class StatesSetting:
         else:
             if_new = [] if used else [reminder_place.record(own.name != CoordinationStates.name)]
             guard = unchanged(SETTING, item.mod_revision if item else 0)
-            await self._store.txn([guard], [self._put(), *if_new])
+            await self._store.txn([guard], [self.record(), *if_new])
         return None
 
     async def _used(self) -> Counter[str]:
@@ -128,8 +140,8 @@ class StatesSetting:
                     return True
         return any(one.id == writer for one in await self._store.sessions())
 
-    def _put(self) -> Put:
-        return Put(SETTING, pack([*self.own, self._store.session.id]))
+    def _layout(self) -> Layout:
+        return Layout.decode(self._store.peek(LAYOUT).value)
 
 
 def _place_in(item: KeyValue) -> Place:

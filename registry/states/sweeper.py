@@ -2,7 +2,7 @@
 
 A singleton that has stored something has two records: `STORED` and `IN_USE`. Its removal deletes only the second. Any node with
 the right state store then deletes the data, and at last the first record. If a new singleton of that name starts earlier, it does
-that itself (`owned.py`).
+that itself (`owned.py`). During a move the first record stays, so that the move deletes the old copy too.
 
 While a member knows only an earlier format of the states in the coordination store, all other nodes take them back to that.
 """
@@ -11,19 +11,21 @@ import asyncio
 import logging
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from itertools import islice
 from typing import NamedTuple
 
-from quorate.consensus import Delete, Event, KeyValue, Put, StoreError, Watch, absent, present, unchanged
+from quorate.consensus import Delete, Event, Get, KeyValue, Op, Put, StoreError, Watch, absent, unchanged
 from quorate.core import Backlog, Subject, sleep, slices, timeout
 from quorate.registry.errors import StaleFence
 from quorate.registry.records.keys import IN_USE, MEMBERS, OWNERS, STORED, WANTS, decode_name, is_partition
 
 from . import buckets
 from .checked import FENCES_AT_ONCE
+from .layout import Phase
 from .owned import ATTEMPT_S, Stores
 from .port import Fence
-from .records import Stored
+from .records import LAYOUT, MOVED_OUT, Stored
 
 log = logging.getLogger("quorate.registry")
 
@@ -49,45 +51,46 @@ class Sweeper:
         self._running = False
         self._watch: Watch | None = None
         self._members: Watch | None = None
+        self._layout: Watch | None = None
         self._members_at = 0.0  # when they last changed
         self._folds = False
 
     def open(self) -> None:
-        if self._stores.tenancy is not None:
-            self._stores.tenancy.open()
-        if self._stores.availability is not None:
-            self._stores.task(self._stores.availability.run())
+        self._stores.homes.look()
+        self._layout = self._store.watch(LAYOUT, self._consider_all)
         self._watch = self._store.watch(IN_USE, self._changed)
         self._members = self._store.watch(MEMBERS, self._members_changed)
         self._members_changed(())
+        self._consider_all(())
+
+    def _consider_all(self, _: Sequence[Event]) -> None:
         found = self._store.peek_range(STORED).value
         Backlog(self._stores.clock).add(lambda item: self._consider(item.key.removeprefix(STORED)), found)
 
     def close(self) -> None:
-        for watch in (self._watch, self._members):
+        for watch in (self._watch, self._members, self._layout):
             if watch is not None:
                 watch.cancel()
-        self._watch = self._members = None
+        self._watch = self._members = self._layout = None
 
     async def hidden_states(self) -> Hidden:
         """See `Singletons.hidden_states`."""
-        stores, kept_in = self._stores, dict[bytes, str]()
+        stores, kept_in = self._stores, dict[bytes, Stored]()
         async for items in slices(await self._store.range(STORED), AT_ONCE):
             for item in items:
-                name, store = item.key.removeprefix(STORED), Stored.decode(item).store
-                if store and self._store.peek(IN_USE + name).value is not None:
-                    kept_in[name] = store
+                name, stored = item.key.removeprefix(STORED), Stored.decode(item)
+                if stored.store and self._store.peek(IN_USE + name).value is not None:
+                    kept_in[name] = stored
 
         async def count(name: bytes) -> Hidden:
-            known = await stores.states.fence(name) is not None
-            if kept_in[name] != stores.reminders.name or stores.states is stores.reminders:
+            states = stores.homes.of(kept_in[name]).states
+            known = (last := await states.fence(name)) is not None and last.ownership != MOVED_OUT
+            if kept_in[name].store != stores.reminders.name or states is stores.reminders:
                 return Hidden(0, not known)
             keys = {key async for page in stores.reminders.key_pages(name) for key in page}
             if is_partition(name):
                 keys = {key for key in keys if key and key[0]}  # the others have hints
-            return Hidden(
-                sum([not (known and await stores.states.load(name, key)) for key in sorted(keys)]), 0
-            )
+            return Hidden(sum([not (known and await states.load(name, key)) for key in sorted(keys)]), 0)
 
         found: list[Hidden] = []
         async for names in slices(list(kept_in), FENCES_AT_ONCE):
@@ -96,22 +99,35 @@ class Sweeper:
 
     async def accept_state_store(self) -> None:
         """See `Singletons.accept_state_store`."""
-        states, tenancy = self._stores.states, self._stores.tenancy
-        if tenancy is not None:
+        homes = self._stores.homes
+        present, layout, guard = homes.present(), homes.layout(), homes.guard()
+        tenancies = [home.tenancy for home in homes.in_use() if home.tenancy is not None]
+        for tenancy in tenancies:
             await tenancy.take()
         for item in await self._store.range(STORED):
-            name, stored = item.key.removeprefix(STORED), Stored.decode(item)
-            if not stored.store:
-                continue
+            await self._accept(item)
+        then: list[Op] = [present.setting.record()]
+        if layout.phase is Phase.DELETING:  # the source may be gone for good
+            then.append(layout.following().put())
+        elif not layout.moves and present.place not in layout.present.places:
+            then.append(Delete(LAYOUT))
+        await self._store.txn([guard], then)
+        for tenancy in tenancies:  # only now, because no running owner can add to a lost state any more
+            await tenancy.database.accept_losses()
+
+    async def _accept(self, item: KeyValue | None) -> None:
+        while item is not None and (stored := Stored.decode(item)).store:
+            name, states = item.key.removeprefix(STORED), self._stores.homes.of(stored).states
             last = await states.fence(name)
             # In a new era, the store refuses what running owners would add to states that it does not have.
             era = 1 + max(stored.era, last.era if last is not None else 0)
-            await self._store.txn([present(item.key)], [Put(item.key, Stored(era, states.name).encode())])
-            with suppress(StaleFence):  # an owner has begun the era by now
-                await states.save(name, b"", Fence(era, 0, 0), {})
-        await self._stores.setting.accept()
-        if tenancy is not None:  # only now, because no running owner can add to a lost state any more
-            await tenancy.database.accept_losses()
+            put = Put(item.key, replace(stored, era=era, store=states.name, only_read=False).encode())
+            result = await self._store.txn([unchanged(item.key, item.mod_revision)], [put], [Get(item.key)])
+            if result.succeeded:
+                with suppress(StaleFence):  # an owner has begun the era by now
+                    await states.save(name, b"", Fence(era, 0, 0), {})
+                return
+            [item] = result.results
 
     def _members_changed(self, _: Sequence[Event]) -> None:
         self._members_at = self._stores.clock.monotonic()
@@ -160,7 +176,10 @@ class Sweeper:
         record = self._store.peek(STORED + name).value
         if record is None or self._store.peek(IN_USE + name).value is not None:
             return None
-        return record if Stored.decode(record).store in ("", self._stores.states.name) else None
+        stored, homes = Stored.decode(record), self._stores.homes
+        if not stored.store:
+            return None if homes.layout().moves else record
+        return record if stored.store == homes.of(stored).states.name else None
 
     async def _sweep(self) -> None:
         while self._names:
@@ -191,5 +210,8 @@ class Sweeper:
         removed = [unchanged(record.key, record.mod_revision), absent(WANTS + name), absent(OWNERS + name)]
         result = await self._store.txn(removed, [])
         if result.succeeded:  # so later owners have higher fences than this revision
-            await self._stores.delete(name, Stored.decode(record), result.revision)
-            await self._store.txn(removed, [Delete(record.key)])
+            await self._stores.delete(name, stored := Stored.decode(record), result.revision)
+            stays = self._stores.homes.layout().moves
+            last = Put(record.key, stored.emptied().encode()) if stays else Delete(record.key)
+            await self._store.txn(removed, [last])
+            self._consider(name)

@@ -39,8 +39,8 @@ from .concurrency import both
 from .hinted_classes import HintedClasses
 from .lineage import Lineage
 from .port import Fence
-from .records import CLUSTER_ID, SETTING, Stored, fence_in
-from .setting import AT_ONCE, Place, StatesSetting
+from .records import CLUSTER_ID, SETTING, Place, Stored, fence_in
+from .setting import AT_ONCE, StatesSetting
 from .tables import TABLES, names_tables
 
 log = logging.getLogger("quorate.registry")

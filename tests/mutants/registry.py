@@ -265,8 +265,8 @@ MUTANTS = (
     Mutant(
         "the state of a removed singleton left to its successor",
         "states/owned.py",
-        "        await self._delete_removed()\n        return await",
-        "        return await",
+        "        await self._delete_removed()\n        layout,",
+        "        layout,",
         first="states/test_durable.py::test_a_new_singleton_never_sees_the_state_of_a_removed_one",
     ),
     Mutant(

@@ -133,5 +133,5 @@ def voter(name: str, data_dir: Path, **settings: Any) -> Node:
 
 
 def states_of(node: Node) -> VoterStates:
-    assert isinstance(node._states, VoterStates)
-    return node._states
+    assert isinstance(node._on_voters, VoterStates)
+    return node._on_voters
