@@ -10,6 +10,7 @@ QuorateError
 ├── DecodeError             bytes from a peer or a file are invalid
 ├── CallError               a call gave no result
 │   ├── CallTimeout         no reply in time: the outcome is unknown
+│   │   └── CallRefused     (also a Busy) the callee is overloaded; nothing happened
 │   ├── NoProcess           there is no such process; nothing happened
 │   ├── NodeDown            the link to the node was lost: the outcome is unknown
 │   │   └── NotConnected    (also a LinkError) there is no link to the node; nothing was sent
@@ -183,7 +184,17 @@ class CallError(QuorateError):
 
 
 class CallTimeout(CallError, metaclass=_CaughtByOutcome):
-    """No reply in time. The outcome is unknown: the callee may still carry out the call."""
+    """No reply in time. The outcome is unknown: the callee may still carry out the call, unless this is a `CallRefused`."""
+
+
+class CallRefused(CallTimeout, Busy):
+    """The callee gets more calls than it can serve, so this one was not sent. Nothing happened: call again later, or less often.
+
+    Refusals begin when a queue has grown for about two seconds, and calls would no longer finish within their timeouts. From then on,
+    the queue is kept short until the overload ends. A call without a timeout is never refused. This is no `OutcomeUnknown`.
+    """
+
+    outcome: ErrorOutcome = "no"
 
 
 class NoProcess(CallError):

@@ -5,12 +5,14 @@ the link, or the exit of the caller. A later reply is dropped, and never reaches
 """
 
 import asyncio
+import math
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from itertools import islice
 from typing import Any, ClassVar, NamedTuple, Protocol, cast
 
 from quorate.core.errors import (
+    CallError,
     CallTimeout,
     NoProcess,
 )
@@ -21,6 +23,8 @@ from quorate.core.scheduling.tracing import Tracer
 from quorate.core.values.frames import WhenFull
 from quorate.core.values.pid import Alias, Down, MonitorRef, Pid, RemoteName
 from quorate.core.values.text import TEXT_LIMIT, safe_repr
+
+from .overload import CROWD, SLOW_S, Overload, Passage
 
 _SHOWN = 100  # arguments in the `repr` of a request
 _ABSENT: Any = ...
@@ -127,7 +131,7 @@ _OVER = cast("asyncio.Future[Any]", _Over())
 class PendingCall:
     """The caller's side of a call. Its future is resolved once."""
 
-    __slots__ = ("forget", "future", "method", "number", "outer", "target", "waiter")
+    __slots__ = ("forget", "future", "method", "number", "outer", "passage", "target", "waiter")
 
     def __init__(self, future: "asyncio.Future[Any]", method: str, target: object) -> None:
         self.future = future
@@ -137,6 +141,7 @@ class PendingCall:
         self.waiter: tuple[dict[int, PendingCall], int] | None = None  # `Deadlines.waking`, and its key there
         self.number = 0  # its key in `Deadlines.of_processes`
         self.outer: PendingCall | None = None  # gets the reply from this one, and is awaited in its place
+        self.passage: Passage | None = None
 
     def ticket(self, here: Pid) -> Ticket | None:
         call = self.outer or self
@@ -145,6 +150,8 @@ class PendingCall:
         return Ticket(here.node, here.creation, BY_NUMBER, b"", call.number)
 
     def reply(self, value: object) -> None:
+        if self.passage is not None:
+            self.passage.end(served=True)
         if not self.future.done():
             self.future.set_result(value)
             if self.waiter is not None:
@@ -152,6 +159,11 @@ class PendingCall:
                 waking[serial] = self
 
     def fail(self, error: Exception) -> None:
+        if self.passage is not None:
+            self.passage.end(served=not isinstance(error, CallError) or error.outcome == "yes")
+        self._raise(error)
+
+    def _raise(self, error: Exception) -> None:
         if not self.future.done():
             self.future.set_exception(error)
             if self.waiter is not None:
@@ -163,12 +175,13 @@ class PendingCall:
 
         An exception in a future whose traceback refers back to that future would be freed late.
         """
-        if self.forget is not None:
+        counts = self.passage is not None and self.passage.outlives_caller(self.forget)
+        if self.forget is not None and not counts:
             self.forget()
         self.future = _OVER
 
     def expire(self, timeout_s: float) -> None:
-        self.fail(
+        self._raise(
             CallTimeout(
                 f"no reply to {self.method} from {self.target} within {timeout_s:g} s, so the outcome is unknown; "
                 "the call may still be carried out"
@@ -189,9 +202,21 @@ class Deadlines:
     is kept for later calls, unless there are many different timeouts (because a program computes them).
     """
 
-    __slots__ = ("_clock", "_timers", "_waiting", "last_number", "of_processes", "on_next_call", "waking")
+    __slots__ = (
+        "_clock",
+        "_look_at",
+        "_overload",
+        "_timers",
+        "_waiting",
+        "last_number",
+        "of_processes",
+        "on_next_call",
+        "waking",
+    )
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(self, clock: Clock, overload: Overload | None = None) -> None:
+        self._overload = overload
+        self._look_at = -math.inf
         self._clock = clock
         self._waiting: dict[float, dict[PendingCall, float]] = {}
         self._timers: dict[float, Timer] = {}
@@ -205,16 +230,23 @@ class Deadlines:
         return sum(len(waiting) for waiting in self._waiting.values())
 
     async def wait_for(
-        self, call: PendingCall, timeout_s: float | None, begin: Callable[[PendingCall], None] | None = None
+        self,
+        call: PendingCall,
+        timeout_s: float | None,
+        begin: Callable[[PendingCall], None] | None = None,
+        passage: Passage | None = None,
     ) -> Any:
         """Begin a call and wait for the reply. However the wait ends, all state of the call is removed.
 
-        Raises `ValueError` if `timeout_s` is NaN.
+        `passage` is from `Overload.admit`. Raises `ValueError` if `timeout_s` is NaN.
         """
         if timeout_s is not None:
             if timeout_s not in self._timers:
                 self._start_timer(timeout_s)
-            self._waiting[timeout_s][call] = self._clock.monotonic() + timeout_s
+            alike, now = self._waiting[timeout_s], self._clock.monotonic()
+            alike[call] = now + timeout_s
+            if now >= self._look_at and len(alike) + len(self._waiting) > CROWD:
+                self._look(now)
         if (pid := CURRENT_PID.get()) is not None:
             call.waiter = self.waking, pid.serial
             call.number = self.last_number = self.last_number + 1
@@ -225,13 +257,16 @@ class Deadlines:
                 notify()
             if begin is not None:
                 begin(call)
-                if call.future.done():  # yield even so, so that a polling caller cannot starve the others
-                    try:
-                        await asyncio.sleep(0)
-                    except BaseException:
-                        if call.future is not _OVER and not call.future.cancelled():
-                            call.future.exception()  # or asyncio logs that it was never retrieved
-                        raise
+            if passage is not None and not call.future.done():
+                call.passage = passage
+                passage.begin()
+            elif begin is not None and call.future.done():
+                try:
+                    await asyncio.sleep(0)  # so that a polling caller cannot starve the others
+                except BaseException:
+                    if call.future is not _OVER and not call.future.cancelled():
+                        call.future.exception()  # or asyncio logs that it was never retrieved
+                    raise
             return await call.future
         except BaseException:
             call.close()
@@ -245,6 +280,17 @@ class Deadlines:
                 waiting.pop(call, None)
                 if not waiting and len(self._waiting) > LENGTHS_LIMIT:
                     self._stop_timer(timeout_s)
+
+    def _look(self, now: float) -> None:
+        """If many calls wait and one of them is slow, have the next ones measured."""
+        self._look_at = now + SLOW_S / 2
+        count, oldest = 0, now
+        for timeout_s, waiting in islice(self._waiting.items(), 2 * LENGTHS_LIMIT):
+            if waiting and timeout_s < math.inf:
+                count += len(waiting)
+                oldest = min(oldest, next(iter(waiting.values())) - timeout_s)
+        if count >= CROWD and now - oldest > SLOW_S and self._overload is not None:
+            self._overload.watch(now)
 
     def _start_timer(self, timeout_s: float) -> None:
         check_delay(timeout_s)

@@ -38,6 +38,7 @@ from .cell import DEPENDENTS, NOT_INLINE, Cell, ParentInfo
 from .config import ProcessConfig
 from .local_names import LocalNames, check_pid, no_address, node_itself
 from .mailbox import MailboxMonitor
+from .overload import Overload, Passage
 from .quota import StartQuota
 from .status import ALIVE
 from .turns import TurnWait
@@ -78,7 +79,9 @@ class Kernel:
             slow_s=config.slow_s,
         )
         self.task_cache = TaskCache(self.scheduler, clock)
-        self.deadlines = Deadlines(clock)
+        self.limited_log = LimitedLogger("quorate.process", clock)
+        self.overload = Overload(clock, self.limited_log)
+        self.deadlines = Deadlines(clock, self.overload)
         self.cells: dict[int, Cell] = {}
         self.services: dict[str, Service] = {}  # for requests to the node itself, see `node_itself`
         # Tables by serial, each with a function that is called when one of its processes is dead. Cheaper than monitors.
@@ -91,7 +94,6 @@ class Kernel:
         self.quota = StartQuota(name, config.peer_processes)
         self.occupants: dict[object, Cell] = {}  # tasks for which the messages of a server wait
         self.turn_waits: dict[int, dict[bytes, TurnWait]] = {}  # by the serial of their server, and a key
-        self.limited_log = LimitedLogger("quorate.process", clock)
         self.summaries = Summaries(clock)
         self._node_watchers: dict[int, Cell] = {}
         self._timers: dict[int, dict[MessageTimer, None]] = {}  # of messages to local processes, by serial
@@ -251,6 +253,7 @@ class Kernel:
         while self._slices:  # noqa: ASYNC110 -- each turn of the loop handles a slice
             await asyncio.sleep(0)
         self.deadlines.close()
+        self.overload.close()
         self.task_cache.close()
         self.scheduler.monitor.stop()
 
@@ -394,17 +397,18 @@ class Kernel:
         args: tuple[Any, ...],
         kwargs: Mapping[str, Any],
         timeout_s: float | None,
+        passage: Passage | None = None,
     ) -> Any:
-        """Call a method of a process and wait for the reply. See `Ref.call` for the errors."""
+        """Call a method of a process and wait for the reply. See `Ref.call` for the errors, and `Overload.admit` for `passage`."""
         cell = self.find(to) if type(to) is Pid else None
         if cell is not None and self.scheduler.inline_budget > 0:
             self.scheduler.inline_budget -= 1
             answer = cell.call_inline(method, args, kwargs)
             if type(answer) is PendingCall:
-                return await self.deadlines.wait_for(answer, timeout_s)
+                return await self.deadlines.wait_for(answer, timeout_s, None, passage)
             if answer is not NOT_INLINE:
                 return answer
-        return await self.ask(to, method, args, kwargs, timeout_s)
+        return await self.ask(to, method, args, kwargs, timeout_s, None, passage)
 
     async def ask(
         self,
@@ -414,6 +418,7 @@ class Kernel:
         kwargs: Mapping[str, Any],
         timeout_s: float | None,
         trace: object = None,
+        passage: Passage | None = None,
     ) -> Any:
         """`call`, but always through the mailbox. A caller that has made a span passes its `trace`."""
         chain = current_call_chain()
@@ -423,8 +428,10 @@ class Kernel:
         request = Request(method, args, kwargs, pending, chain, trace)
         if self.tracer is not None and trace is None:
             with calls.traced_call(self.tracer, self.name, to, method) as request.trace:
-                return await self.deadlines.wait_for(pending, timeout_s, lambda _: self.request(to, request))
-        return await self.deadlines.wait_for(pending, timeout_s, lambda _: self.request(to, request))
+                return await self.deadlines.wait_for(
+                    pending, timeout_s, lambda _: self.request(to, request), passage
+                )
+        return await self.deadlines.wait_for(pending, timeout_s, lambda _: self.request(to, request), passage)
 
     async def wait_for(
         self,

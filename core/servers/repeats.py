@@ -7,6 +7,7 @@
 | `STORED`     | the receiver keeps a record | any error                             | the message is delivered    |
 
 Rules are pure, and `repeat` is their shell. Once an attempt may have had an effect, no refusal of a later attempt reaches the caller.
+Repeats add nothing to an overload: a first attempt that raises `CallRefused` ends a call, and no refused attempt leaves its node.
 """
 
 import math
@@ -19,6 +20,7 @@ from quorate.core.errors import (
     CallCycle,
     CalleeExited,
     CallError,
+    CallRefused,
     CallTimeout,
     EncodeError,
     NodeDown,
@@ -75,7 +77,7 @@ class _Idempotent(Rule):
 class _Keyed(Rule):
     def allows(self, error: QuorateError, failures: int) -> bool:
         # After `NoProcess`, the object is removed or this node stops. A cycle would form again.
-        if isinstance(error, CallTimeout | NoProcess | CallCycle):
+        if isinstance(error, CallTimeout | NoProcess | CallCycle) and not isinstance(error, CallRefused):
             return False
         return isinstance(error, OutcomeUnknown) or (error.outcome == "no" and failures > 1)
 

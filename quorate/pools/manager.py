@@ -31,6 +31,7 @@ from quorate.core import (
     sleep,
     timeout,
 )
+from quorate.core.processes.overload import never_refused
 from quorate.registry import Singleton, decode_member
 from quorate.registry.records.keys import CHECKPOINTS, MEMBERS, RUNNERS, encode_name
 
@@ -122,6 +123,7 @@ class Manager(Singleton[Any]):
 
     # -- callers -------------------------------------------------------------------------------------------
 
+    @never_refused
     def acquire(
         self,
         ticket: str,

@@ -42,6 +42,7 @@ from quorate.core import (
     sleep,
     timeout,
 )
+from quorate.core.processes.overload import Passage
 from quorate.core.scheduling.output_gate import OUTPUT_GATE
 from quorate.core.servers.late_calls import call_until
 from quorate.core.servers.repeats import IDEMPOTENT, repeat
@@ -226,8 +227,10 @@ class NameRouter:
                 left_s = _left(timeout_s, self._clock.monotonic() - began)
                 if owner is None or (left_s is not None and left_s <= 0):
                     raise self._no_owner(address, timeout_s, refusal)
+            overload, way = self.kernel.overload, (owner.node, "", request.method)
+            passage = await overload.admit(owner, way, left_s, owner) if overload.watching else None
             try:
-                return await self._ask(address, owner, request, left_s)
+                return await self._ask(address, owner, request, left_s, passage)
             except (NoProcess, NotConnected) as error:
                 refusal = error
             except (NodeDown, CalleeExited, CallTimeout) as error:
@@ -236,20 +239,24 @@ class NameRouter:
                 raise _unknown(address, request.method, error) from error
             owner, tried = None, owner
 
-    def _ask(self, address: Address, owner: Pid, request: Request, timeout_s: float | None) -> Awaitable[Any]:
+    def _ask(
+        self, address: Address, owner: Pid, request: Request, timeout_s: float | None, passage: Passage | None
+    ) -> Awaitable[Any]:
         method, args, kwargs = request.method, request.args, request.kwargs
         if owner.node == self.kernel.name:
             pid = self._owner_here(address)
             if request.trace:
-                return self.kernel.ask(pid, method, args, kwargs, timeout_s, request.trace)
-            return self.kernel.call(pid, method, args, kwargs, timeout_s)
+                return self.kernel.ask(pid, method, args, kwargs, timeout_s, request.trace, passage)
+            return self.kernel.call(pid, method, args, kwargs, timeout_s, passage)
         # If the call waited for the link, a timeout could not tell whether it has been sent.
         if not self._node.is_linked(owner.node):
             self._node.lowlevel.reaches(owner.node, owner.creation)
             why = self._node.lowlevel.link_forbidden(owner.node) or f"there is no link to {owner.node}"
             raise NotConnected(f"{why}, so nothing was sent")
         fields = (*address, method, 0, *args)
-        return self.kernel.ask(node_itself(owner.node), DELIVER, fields, kwargs, timeout_s, request.trace)
+        return self.kernel.ask(
+            node_itself(owner.node), DELIVER, fields, kwargs, timeout_s, request.trace, passage
+        )
 
     async def _next_owner(self, address: Address, tried: Pid | None) -> Pid:
         """The owner, after the casts that wait for it. If that is still `tried`, this first waits a moment for another, or a link."""

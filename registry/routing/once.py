@@ -23,6 +23,7 @@ from quorate.core import (
     canonical,
     method_name,
 )
+from quorate.core.errors import CallRefused
 from quorate.core.goals import reachable
 from quorate.core.servers.late_calls import Variant
 from quorate.core.servers.repeats import KEYED, repeat
@@ -106,6 +107,8 @@ class OnceRef(Ref[S_co]):
 
         try:
             kind, body = await repeat(kernel.clock, KEYED, limit_s, attempt)
+        except CallRefused:
+            raise
         except CallTimeout as error:
             raise self._unknown(name, str(error)) from None
         except OutcomeUnknown as error:

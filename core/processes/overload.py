@@ -1,0 +1,205 @@
+"""Refuses calls to overloaded callees before they are sent. The shell of `overload_machine.py`.
+
+The caller's node decides, because it alone sees the whole delay of a call. So a refusal costs the callee nothing, has certainly had no
+effect, and needs nothing of the protocol between nodes. A call that was sent is never refused.
+
+A call waits in two queues: that of its callee, and that of its `Way`. The second shows an overload that is spread over many callees,
+such as that of a loop, a link or a database.
+
+Calls are measured only while the node is `watching`, which begins when `CROWD` calls wait and one of them is slow.
+"""
+
+import asyncio
+import math
+from collections import OrderedDict
+from collections.abc import Callable, Hashable
+from contextvars import Context
+from typing import TypeVar
+
+from quorate.core.errors import CallRefused
+from quorate.core.runtime.ports import Clock, Timer
+from quorate.core.runtime.safe_logger import LimitedLogger
+
+from .overload_machine import CALM_S, FEW, Queue
+
+CROWD = 8
+SLOW_S = 0.05
+SPREAD = 8  # a way refuses only if its calls are spread at least as widely as over so many equal callees
+ABANDONED_LIMIT = 50_000  # calls whose replies are still expected after their callers have given up
+SILENCE_S = 10.0  # of a way, after which those replies are expected no more
+SWEEP_S, SWEPT = 0.25, 1000
+
+Way = tuple[str, str, str]
+"""What the calls to many callees have in common: the node, the class if it is known, and the method."""
+
+F = TypeVar("F", bound=Callable[..., object])
+
+
+def never_refused(method: F) -> F:
+    """Mark a method of one of the library's singletons that has a queue with rules of its own."""
+    vars(method)["_quorate_never_refused"] = True
+    return method
+
+
+class _Listed(Queue):
+    """A queue in the table. That of a way also has the number of calls for each callee."""
+
+    __slots__ = ("callees", "front", "key", "refusal", "squares")
+
+    def __init__(self, key: Hashable, now: float) -> None:
+        Queue.__init__(self, now)
+        self.key = key
+        self.callees: dict[_Listed, int] = {}
+        self.squares = 0  # the sum of the squares of those numbers
+        self.front = now  # when the call with the latest reply was sent
+        self.refusal = ""
+
+    def count(self, callee: "_Listed", change: int) -> None:
+        before = self.callees.pop(callee, 0)
+        if after := before + change:
+            self.callees[callee] = after
+        self.squares += after * after - before * before
+
+    def concerns(self, callee: "_Listed | None", timeout_s: float) -> bool:
+        """Whether this way decides about a call. A few busy callees harm no others, and many harm no idle one that would be quick."""
+        is_spread = self.waiting * self.waiting >= SPREAD * self.squares
+        return is_spread and (callee in self.callees or self.is_standing(timeout_s))
+
+
+class Overload:
+    """The queues of one node's calls. `refused` counts the refusals."""
+
+    def __init__(self, clock: Clock, log: LimitedLogger) -> None:
+        self.clock = clock
+        self.watching = False
+        self.refused = 0
+        self.abandoned: OrderedDict[Passage, Callable[[], object] | None] = OrderedDict()
+        self._log = log
+        self._queues: dict[Hashable, _Listed] = {}
+        self._empty: OrderedDict[Hashable, None] = OrderedDict()  # queues that are kept because they shed
+        self._watch_until = 0.0
+        self._timer: Timer | None = None
+
+    def watch(self, now: float) -> None:
+        """Measure calls for a while."""
+        self._watch_until = now + CALM_S
+        if not self.watching:
+            self.watching = True
+            self._timer = Context().run(self.clock.call_later, SWEEP_S, self._sweep)
+
+    async def admit(
+        self, callee: Hashable, way: Way, timeout_s: float | None, shown: object
+    ) -> "Passage | None":
+        """Return immediately what `Deadlines.wait_for` needs to measure a call, or raise `CallRefused`, which names `shown`."""
+        if timeout_s is None or timeout_s == math.inf:
+            return None
+        now, queue, own = self.clock.monotonic(), self._queues.get(way), self._queues.get(callee)
+        if queue is None or not queue.concerns(own, timeout_s) or not queue.refuses(now, timeout_s):
+            queue = own
+            if queue is None or not queue.refuses(now, timeout_s):
+                return Passage(self, callee, way, now, timeout_s)
+        self.refused += 1
+        self._watch_until = max(self._watch_until, queue.sheds_until)
+        if not queue.refusal:
+            what = (
+                f"{way[0]} is overloaded with calls of {way[2]}"
+                if queue.callees
+                else f"{shown} is overloaded"
+            )
+            queue.refusal = (
+                f"{what}, so the call was refused; nothing happened. Call again later, or less often"
+            )
+            self._log.warning(
+                "%s: %d calls of this node wait there. Those that it cannot serve raise CallRefused",
+                what,
+                queue.waiting,
+            )
+        await asyncio.sleep(0)  # or a caller that tries again in a loop would block the replies
+        raise CallRefused(queue.refusal)
+
+    def queue(self, key: Hashable, now: float) -> _Listed:
+        queue = self._queues.get(key)
+        if queue is None:
+            queue = self._queues[key] = _Listed(key, now)
+        return queue
+
+    def emptied(self, queue: _Listed, now: float) -> None:
+        if now < queue.sheds_until:
+            self._empty[queue.key] = None
+        else:
+            del self._queues[queue.key]
+
+    def close(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _sweep(self) -> None:
+        now = self.clock.monotonic()
+        for _ in range(min(SWEPT, len(self.abandoned))):
+            passage = next(iter(self.abandoned))
+            if passage.is_expected(now):
+                self.abandoned.move_to_end(passage)
+            else:
+                passage.end(served=False)
+        for _ in range(min(SWEPT, len(self._empty))):
+            queue = self._queues.get(self._empty.popitem(last=False)[0])
+            if queue is not None and not queue.waiting:
+                self.emptied(queue, now)
+        self.watching = bool(now < self._watch_until or self.abandoned or self._empty)
+        self._timer = self.clock.call_later(SWEEP_S, self._sweep) if self.watching else None
+
+
+class Passage:
+    """One admitted call. It counts from `begin` until `end`."""
+
+    __slots__ = ("_callee", "_overload", "_places", "_sent_at", "_timeout_s", "_way")
+
+    def __init__(self, overload: Overload, callee: Hashable, way: Way, now: float, timeout_s: float) -> None:
+        self._overload = overload
+        self._callee = callee
+        self._way = way
+        self._sent_at = now
+        self._timeout_s = timeout_s
+        self._places: tuple[tuple[_Listed, int], ...] = ()
+
+    def begin(self) -> None:
+        own = self._overload.queue(self._callee, self._sent_at)
+        way = self._overload.queue(self._way, self._sent_at)
+        way.count(own, 1)
+        self._places = (own, own.enter()), (way, way.enter())
+
+    def end(self, *, served: bool) -> None:
+        """Only the first end counts. `served` says that the callee has handled the call."""
+        overload, places, self._places = self._overload, self._places, ()
+        if not places:
+            return
+        now, ((own, _), (way, _)) = overload.clock.monotonic(), places
+        way.count(own, -1)
+        for queue, place in places:
+            if served:
+                queue.replied(now, place, now - self._sent_at, self._timeout_s)
+                queue.front = self._sent_at
+            else:
+                queue.leave()
+            if not queue.waiting:
+                overload.emptied(queue, now)
+        if overload.abandoned and (forget := overload.abandoned.pop(self, None)) is not None:
+            forget()
+
+    def outlives_caller(self, forget: Callable[[], object] | None) -> bool:
+        """The caller has given up. Returns whether the call still counts, as work for the callee. If so, its end calls `forget`."""
+        overload = self._overload
+        queued = any(queue.waiting > FEW for queue, _ in self._places)
+        if queued and overload.watching and len(overload.abandoned) < ABANDONED_LIMIT:
+            overload.abandoned[self] = forget
+            return True
+        self.end(served=False)
+        return False
+
+    def is_expected(self, now: float) -> bool:
+        """Whether replies still come, but not yet those of much later calls."""
+        (own, _), (way, _) = self._places
+        return any(
+            now - queue.replied_at < SILENCE_S and queue.front < self._sent_at + self._timeout_s
+            for queue in (own, way)
+        )
