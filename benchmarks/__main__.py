@@ -13,7 +13,7 @@ import typer
 
 from . import calls, evidence, report
 from .harness import TURN_LIMIT_MS, Result, Row, measure
-from .rows import failover, messages, models, names, pools, scale, simulation, sql, writes
+from .rows import failover, messages, models, names, overload, pools, scale, simulation, sql, writes
 from .site import TINY, Size
 
 ROW_LIMIT_S = 300.0
@@ -27,6 +27,7 @@ GROUPS: dict[str, Callable[[], list[Row]]] = {
     "sql": sql.rows,
     "pools": pools.rows,
     "scale": scale.rows,
+    "overload": overload.rows,
     "simulation": simulation.rows,
 }
 COUNTS = "calls"  # not rows: they have neither a peer nor rounds
