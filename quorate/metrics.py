@@ -83,6 +83,7 @@ GAUGES = {
 }
 COUNTERS = {  # since the node was opened; those of lanes since the link was made
     "loop_blocked": "How often code has blocked the event loop for longer than `ProcessConfig.slow_s`.",
+    "calls_refused": "Calls of the node that have raised `CallRefused`, because their callee was overloaded.",
     "process_crashes": "Processes on the node that have crashed.",
     "supervisor_restarts": "How often a supervisor on the node has decided to restart a child.",
     "session_losses": "Sessions that the node has lost.",
@@ -233,6 +234,7 @@ def _samples(node: Node) -> Iterator[_Sample]:
         "loop_blocked": kernel.scheduler.slow_reports,
         "memory_bytes": vitals.memory_bytes,
         "processes": len(kernel.cells),
+        "calls_refused": kernel.overload.refused,
         "process_crashes": kernel.crashes,
         "supervisor_restarts": kernel.restarts,
         "mailboxes_over_limit": len(kernel.mailboxes.over_limit),

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar,
 
 from quorate.core.processes.calls import PendingCall, Request
 from quorate.core.processes.cell import NOT_INLINE
+from quorate.core.processes.overload import Passage
 from quorate.core.scheduling.call_context import check_cycle, current_call_chain
 from quorate.core.scheduling.output_gate import OUTPUT_GATE
 from quorate.core.values.pid import Pid
@@ -68,9 +69,9 @@ class Ref(Generic[S_co]):
 
         Raises `CallTimeout` after 5 s (see `within`), `NoProcess`, `NodeDown` (or `NotConnected`), `CalleeExited`, `CallCycle`,
         `NotCallable`, and `RemoteError` if the method raised. If the arguments cannot be sent to another
-        node, it raises `EncodeError`, `TooLarge` or `Busy`.
+        node, it raises `EncodeError`, `TooLarge` or `Busy`. If the callee is overloaded, it raises `CallRefused`.
 
-        After `NoProcess`, `CallCycle`, `NotCallable`, `EncodeError`, `TooLarge` and `Busy` it is certain that
+        After `CallRefused`, `NoProcess`, `CallCycle`, `NotCallable`, `EncodeError`, `TooLarge` and `Busy` it is certain that
         nothing happened. After the others, the method may have had an effect.
         """
         if (gate := OUTPUT_GATE.get()) is not None:
@@ -85,8 +86,9 @@ class Ref(Generic[S_co]):
             and kernel.call_types.calling(method, pid, args, kwargs)
             and not getattr(method, "_quorate_drops_late", False)
         ):
+            passage = await self._admit(name) if kernel.overload.watching else None
             return kernel.call_types.returned(
-                method, await kernel.call(pid, name, args, kwargs, self._timeout_s)
+                method, await kernel.call(pid, name, args, kwargs, self._timeout_s, passage)
             )
         cell = kernel.cells.get(pid.serial)
         scheduler = kernel.scheduler
@@ -101,14 +103,19 @@ class Ref(Generic[S_co]):
                 return answer
         if getattr(method, "_quorate_drops_late", False):
             return await call_until(self, method, args, kwargs)
+        passage = await self._admit(name) if kernel.overload.watching else None
         if pid.node == kernel.name or kernel.tracer is not None:
-            return await kernel.ask(pid, name, args, kwargs, self._timeout_s)
+            return await kernel.ask(pid, name, args, kwargs, self._timeout_s, None, passage)
         if chain := current_call_chain():
             check_cycle(chain, pid)
         send = partial(kernel.remote.send_call, pid, name, args, kwargs, chain, None)
         return await kernel.deadlines.wait_for(
-            PendingCall(kernel.loop.create_future(), name, pid), self._timeout_s, send
+            PendingCall(kernel.loop.create_future(), name, pid), self._timeout_s, send, passage
         )
+
+    def _admit(self, method: str) -> Coroutine[Any, Any, Passage | None]:
+        pid = self.pid
+        return self._kernel.overload.admit(pid, (pid.node, "", method), self._timeout_s, self)
 
     def cast(
         self, method: Callable[Concatenate[S_co, P], object], /, *args: P.args, **kwargs: P.kwargs
