@@ -87,6 +87,7 @@ class Observer(Node):
         own, members = self.status(limit=SHOWN_SINGLETONS), [one.node for one in self.members()]
         store, directory = self.store.status(), self.singletons.survey.directory
         stored = {want.kind for name, want in directory.wants.items() if is_partition(name)}
+        stored |= directory.released_kinds
         names = await first_registered(self.store, self.kernel.codec, SHOWN_NAMES + 1)
         return {
             "store": {

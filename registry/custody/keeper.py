@@ -8,7 +8,7 @@ import asyncio
 import heapq
 import logging
 from collections import Counter
-from collections.abc import Coroutine
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -52,7 +52,11 @@ NAMED_UNSAVED = 100  # singletons in one line of the log
 
 
 class Keeper:
-    def __init__(self, site: Site, parking: Parking) -> None:
+    def __init__(
+        self, site: Site, parking: Parking, start: Callable[[bytes], Coroutine[Any, Any, object]]
+    ) -> None:
+        """`start(name)` has a released partition run."""
+        self._start = start
         self.site = site
         self.parking = parking
         self.histories = Histories(site)
@@ -233,6 +237,8 @@ class Keeper:
                     self._fetch(name)
                 if site.transport.reachable(own.host):
                     self._under_way[name] = now, self._history_revision(name)
+        if Fate.OFFER in decided and directory.is_released(name) and site.store.session.valid():
+            site.task(self._start(name))  # its class has no `hand_over` now, so its owner expected no state
         if Fate.DELETE in decided:
             site.task(self.parking.written())
         if self.parking.get(name, self.given.get(name, 0)) is None:

@@ -283,6 +283,12 @@ class Tenure:
             lease.name, lease.fence, node, data, record.revision, last, doubt, custody.holds, custody.shared
         )
 
+    def is_settled(self) -> bool:
+        """Whether it expects no state of an earlier owner, the store knows which ones it has, and it has none to leave."""
+        writes = self.record.doubt is not None or self.record.lock().locked()
+        unrecorded = self._parks and self.still_missing() != self.history()
+        return not (writes or unrecorded or self.may_lack() or self._keeper.parking.of(self.lease.name))
+
     def may_park(self) -> bool:
         """Whether its state is of use to a later owner. That of an unused one is not, while an earlier one is missing."""
         return self._parks and not self.awaits_state()

@@ -44,7 +44,13 @@ from quorate.registry.records.keys import (
 )
 from quorate.registry.records.members import Member, decode_member, member_key
 from quorate.registry.records.renames import Renames
-from quorate.registry.records.singleton_records import SingletonSpec, decode_owner, decode_spec, encode_spec
+from quorate.registry.records.singleton_records import (
+    SingletonSpec,
+    decode_owner,
+    decode_spec,
+    encode_spec,
+    released_in,
+)
 
 RETRY_S = 0.2
 EXPORTED_S = 0.7  # until the record of a running node lists a class that it has just exported
@@ -309,7 +315,7 @@ class Wants:
         return encode_name(term_of(name))
 
     async def add_partition(self, name: bytes) -> bytes:
-        """Have a partition run from now on. Messages to its entities wait meanwhile.
+        """Have a new or released partition run. Messages to its entities wait meanwhile.
 
         If the class has another identity, nothing is added, and this returns the name of the partition to use instead.
         """
@@ -328,10 +334,18 @@ class Wants:
         put = Put(WANTS + name, encode_spec(self._codec, SingletonSpec(part.kind, part.number)))
         # A singleton's record has its class, so only entities need an identity.
         renamed = [] if holds_singletons(name) else [identity_key(part.kind)]
-        guard = [absent(key) for key in (WANTS + name, *renamed)]
-        result = await self._store.txn(guard, [put], list(map(Get, renamed)), timeout_s=timeout_s)
-        identity = None if result.succeeded else next(iter(result.results), None)
-        return name if identity is None else encode_name(replace(part, kind=identity.value.decode()))
+        known, reads = self._store.peek(put.key).value, list(map(Get, (put.key, *renamed)))
+        if released_in(self._codec, known) is None:
+            known = None
+        while True:
+            guards = [unchanged(put.key, known.mod_revision)] if known else [absent(one.key) for one in reads]
+            result = await self._store.txn(guards, [put], reads, timeout_s=timeout_s)
+            if result.succeeded:
+                return name
+            before, (known, *identities) = known, result.results
+            if released_in(self._codec, known) is None and (known or not before):
+                identity = None if before else next(iter(identities), None)
+                return encode_name(replace(part, kind=identity.value.decode())) if identity else name
 
     def names(self, name: str, kind: type | str) -> bool:
         """Whether a class is, or was, exported under that name. If it is given by a name, only a node that exports it knows others."""

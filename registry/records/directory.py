@@ -1,6 +1,6 @@
 """This node's copy of the singleton records in the store, decoded and kept up to date by watches.
 
-It is a cache; the store is the authority.
+It is a cache; the store is the authority. It keeps nothing of a released partition (`singletons/vacancy.py`).
 """
 
 import logging
@@ -13,7 +13,16 @@ from quorate.consensus import Event, KeyValue, Store, Watch
 from quorate.core import Backlog, Clock, Codec, DecodeError, Exports, Pid
 from quorate.registry.records.singleton_records import OwnerRecord, Target
 
-from .keys import ASSIGNMENTS, FAILURES, MEMBERS, OWNERS, WANTS, is_partition, singletons_partition
+from .keys import (
+    ASSIGNMENTS,
+    FAILURES,
+    MEMBERS,
+    OLD_CLIENTS,
+    OWNERS,
+    WANTS,
+    is_partition,
+    singletons_partition,
+)
 from .members import Member, decode_member
 from .singleton_records import (
     SingletonSpec,
@@ -22,6 +31,7 @@ from .singleton_records import (
     decode_failure,
     decode_owner,
     decode_spec,
+    released_in,
 )
 from .tally import Tally
 from .timeline import Timeline
@@ -30,6 +40,9 @@ log = logging.getLogger("quorate.registry")
 
 T = TypeVar("T")
 FORGET_S = 3600.0  # after a node has left: long after its states have expired. Random names never come back
+UPGRADED_S = (
+    15.0  # after the last member of an earlier release: it may restart, and its clients have to be found
+)
 FAILED_S = 600.0  # of failed starts, before a singleton has failed: longer than the restart of a database
 
 
@@ -64,6 +77,7 @@ class Directory:
         self.partitioned: dict[bytes, SingletonSpec] = {}  # the other singletons
         self.rosters: dict[bytes, dict[bytes, None]] = {}  # their names, by partition
         self.partitions = 0  # those among the wants
+        self.released_kinds: set[str] = set()  # classes of which a partition is released, or was
         self.places: dict[bytes, tuple[str, int]] = {}  # the node, and the revision of the assignment
         self.owners: dict[bytes, OwnerRecord] = {}
         self.failures: dict[bytes, StartFailure] = {}
@@ -80,6 +94,8 @@ class Directory:
         self._codec = codec
         self._clock = clock
         self._listener: DirectoryListener | None = None
+        self._old_members: set[str] = set()  # of a release before 0.4.0
+        self._upgraded_at = float("-inf")
         self._next_known = 0
         self._next_as_of = float("-inf")
         self._backlog = Backlog(clock)
@@ -151,10 +167,38 @@ class Directory:
             self._next_as_of = now - self._store.age_s()
 
     def is_wanted(self, name: bytes) -> bool:
-        """Whether this name needs an owner, even if its record cannot be decoded here."""
+        """Whether this name needs an owner or is released, even if its record cannot be decoded here."""
         return name in self.wants or (
             name not in self.partitioned and self._store.peek(WANTS + name).value is not None
         )
+
+    def is_released(self, name: bytes) -> bool:
+        """Whether this is a partition that gets no owner until `Wants.add_partition` is called."""
+        return name not in self.wants and is_partition(name) and self.released_hint(name) is not None
+
+    def is_released_in_store(self, name: bytes) -> bool:
+        """`is_released` by this node's copy of the store, which may be ahead of the directory."""
+        return self.released_hint(name) is not None and self._store.peek(ASSIGNMENTS + name).value is None
+
+    def released_spec(self, name: bytes) -> SingletonSpec | None:
+        """The spec of a partition, if it `is_released`."""
+        return (
+            self._read(decode_spec, self._store.peek(WANTS + name).value) if self.is_released(name) else None
+        )
+
+    def released_hint(self, name: bytes) -> bytes | None:
+        """`SingletonSpec.released`, from this node's copy of the store."""
+        return released_in(self._codec, self._store.peek(WANTS + name).value)
+
+    def has_old_members(self) -> bool:
+        return bool(self._old_members)
+
+    def has_old_nodes(self) -> bool:
+        """Whether a member or a client cannot start a released partition."""
+        return bool(self._old_members) or self._store.peek(OLD_CLIENTS).value is not None
+
+    def allows_releases(self) -> bool:
+        return False  # nothing starts a released partition yet
 
     def spec(self, name: bytes) -> SingletonSpec | None:
         """The spec of a singleton or a partition, unless it is removed."""
@@ -239,6 +283,9 @@ class Directory:
 
     def _want(self, name: bytes, item: KeyValue | None, revision: int) -> None:
         before, want = self.wants.get(name), self._read(decode_spec, item)
+        if want is not None and want.released is not None and name not in self.places:
+            self.released_kinds.add(want.kind)
+            want = None
         partitioned = want if want is not None and want.partitioned else None
         if partitioned is not None or name in self.partitioned:
             self._partitioned(name, partitioned)
@@ -270,20 +317,29 @@ class Directory:
     def _place(self, name: bytes, item: KeyValue | None, revision: int) -> None:
         node = self._read(decode_assignment, item)
         _set(self.places, name, None if node is None or item is None else (node, item.mod_revision))
+        want = self.wants.get(name)
+        if (want is None or want.released is not None) and is_partition(name):
+            self._want(name, self._store.peek(WANTS + name).value, revision)
         if self._listener is not None:
             self._listener.place_changed(name)
 
     def _owner(self, name: bytes, item: KeyValue | None, revision: int) -> None:
         own = self._read(decode_owner, item)
-        if self._listener is None:
+        released = own is None and self._was_released(name, revision)
+        if self._listener is None or released:
             self.timeline.found(name, own)
         else:
             self.timeline.owner_changed(name, self.owners.get(name), own)
-        self.tally.owner_changed(name, self.spec(name), self.owners.get(name), own)
+        self.tally.owner_changed(name, None if released else self.spec(name), self.owners.get(name), own)
         _set(self.owners, name, own)
         self._count(name)
         if self._listener is not None:
             self._listener.owner_changed(name, own, revision)
+
+    def _was_released(self, name: bytes, revision: int) -> bool:
+        """Whether that has ended an ownership at this revision. The partition may be wanted again by now."""
+        want = self._store.peek(WANTS + name).value if is_partition(name) else None
+        return want is not None and (want.mod_revision >= revision or name not in self.wants)
 
     def _failure(self, name: bytes, item: KeyValue | None, revision: int) -> None:
         _set(self.failures, name, self._read(decode_failure, item))
@@ -297,6 +353,11 @@ class Directory:
         node = name.decode(errors="replace")
         before, now = self.members.get(node), self._read(decode_member, item)
         _set(self.members, node, now)
+        if now is not None and not now.library:
+            self._old_members.add(node)
+        elif node in self._old_members:
+            self._old_members.remove(node)
+            self._upgraded_at = self._clock.monotonic()
         if now is not None:
             self.hosts[node] = now.host
         else:

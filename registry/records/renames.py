@@ -227,7 +227,7 @@ class Renames:
 
     async def _classes_in_use(self) -> tuple[set[str], set[str]]:
         """The names of the classes that have singletons, and of those that have entities."""
-        singletons, entities = set[str](), set[str]()
+        singletons, entities = set[str](), set(self._directory.released_kinds)
         async for some in slices(self._directory.wants.copy().items(), SCANNED_AT_ONCE):
             for name, spec in some:
                 (entities if is_partition(name) and not holds_singletons(name) else singletons).add(spec.kind)

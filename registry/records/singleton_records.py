@@ -67,6 +67,8 @@ class SingletonSpec:
 
     It runs on the nodes of `where`, away from other singletons with the same `apart`. If it is `partitioned`, it runs wherever its
     partition does, and the record stays while it is being `removed`. If it has `retired`, the record stays for its outbox.
+
+    A partition that was `released` runs only while it has an assignment. That field is the encoded `Hint` for its next start, or empty.
     """
 
     kind: str
@@ -79,6 +81,7 @@ class SingletonSpec:
     partitioned: bool = False
     removed: bool = False
     retired: bool = False
+    released: bytes | None = None
 
     @property
     def is_placed(self) -> bool:
@@ -184,6 +187,7 @@ class StartFailure:
 
 
 def encode_spec(codec: Codec, want: SingletonSpec) -> bytes:
+    """This leaves `released` out, so every change of a released partition starts it."""
     retired = [True] if want.retired else []  # earlier releases ignore further fields
     if want.partitioned:  # an earlier version cannot decode this, so it does not start a second instance
         return codec.encode([want.kind, want.key, True, want.paused, want.removed, *retired])
@@ -197,6 +201,20 @@ def encode_spec(codec: Codec, want: SingletonSpec) -> bytes:
             *retired,
         ]
     return codec.encode(fields)
+
+
+def encode_released(codec: Codec, want: SingletonSpec, hint: bytes) -> bytes:
+    """Earlier releases ignore the last field. So after a rollback, the partition runs."""
+    assert not want.is_placed
+    return codec.encode([want.kind, want.key, None, False, hint])
+
+
+def released_in(codec: Codec, item: KeyValue | None) -> bytes | None:
+    """`SingletonSpec.released` of a record, which may be missing or invalid."""
+    try:
+        return None if item is None else decode_spec(codec, item).released
+    except DecodeError:
+        return None
 
 
 def decode_spec(codec: Codec, item: KeyValue) -> SingletonSpec:
@@ -213,6 +231,8 @@ def decode_spec(codec: Codec, item: KeyValue) -> SingletonSpec:
                 removed=removed,
                 retired=later[:1] == [True],
             )
+        case [str(kind), key, None, False, bytes(hint), *_]:
+            return SingletonSpec(kind, key, None, item.mod_revision, released=hint)
         case [str(kind), key, (str() | None) as pin, *more]:
             want = SingletonSpec(kind, key, pin, item.mod_revision, paused=more[:1] == [True])
             match more[1:]:

@@ -242,8 +242,17 @@ class Delivery:
         self._waiting = [item for item in self._waiting if item.fence <= revision]
         return effects
 
+    def known_routers(self) -> list[Pid]:
+        return list(self._routers.values())
+
+    def forget(self, router: Pid) -> None:
+        """This router has been away for longer than any of its messages can be on their way."""
+        if self._routers.get(router.node) == router:
+            del self._routers[router.node]
+        self._router_gone(router)
+
     def _router_gone(self, router: Pid) -> None:
-        """The node of this router has restarted, so nothing more will come from the old router."""
+        """Nothing more will come from this router."""
         self._returned.pop(router, None)
         self._torn.pop(router, None)
         for ownership in self._ownerships.values():

@@ -124,6 +124,11 @@ class StatesByKey:
             self._shard.settle(key)
             self._shard.steer()
 
+    def at_rest(self) -> bool:
+        """Whether the store has the states of all keys that do not run, and none waits for `reconcile`."""
+        merges = self._merges is not None and self._merges.any_waits()
+        return not (self._left or self._adopting or self._recovering or merges)
+
     def has(self, key: bytes) -> bool:
         """Whether a key that does not run would begin with a state."""
         left = self._left.get(key)

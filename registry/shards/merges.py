@@ -74,6 +74,9 @@ class Merges:
         items = self._store.peek_range(entity_key(self._shard.lease.name, _STATE)).value
         return [item for item in items if not fence_in(item)]
 
+    def any_waits(self) -> bool:
+        return bool(self._under_way or self._waiting())
+
     def taken_by(self, key: bytes, run: int) -> int | None:
         """The owner that has taken in the state of an activation. 0: it waits. None: it has no record."""
         return self._number(_STATE, run, key)

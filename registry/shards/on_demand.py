@@ -3,6 +3,8 @@
 A deletion is a message. An entity that runs handles it by retiring. For any other, the shard carries it out without starting the entity,
 and later messages wait meanwhile. They also wait while the shard looks an entity up, for a call that must not create it.
 The shard also answers a receiver's `CONFIRM` without a start.
+
+A shard in which nothing has run for a while reports that, so that its owner can release it.
 """
 
 import asyncio
@@ -31,6 +33,8 @@ from .sleepers import Sleepers
 
 LOOK_S = 10.0  # between two searches for idle entities, at most
 LEAST_LOOK_S = 0.1
+REST_S = 10.0  # without an entity, before a partition is released; or `idle_after_s`, if that is shorter
+LEAST_REST_S = 1.0  # since its last message, also in a drain: a partition in use moves faster than it starts
 STOPPED_AT_ONCE = 50
 STOPPED_FOR_ONE = 2  # that starts beyond the limit: more than one, because some may be busy
 
@@ -42,6 +46,8 @@ class OnDemand(Keys):
         self._fences = Fences(shard.lease, shard.settle_all)
         self._used: dict[bytes, float] = {}  # when each got its last message; the latest is at the end
         self._timer: Timer | None = None
+        self._rest: Timer | None = None
+        self._needed_at = self._now()  # the last message to a key that does not run now
         self._deleting: set[bytes] = set()
         self._looking_up: set[bytes] = set()
         self._found: set[bytes] = set()  # that exist, until their next start or deletion
@@ -51,8 +57,12 @@ class OnDemand(Keys):
     def close(self) -> None:
         self.shard.site.partitions[self.shard.kind] -= 1
         self._sleepers.close()
-        if self._timer is not None:
-            self._timer.cancel()
+        for timer in (self._timer, self._rest):
+            if timer is not None:
+                timer.cancel()
+
+    def opened(self) -> None:
+        self._report_later(REST_S)  # the messages for which it has started may be slow
 
     def called(self, key: bytes, running: Activation | None) -> Activation | None:
         if running is None:
@@ -66,6 +76,8 @@ class OnDemand(Keys):
         if key in self._looking_up:
             return
         first = next(self._waiting(key), None)
+        if first is not None:
+            self._needed_at = self._now()
         if first is None:
             self.shard.refuse(key, lambda: DoesNotStart("it has retired"), lambda _: True)
         elif type(first.caller) is Wake and self._sleepers.defer(first.caller):
@@ -156,7 +168,9 @@ class OnDemand(Keys):
     def gone(self, activation: Activation) -> None:
         """Messages that wait start it again, unless they would always find it exiting. A deletion may cure that."""
         shard, key, error = self.shard, activation.key, activation.error
-        del self._used[key]
+        self._needed_at = max(self._needed_at, self._used.pop(key))
+        if not self._used:
+            self._report_later(self._usual_rest_s())
         self._fences.stopped(key, activation.fence, tidy=shard.is_open)
         if activation.stage is Stage.FAILED and not shard.over and shard.lease.valid():
             reachable("entities: a start has failed")
@@ -212,7 +226,35 @@ class OnDemand(Keys):
         shard.answered(message)
         shard.settle(key)
 
+    # An idle partition
+
+    def rest_s(self) -> float | None:
+        states = self.shard.states
+        assert isinstance(states, StatesByKey)
+        busy = self._used or self._deleting or self._looking_up or self._sleepers.by_key
+        if busy or self._now() - self._needed_at < LEAST_REST_S or not states.at_rest():
+            return None
+        return self._usual_rest_s()
+
+    def _usual_rest_s(self) -> float:
+        idle_s = self.shard.kind.idle_after_s
+        return REST_S if idle_s is None else max(LEAST_REST_S, min(REST_S, idle_s))
+
+    def _report_later(self, wait_s: float) -> None:
+        if self._rest is not None:
+            self._rest.cancel()
+        self._rest = None if self.shard.over else self.shard.site.clock.call_later(wait_s, self._report)
+
+    def _report(self) -> None:
+        self._rest = None
+        if not self._used:
+            self._report_later(self._usual_rest_s())
+            self.shard.report_idle()
+
     # Idle entities
+
+    def stop_resting(self) -> None:
+        self.shard.site.stops.add(self._stop_idle, list(self.shard.active.values()))
 
     def _look_later(self, wait_s: float) -> None:
         self._timer = self.shard.site.clock.call_later(max(min(LOOK_S, wait_s), LEAST_LOOK_S), self._look)

@@ -20,7 +20,7 @@ from itertools import islice
 from math import inf
 from typing import Any, Protocol
 
-from quorate.consensus import Compare
+from quorate.consensus import Compare, Op
 from quorate.core import (
     CalleeExited,
     Caller,
@@ -115,6 +115,13 @@ class Keys:
         """Whether a message is in progress without an activation. `Shard.answered` is called at its end."""
         return False
 
+    def rest_s(self) -> float | None:
+        """If the shard needs no owner for its keys now: for how long it usually rests before it is released."""
+        return None
+
+    def stop_resting(self) -> None:
+        """Stop the keys that run only until they are idle, if they have nothing to do now."""
+
     def close(self) -> None:
         """The shard ends."""
 
@@ -156,6 +163,7 @@ class Shard:
         self.turn = asyncio.Lock()  # separates handing the state over from taking one in
         self.exceptions = 0  # see `Doors`
         self._on_end: Callable[[], object] | None = on_end
+        self._on_idle: Callable[[], object] | None = None
         self._numbers = 0
         self._chained: dict[Message, None] = {}  # unanswered calls for which other processes wait
         self._let_in: dict[bytes, list[Message]] = {}  # see `steer`
@@ -318,6 +326,28 @@ class Shard:
         for one in self.active.values():
             one.renew(self.lease.fence)
 
+    def when_idle(self, act: Callable[[], object]) -> None:
+        """Have `act` called now and then, while no key has run for a while."""
+        self._on_idle = act
+
+    def idle_s(self) -> float:
+        """For how long it has nothing to do, unless a message arrives. 0 if it has work, or cannot tell."""
+        busy = self.active or self.waiting or self.turn.locked()
+        if busy or self.over or not self.begun or not (self._stored is None or self._stored.at_rest):
+            return 0.0
+        if self._reminders is not None and not self._reminders.is_empty:
+            return 0.0
+        if self._waker is None:
+            return 0.0 if self.site.stores.has_hints(self.lease.name) else inf
+        if not self._waker.is_settled:
+            return 0.0
+        hint = self._waker.next_hint()
+        return inf if hint is None else hint.left_s(self.site.clock.wall())
+
+    def last_marks(self) -> Sequence[Op]:
+        """What the coordination store still has to learn of the writes to the state store."""
+        return () if self._stored is None else self._stored.last_mark()
+
     def mark_used(self) -> None:
         self.used = True
 
@@ -370,6 +400,7 @@ class Shard:
                 self.site.kernel.stop_process(self._process, SAVED)
             # They refer to this shard.
             self._on_end = self._stored = self._reminders = self._waker = self._stragglers = None
+            self._on_idle = None
             on_end()
 
     # While the node drains
@@ -661,6 +692,10 @@ class Shard:
         return one if isinstance(one, Activation) else None
 
     # For the keys and the activations
+
+    def report_idle(self) -> None:
+        if self._on_idle is not None and self.is_open:
+            self.site.transport.submit(self._on_idle)
 
     def may_start(self, key: bytes) -> bool:
         return not self.over and self.lease.valid() and not self.states.blocks(key)

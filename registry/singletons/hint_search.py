@@ -3,19 +3,27 @@
 That happens if the coordination store is new, was restored, or has lost its last records. Nothing tells all these cases from a
 restart. So the oldest member that can run a class searches once in each of its sessions, and after a state store was accepted.
 For a class that never had a hint, this is one read.
+
+For the same reasons, a released partition may have an earlier hint than its spec says.
 """
 
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 
-from quorate.consensus import Event, Put, Watch
+from quorate.consensus import Event, Put, Watch, unchanged
 from quorate.core import sleep, slices, timeout
 from quorate.registry.placement.identities import identity_of
-from quorate.registry.records.keys import HAS_HINTS, PARTITIONS, PartitionName, encode_name
+from quorate.registry.records.keys import (
+    HAS_HINTS,
+    PARTITIONS,
+    WANTS,
+    PartitionName,
+    encode_name,
+)
 from quorate.registry.shards.shard import Shard
 from quorate.registry.shards.site import Site
-from quorate.registry.states.hints import FRONT
+from quorate.registry.states.hints import FRONT, Hint
 from quorate.registry.states.records import SETTING
 from quorate.registry.states.tenancy import Tenancy
 
@@ -25,6 +33,7 @@ FOUND = b"found"  # in the record `HAS_HINTS`: the partition's owner may not kno
 AT_ONCE = 8  # partitions
 STEP_S = 120.0  # a user's store needs a call for each partition to list them
 RETRY_S = 5.0
+AGAIN_S = 0.2
 
 
 class HintSearch:
@@ -81,7 +90,9 @@ class HintSearch:
             if not await tenancy.hinted.has(kind):
                 return
             names = (encode_name(PartitionName(kind, number)) for number in range(PARTITIONS))
-            known = await tenancy.database.known([one for one in names if not site.stores.has_hints(one)])
+            known = await tenancy.database.known(
+                [one for one in names if not site.stores.has_hints(one) or site.directory.is_released(one)]
+            )
         errors: list[BaseException] = []
         async for some in slices(known, AT_ONCE):
             async with timeout(site.clock, STEP_S):
@@ -91,10 +102,19 @@ class HintSearch:
             raise errors[0]
 
     async def _start_if_hinted(self, tenancy: Tenancy, name: bytes) -> None:
-        if await tenancy.database.load(name, FRONT):
-            await tenancy.require(name)
-            await self._add_partition(name)
-            await self._site.store.txn([], [Put(HAS_HINTS + name, FOUND)])
+        directory, store = self._site.directory, self._site.store
+        hints, known = await tenancy.database.load(name, FRONT), directory.released_hint(name)
+        if not hints or (known and Hint.decode(known).at <= Hint.decode(min(hints.values())).at):
+            return
+        await tenancy.require(name)
+        # Its owner may release it before it has read the hints.
+        while await self._add_partition(name) == name:
+            want = await store.get(WANTS + name)
+            if want is not None and not directory.is_released_in_store(name):
+                guard = unchanged(want.key, want.mod_revision)
+                if (await store.txn([guard], [Put(HAS_HINTS + name, FOUND)])).succeeded:
+                    return
+            await sleep(self._site.clock, AGAIN_S)
 
     def _recorded(self, events: Sequence[Event]) -> None:
         found = [one.key.removeprefix(HAS_HINTS) for one in events if one.now and one.now.value == FOUND]

@@ -2,8 +2,10 @@
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Callable
-from itertools import islice
+from collections.abc import Callable, Coroutine
+from itertools import islice, takewhile
+from math import inf
+from typing import Any
 
 from quorate.core import Backlog, Pid, ProcessControl
 from quorate.registry.custody.keeper import Keeper
@@ -28,23 +30,32 @@ from .transactions import Transactions
 WAITING_AT_A_TICK = 100  # names with waiting messages that are checked in one tick
 WAITING_LIMIT = 1000  # with more, each message has two of them checked, so that no flood outruns the ticks
 FREE_AFTER_S = 5.0  # for which the owner of a removed shard still answers for messages that it has forwarded
+RELEASED_S = 30.0  # the same for a released partition, whose messages go on to a later owner
+FORGET_S = 600.0  # between two searches for routers that are away. The second one to find a router forgets it
 OWNERS_AT_A_TIME = 25  # notified in one turn of the loop: a few milliseconds
 
 
 class Host:
-    def __init__(self, site: Site, parking: Parking) -> None:
+    def __init__(
+        self, site: Site, parking: Parking, start: Callable[[bytes], Coroutine[Any, Any, object]] = lambda _: asyncio.sleep(0)
+    ) -> None:
+        """`start(name)` has a released partition run."""
         self.site = site
-        self.keeper = Keeper(site, parking)
+        self.keeper = Keeper(site, parking, start)
         self.transactions = Transactions(self.keeper)
         self.departures = Departures(site.clock, site.stops)
         self.owners: dict[bytes, ShardOwner] = {}
         self.shards: dict[bytes, Shard] = {}  # that run here, or are about to
-        self.moved: set[bytes] = set()  # the names of shards that have moved away
+        self.moved: set[bytes] = set()  # the names of shards that have moved away, or were released
+        self.vacating: set[bytes] = set()  # partitions that have ended here, until the store says so
         self.finishing = False  # see `finish`
         self.changed = asyncio.Event()  # set whenever a shard starts or stops here
         self.lost_links = LostLinks(site.clock, site.transport.submit, self.owners)
         # Names that are not in the store, or have waiting messages: when the last message or the removal arrived.
         self._waiting: OrderedDict[bytes, float] = OrderedDict()
+        self._released: OrderedDict[bytes, float] = OrderedDict()  # when to free their owners, in order
+        self._away: set[Pid] = set()  # routers without a link or a session, ever since the last search
+        self._searches_at = site.now() + FORGET_S
         self._session = 0
         self._closing = False
         self._backlog = Backlog(site.clock, OWNERS_AT_A_TIME)
@@ -89,7 +100,7 @@ class Host:
                 owner.want_changed()
             if self._session:
                 owner.session_opened(self._session)
-            if name not in directory.wants:
+            if name not in directory.wants and not self._frees_later(name):
                 self._waiting[name] = self.site.now()
         return owner
 
@@ -106,6 +117,7 @@ class Host:
     def want_changed(self, name: bytes) -> None:
         if (owner := self.owners.get(name)) is not None:
             owner.want_changed()
+            self._frees_later(name)
         if not self.site.directory.is_wanted(name):
             self.keeper.changed(name)
             if owner is not None:
@@ -135,6 +147,7 @@ class Host:
     def host_down(self, host: Pid) -> None:
         self.keeper.bulk.host_down(host)
         self.lost_links.add(host)
+        self._away.discard(host)  # it was back meanwhile
 
     def not_sent(self, host: Pid, name: bytes) -> None:
         self.keeper.bulk.host_down(host)
@@ -160,7 +173,8 @@ class Host:
         else:
             owner = self.owner(name)
             owner.message_arrived(item)
-            if owner.inbox.machine.waiting or name not in self.site.directory.wants:
+            unknown = name not in self.site.directory.wants and not self._frees_later(name)
+            if unknown or owner.inbox.machine.waiting:
                 self._waiting[name] = self.site.now()
                 if len(self._waiting) > WAITING_LIMIT:
                     self._check_waiting(2)
@@ -168,6 +182,10 @@ class Host:
     def tick(self) -> None:
         """Called periodically. Names with waiting messages take turns, because there may be thousands."""
         self._check_waiting(WAITING_AT_A_TICK)
+        self._free_released()
+        if self.site.now() >= self._searches_at:
+            self._searches_at, before, self._away = self.site.now() + FORGET_S, self._away, set()
+            self._for_all(self._forget_routers, before)
         self.keeper.tick()
         if self.keeper.histories.any_gone():
             self._for_all(ShardOwner.expire)
@@ -190,8 +208,48 @@ class Host:
         if busy or (owner.gained and self.site.now() < last_came + FREE_AFTER_S):
             self._waiting[name] = last_came
         else:  # there is no such shard
-            del self.owners[name]
+            self.owners.pop(name).inbox.close()
             self.moved.discard(name)
+
+    def _frees_later(self, name: bytes) -> bool:
+        """If this is a released partition, have its owner freed after a time without messages."""
+        self._released.pop(name, None)
+        if released := self.site.directory.is_released(name):
+            self._released[name] = self.site.now() + RELEASED_S
+        return released
+
+    def _free_released(self) -> None:
+        now, released = self.site.now(), self._released
+        due = list(takewhile(lambda name: released[name] <= now, islice(released, WAITING_LIMIT)))
+        self._backlog.add(lambda name: self.site.transport.submit(self._free, name), due)
+
+    def _free(self, name: bytes) -> None:
+        site = self.site
+        if self._released.get(name, inf) > site.now():
+            return
+        del self._released[name]
+        owner = self.owners.get(name)
+        if owner is None or not site.directory.is_released(name):
+            return
+        in_use = name in self._waiting or name in site.directory.owners or owner.inbox.machine.waiting
+        if in_use or site.drains or owner.machine.phase is not Phase.IDLE:
+            self._frees_later(name)
+        else:
+            self.owners.pop(name).inbox.close()
+            self.moved.discard(name)
+
+    def _forget_routers(self, owner: ShardOwner, away_before: set[Pid]) -> None:
+        """Generated names never return. A client has no member record, so its link counts too."""
+        site, delivery = self.site, owner.inbox.machine
+        for router in delivery.known_routers():
+            if (
+                router != site.pid
+                and router != site.latest_router(router.node)
+                and not site.transport.linked(router)
+            ):
+                self._away.add(router)
+                if router in away_before:
+                    delivery.forget(router)
 
     def close(self) -> None:
         """Acquire nothing any more, and give up what runs."""

@@ -38,10 +38,10 @@ from quorate.registry.shards.site import Site
 class Inbox:
     """All methods run inside `SingletonTransport.submit`.
 
-    `routers` have sent messages to an ownership that has moved, and may not know yet that these have arrived.
+    `routers` have sent messages to an ownership that has moved or was released, and may not know yet what has become of these.
     """
 
-    __slots__ = ("_catch_up", "_machine", "_name", "_shard", "_unhandled", "routers", "site")
+    __slots__ = ("_catch_up", "_machine", "_name", "_shard", "_unhandled", "_vacated", "routers", "site")
 
     def __init__(self, site: Site, name: bytes, catch_up: Callable[[], None]) -> None:
         """`catch_up` calls `host_down` for the links that were lost since it last did."""
@@ -51,6 +51,7 @@ class Inbox:
         self.site = site
         self._name = name
         self._shard: Shard | None = None
+        self._vacated: int | None = None  # the fence, if the last ownership here has ended like that
         self._unhandled: dict[Routed, None] = {}  # accepted messages, in order
 
     @property
@@ -59,8 +60,14 @@ class Inbox:
         return self._machine
 
     def gained(self, fence: int, shard: Shard | None) -> None:
+        if self._vacated is not None:
+            self._vacated, self.routers = None, {}
         self._shard = shard
         self.perform(self.machine.gained(fence))
+
+    def close(self) -> None:
+        """Its owner is freed. That must not have to wait for the garbage collector."""
+        self._catch_up = lambda: None
 
     def host_down(self, host: Pid) -> None:
         self.routers.pop(host, None)
@@ -70,6 +77,12 @@ class Inbox:
         """The ownership has ended, and nothing is left of its shard: return all that it has not handled."""
         self._shard = None
         self.left(None)
+
+    def vacated(self, reason: object) -> None:
+        """The partition is released. Messages that are on their way are returned, so this node is needed until their routers have flushed."""
+        self._vacated = self.machine.owned
+        self._await_senders()
+        self.left(None, reason)
 
     def left(self, to: Owner | None, reason: object = None) -> None:
         """The ownership has moved or ended: forward or return the messages that have not begun.
@@ -84,14 +97,18 @@ class Inbox:
         for one in list(self._unhandled) if reason is not None else ():
             text = f"{decode_name(self._name)!r} has moved before it replied to the call, so the outcome is unknown"
             self.handled(one, None, CalleeExited(text, reason))
-        envelopes, transport = [one.envelope for one in unbegun], self.site.transport
+        envelopes = [one.envelope for one in unbegun]
         if to is None:
             self.perform(self.machine.ended(envelopes))
             return
+        self._await_senders()
+        self.perform(self.machine.moved(to, envelopes))
+
+    def _await_senders(self) -> None:
+        transport = self.site.transport
         self.routers = {router: None for router in self.machine.senders() if transport.reachable(router)}
         for router in self.routers:
             transport.watch(router)
-        self.perform(self.machine.moved(to, envelopes))
 
     def perform(self, effects: list[d.Effect]) -> None:
         for effect in effects:
@@ -104,6 +121,8 @@ class Inbox:
             elif isinstance(effect, d.Lost):
                 self._lost(effect)
             elif isinstance(effect, d.Flushed):
+                if effect.owner.fence == self._vacated:
+                    self.routers.pop(effect.router, None)
                 self.site.send(effect.router, self._name, effect)
 
     def _accept(self, envelope: Envelope) -> None:

@@ -48,7 +48,7 @@ from quorate.registry.errors import ClaimLost, NotASingleton
 from quorate.registry.logs import LOGGER, failure_text, log_about
 from quorate.registry.objects.versions import require_readable, version_of
 from quorate.registry.placement.departures import Departures
-from quorate.registry.records.keys import FAILURES, decode_name
+from quorate.registry.records.keys import FAILURES, decode_name, is_partition
 from quorate.registry.records.members import decode_member, member_key
 from quorate.registry.records.parking import ParkedState
 from quorate.registry.records.singleton_records import (
@@ -79,6 +79,7 @@ from . import ownership_machine as o
 from .inbox import Inbox
 from .ownership_machine import Ownership, Phase
 from .transactions import Transactions
+from .vacancy import Vacancy, may_vacate
 
 LOOK_S = 0.1  # how often to look whether an earlier `hand_over` has ended
 SAVE_S = 1.0  # for the checkpoint before `terminate`
@@ -94,6 +95,7 @@ class Home(Protocol):
     departures: Departures
     lost_links: LostLinks
     moved: set[bytes]
+    vacating: set[bytes]
     changed: asyncio.Event
 
     def runs(self, name: bytes, shard: Shard | None) -> None: ...
@@ -197,6 +199,8 @@ class ShardOwner:
         where, revision = directory.place(self.name)
         if where is not None and where.host != machine.me and self._site.is_stopping(where.node):
             where = Target(where.node)  # it was assigned before that node began to stop
+        elif where is None and is_partition(self.name):
+            revision = machine.where_revision  # a release has deleted the assignment
         self._perform(
             machine.assigned(where, revision, self._site.now(), rests_until=directory.rests_until(self.name))
         )
@@ -327,6 +331,7 @@ class ShardOwner:
         if self.machine.closing:
             lease.hurry()
         self._set_tenure(tenure := Tenure(self._host.keeper, lease, kind, self._shard_ended))
+        tenure.shard.when_idle(self.vacate)
         self.inbox.gained(own.fence, tenure.shard)
         return self._begin(tenure, own)
 
@@ -416,6 +421,8 @@ class ShardOwner:
             leaving = machine.phase is Phase.LEAVING and machine.attempt == effect.attempt
             return leaving and machine.where is not None and machine.where.host == machine.target
 
+        if self._vacates_instead(tenure):
+            return
         if self._site.drains and not shard.look():
             if wanted() and not machine.closing:
                 await self._host.departures.slot(self.name)
@@ -441,6 +448,8 @@ class ShardOwner:
                 self._tell(machine.stayed, effect.fence, effect.attempt)
                 return
         if (data := await self._collect(tenure, Phase.LEAVING, effect.attempt)) is None:
+            return
+        if self._vacates_instead(tenure):
             return
         if len(data) > (CHECKPOINT_BYTES if by_store else STATE_BYTES):
             limit = f"{CHECKPOINT_BYTES} for a move without a link" if by_store else STATE_BYTES
@@ -683,6 +692,48 @@ class ShardOwner:
             if self._is_current(tenure) and self.machine.phase in (Phase.RUNNING, Phase.LEAVING):
                 tenure.shard.open()  # a later move holds it again when it has the turn
 
+    # -- a partition without work ------------------------------------------------------------------------------
+
+    def vacate(self) -> bool:
+        """Release a partition of entities, if it has no work (`vacancy.py`). Returns whether it has ended here."""
+        tenure = self.tenure
+        if tenure is not None and may_vacate(self._host.keeper, tenure):
+            self._perform(self.machine.idle(tenure.lease.fence, self._site.now()))
+        return self.tenure is not tenure
+
+    def _vacates_instead(self, tenure: Tenure) -> bool:
+        """A node that drains does not move what it can release."""
+        site = self._site
+        me = site.directory.members.get(site.node.name)
+        if self.tenure is not tenure or me is None or not me.draining:
+            return False
+        site.transport.submit(self.vacate)
+        return self.tenure is not tenure
+
+    def _vacate(self, effect: o.Vacate, tenure: Tenure) -> Coroutine[Any, Any, None]:
+        reachable("partitions: one without work is released")
+        vacancy, self.moved_to, self.cannot_move = Vacancy(self._host.keeper, tenure), None, None
+        self._host.vacating.add(self.name)
+        self._host.moved.add(self.name)  # a drain has not left it behind
+        self.inbox.vacated(MOVED)
+        self._set_tenure(None)
+        tenure.shard.end(MOVED)
+        return self._vacating(effect, vacancy)
+
+    async def _vacating(self, effect: o.Vacate, vacancy: Vacancy) -> None:
+        try:
+            succeeded, own, revision = await vacancy.record()
+        except StoreError as error:
+            self.log.info("cannot release the partition %r yet, will retry: %s", self.term, error)
+            self._tell(self.machine.release_failed, effect.op)
+        else:
+            if succeeded:
+                self._tell(self.machine.vacated, effect.op, revision)
+            else:
+                self._tell(self.machine.released, effect.op, own, revision)
+        self._host.vacating.discard(self.name)
+        self._host.changed.set()
+
     # -- a stop without a target -------------------------------------------------------------------------------
 
     def _give_up(self, effect: o.Retire, tenure: Tenure) -> None:
@@ -856,5 +907,6 @@ _ACTIONS: dict[type, Callable[[ShardOwner, Any, Any], Coroutine[Any, Any, None] 
     o.Remove: ShardOwner._remove,
     o.Ended: ShardOwner._ended,
     o.Release: ShardOwner._release,
+    o.Vacate: ShardOwner._vacate,
 }
 """A coroutine that an action returns runs concurrently with everything else."""

@@ -9,7 +9,7 @@ only while the store cannot have given the name to another host. A host never ha
                                           │  ^                              │ failed   │          │ unknown
                                           │  └────────── Resume ────────────┴──────────┘          v
                                           │  └─────────────────── under a new fence ────────── UNCERTAIN ─> IDLE
-                                          └─ crashed, or removed ─> RELEASING ─> IDLE
+                                          └─ crashed, removed, or without work ─> RELEASING ─> IDLE
     session lost: anything that has a process goes to PARKING, then IDLE.
 
 The process handles messages only in RUNNING. A commit whose outcome is unknown may still be carried out
@@ -138,6 +138,17 @@ class Ended(Effect):
 @record(frozen=True, slots=True)
 class Release(Effect):
     """Remove this host's own record, if it is still there. Then: `released` or `release_failed`."""
+
+    op: int
+    fence: int
+
+
+@record(frozen=True, slots=True)
+class Vacate(Effect):
+    """End a partition without work, and return what arrives for it. Then remove this host's own record, and the assignment.
+
+    Then: `vacated`, `released` (the store has refused) or `release_failed`.
+    """
 
     op: int
     fence: int
@@ -317,6 +328,25 @@ class Ownership:
         if not restarts:
             self._back_off(now)
         return [*self._abandon(), Ended(fence), *self._release()]
+
+    def idle(self, fence: int, now: float) -> list[Effect]:
+        """The partition has no work, and no state that the store lacks. If it cannot be released now, nothing happens.
+
+        There is one attempt. After a failure, a `Release` follows, and the partition starts again.
+        """
+        runs = self.phase in (Phase.RUNNING, Phase.LEAVING) and self.started and fence == self.fence
+        if not (runs and self.wanted):
+            return []
+        effects = self._abandon()
+        self._release()
+        self._failures = self._move_failures = 0
+        return [*effects, Vacate(self._op, fence)]
+
+    def vacated(self, op: int, revision: int, now: float) -> list[Effect]:
+        """The store has carried out `Vacate` at this revision."""
+        if self.where_revision < revision:
+            self.where = None
+        return self.released(op, None, revision, now)
 
     def handed_over(self, fence: int, attempt: int, now: float) -> list[Effect]:
         """The process is held and has handed its state over."""

@@ -1,6 +1,6 @@
 """Hosts that compete for one singleton: only the store's owner acts, no save is lost, and it ends up where it belongs.
 
-Real: each host's `Ownership`, `Transactions`, `Histories`, `Lease` and `GuardedRecord`, and the store's `StoreMachine`. The
+Real: each host's `Ownership`, `Transactions`, `Vacancy`, `Histories`, `Lease` and `GuardedRecord`, and the store's `StoreMachine`. The
 world stands in for `ShardOwner` and the shard. The singleton begins on host a. Its state is the list of its saves.
 
 Assumptions:
@@ -20,6 +20,7 @@ The kinds of faults:
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from math import inf
 from types import SimpleNamespace
 from typing import Any, NamedTuple, cast
 
@@ -39,11 +40,18 @@ from quorate.core import Codec, Pid
 from quorate.registry.custody.histories import Histories
 from quorate.registry.errors import ClaimLost
 from quorate.registry.records.keys import ASSIGNMENTS, CHECKPOINTS, HISTORIES, OWNERS, encode_name
-from quorate.registry.records.singleton_records import OwnerRecord, Target, decode_checkpoint, decode_owner
+from quorate.registry.records.singleton_records import (
+    OwnerRecord,
+    SingletonSpec,
+    Target,
+    decode_checkpoint,
+    decode_owner,
+)
 from quorate.registry.shards.lease import GuardedRecord, Lease, Write
 from quorate.registry.singletons import ownership_machine as o
 from quorate.registry.singletons.ownership_machine import Ownership, Phase
 from quorate.registry.singletons.transactions import Transactions
+from quorate.registry.singletons.vacancy import Vacancy
 
 from .forms import freeze, thaw
 from .world import State, Step, World
@@ -165,6 +173,7 @@ class Host:
     acknowledged: bytes = b""
     early_timers: int = 0
     retries: int = 0
+    idles: int = 0
 
     def acting(self) -> tuple[int, bytes] | None:
         process = self.process
@@ -205,9 +214,10 @@ class Store:
     def copy(self) -> Copy:
         return Copy(self.machine.get(HISTORIES + NAME), self.machine.get(CHECKPOINTS + NAME))
 
-    def assignment(self) -> tuple[Target, int]:
+    def assignment(self) -> tuple[Target | None, int]:
         item = self.machine.get(ASSIGNMENTS + NAME)
-        assert item is not None
+        if item is None:
+            return None, 0
         return Target(self.place, self.hosts[self.place]), item.mod_revision
 
 
@@ -219,7 +229,9 @@ class Replay:
         self.pid, self.node, self.codec = call.host, SimpleNamespace(name=call.host.node), CODEC
         self.site = self.store = cast(Any, self)
         self.groups = SimpleNamespace(txn=lambda session, *txn, **options: self.txn(*txn))
-        self.directory = SimpleNamespace(members={})
+        self.directory = SimpleNamespace(members={}, wants={NAME: SingletonSpec("kind", 0)})
+        self.shard = SimpleNamespace(idle_s=lambda: inf, last_marks=list, keys=SimpleNamespace(rest_s=float))
+        self.encode_state, self.last_save = CODEC.encode, call.copy.saved
         self.parking = SimpleNamespace(get=lambda name, fence: None)
         self.histories = Histories(self.site)
         if call.process is not None:
@@ -231,7 +243,7 @@ class Replay:
 
     def peek(self, key: bytes) -> Any:
         items = {HISTORIES + NAME: self._call.copy.history, CHECKPOINTS + NAME: self._call.copy.checkpoint}
-        return SimpleNamespace(value=items[key])
+        return SimpleNamespace(value=items.get(key))
 
     async def txn(self, if_: Sequence[Compare], then: Sequence[Op], else_: Sequence[Op], **_: object) -> Any:
         if not self._replies:
@@ -264,6 +276,8 @@ class Replay:
                 return await transactions.reclaim(tenure, effect.session)
             case o.Retire():
                 return (await transactions.give_up(tenure, data))[1:]
+            case o.Vacate():
+                return await Vacancy(tenure, tenure).record()
             case o.Release():
                 return await transactions.release(NAME, effect.fence, 0, None)
         write = Write(self.histories.put_checkpoint(NAME, self.lease.fence, data).value)
@@ -272,11 +286,15 @@ class Replay:
 
 @dataclass
 class Owners(World):
-    """`orders` are given one after another, each at any moment: "move to b", "pause", "resume", "remove", "add", "stop a"."""
+    """`orders` are given one after another, each at any moment: "move to b", "pause", "resume", "remove", "add", "stop a".
+
+    A "move to" also stands for the message that starts a released partition.
+    """
 
     orders: tuple[str, ...]
     faults: int
     saves: int = 0  # on each host
+    idles: int = 0  # how often the process on a is found without work
     hosts: str = "ab"
     early_timers: int = 0
     kinds: tuple[str, ...] = ("store", "move", "session", "crash")
@@ -294,6 +312,7 @@ class Owners(World):
             *("a process is parked",) * ("session" in kinds),
             *("a later owner begins with a save",) * (self.saves > 0),
             *("an owner retires",) * bool({"pause", "stop a"} & set(self.orders)),
+            *("it is released",) * (self.idles > 0),
             *("a process is removed",) * ("remove" in self.orders),
         )
 
@@ -382,7 +401,7 @@ class Owners(World):
 
     def check_quiet(self, state: State) -> None:
         store: Store = state["store"]
-        runs = store.wanted and not store.paused
+        runs = store.wanted and not store.paused and store.place
         for name in self.hosts:
             host: Host = state[name]
             if runs and name == store.place:
@@ -429,6 +448,13 @@ class Owners(World):
     def _run(self, state: State, asked: Asked) -> None:
         store: Store = state["store"]
         before, outcome = store.owner(), store.run(asked.txn)
+        if store.place and store.assignment()[0] is None:
+            assert before is not None and store.owner() is None, (
+                "an assignment is deleted, but not by the owner"
+            )
+            state.reach("it is released")
+            store.place = ""
+            self._publish(state, "assigned", None, 0)
         self._changed(state, outcome, before)
         if asked.call is not None:
             reply = outcome.result or error_of(outcome, sent_once=True)
@@ -503,8 +529,12 @@ class Owners(World):
                 self._tell(state, host, "reclaim_failed", effect.fence)
             case o.Reclaim():
                 self._tell(state, host, "reclaimed", *answer)
-            case o.Release() if error:
+            case o.Release() | o.Vacate() if error:
                 self._tell(state, host, "release_failed", effect.op)
+            case o.Vacate() if answer[0]:
+                self._tell(state, host, "vacated", effect.op, answer[2])
+            case o.Vacate():
+                self._tell(state, host, "released", effect.op, *answer[1:])
             case o.Release():
                 self._tell(state, host, "released", effect.op, *answer)
             case o.Retire() if process is not None and host.machine.phase is Phase.RETIRING:
@@ -538,6 +568,8 @@ class Owners(World):
             return
         if host.acting() and not process.saving and host.saves < self.saves:
             yield Step(f"the process on {name} handles a message, and saves", self._save, name, optional=True)
+        if name == "a" and host.idles < self.idles and not process.saving:
+            yield Step(f"the process on {name} is found without work", self._idle, name, optional=True)
         if process.order is not None and (not process.saving or isinstance(process.order, o.Park)):
             yield Step(f"the process on {name} {_DEEDS[type(process.order)]}", self._obey, name)
         if isinstance(process.order, o.HandOver):
@@ -589,6 +621,9 @@ class Owners(World):
                 process.held, process.order = True, effect
             case o.Remove():
                 process.order = effect
+            case o.Vacate():
+                self._call(state, host, effect)
+                host.process = None
             case o.Prepare():
                 host.preparing = effect.fence, effect.attempt
                 state.send(Cargo(effect.target, host.machine.me, effect.fence, effect.attempt, process.data))
@@ -618,6 +653,8 @@ class Owners(World):
         host.seen, host.copy = change.number, host.copy.newer(change.copy)
         if change.event == "want_changed":
             self._tell(state, host, change.event, wanted=change.args[0], paused=change.args[1])
+        elif change.args == (None, 0):
+            self._tell(state, host, change.event, None, host.machine.where_revision)
         else:
             self._tell(state, host, change.event, *change.args)
 
@@ -665,7 +702,10 @@ class Owners(World):
         store.hosts[name] = Pid(name, before.machine.me.creation + 1, 1)
         state.drop(_is_change_for, before.machine.me)
         state[name] = replace(
-            self._new_host(store, name, 0), saves=before.saves, acknowledged=before.acknowledged
+            self._new_host(store, name, 0),
+            saves=before.saves,
+            idles=before.idles,
+            acknowledged=before.acknowledged,
         )
         state[name].machine.closing = before.machine.closing
         if store.place == name:  # the assignment now means another host
@@ -679,6 +719,11 @@ class Owners(World):
         host.process.saving = True
         host.process.data += bytes([16 * self.hosts.index(name) + host.saves])
         self._call(state, host, Save(host.process.data))
+
+    def _idle(self, state: State, name: str) -> None:
+        host = state[name]
+        host.idles += 1
+        self._tell(state, host, "idle", host.process.fence)
 
     def _obey(self, state: State, name: str) -> None:
         host = state[name]
@@ -732,7 +777,7 @@ def _what(call: Call) -> str:
 def _news(change: Change) -> str:
     first = change.args[0]
     if change.event == "assigned":
-        return f"the assignment to {first.node}"
+        return "that it is released" if first is None else f"the assignment to {first.node}"
     if change.event == "owner_changed":
         return (
             "that nobody owns it" if first is None else f"that {first.node} owns it with fence {first.fence}"
@@ -770,8 +815,9 @@ def _acknowledged(host: Host) -> bytes:
     return host.acknowledged
 
 
-SMALL = [Owners(("move to b",), faults=1)]
+SMALL = [Owners(("move to b",), faults=1), Owners((), faults=1, idles=1)]
 LARGE = [
+    Owners(("move to b",), faults=1, idles=1),
     Owners(("move to b",), faults=1, saves=1),
     Owners(("move to b",), faults=3, kinds=("store", "session"), lapses=(2,)),
     Owners(("move to b",), faults=2, kinds=("store", "session"), lapses=(3,)),

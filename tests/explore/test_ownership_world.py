@@ -65,6 +65,14 @@ def test_a_mutant_is_found(name: str, world: Owners, violation: str) -> None:
             "it does not run on a",
             id="a failed acquisition that is not repeated",
         ),
+        pytest.param(
+            MACHINE,
+            "self._release()\n        self._failures =",
+            "self._failures =",
+            Owners((), faults=1, idles=1),
+            "it does not run on a",
+            id="a released partition that counts as running",
+        ),
     ],
 )
 def test_a_slip_is_found(path: str, old: str, new: str, world: Owners, violation: str) -> None:

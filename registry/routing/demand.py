@@ -1,0 +1,93 @@
+"""Starts a released partition when a message of this node waits for it, and otherwise has its proxy freed."""
+
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable
+from itertools import islice, takewhile
+
+from quorate.core import Backlog, Clock, sleep
+from quorate.core.goals import reachable
+from quorate.registry.records.directory import Directory
+from quorate.registry.records.keys import partition_named
+
+from .transport import SingletonTransport
+
+FREE_AFTER_S = 5.0
+AT_A_TICK = 1000
+RETRY_S = 0.2
+LOOK_S = 0.02
+SEND_S = 3.0  # for which a node that stops waits until its messages have an owner to go to
+
+
+class Demand:
+    """`start(name)` has a partition run. `free(name)` stops its proxy, and returns False if that is in use."""
+
+    def __init__(
+        self,
+        clock: Clock,
+        directory: Directory,
+        transport: SingletonTransport,
+        start: Callable[[bytes], Awaitable[object]],
+        free: Callable[[bytes], bool],
+    ) -> None:
+        self._clock = clock
+        self._directory = directory
+        self._transport = transport
+        self._start = start
+        self._free = free
+        self._awaited: set[bytes] = set()  # partitions that were released, until their messages are sent
+        self._starting: set[bytes] = set()
+        self._unused: OrderedDict[bytes, float] = OrderedDict()  # when to free their proxies, in order
+        self._backlog = Backlog(clock)
+
+    def changed(self, name: bytes, waiting: int) -> None:
+        """A proxy is new, or its route or the spec has changed. So many messages wait in it."""
+        if not waiting:
+            self._awaited.discard(name)
+        if (waiting and name in self._awaited and name in self._starting) or not self._directory.is_released(
+            name
+        ):
+            return
+        if not waiting:
+            self._unused.setdefault(name, self._clock.monotonic() + FREE_AFTER_S)
+            return
+        self._awaited.add(name)
+        if name not in self._starting:
+            self._starting.add(name)
+            self._transport.task(self._keep_starting(name))
+
+    async def _keep_starting(self, name: bytes) -> None:
+        reachable("partitions: a message starts one that was released")
+        try:
+            while name in self._awaited and self._directory.is_released(name):
+                await self._start(name)
+                await sleep(self._clock, RETRY_S)
+        finally:
+            self._starting.remove(name)
+
+    def tick(self) -> None:
+        now, unused = self._clock.monotonic(), self._unused
+        due = list(takewhile(lambda name: unused[name] <= now, islice(unused, AT_A_TICK)))
+        for name in due:
+            del unused[name]
+        self._backlog.add(lambda name: self._transport.submit(self._free_unused, name), due)
+
+    def _free_unused(self, name: bytes) -> None:
+        if self._directory.is_released(name) and not self._free(name):
+            self._unused.setdefault(name, self._clock.monotonic() + FREE_AFTER_S)
+
+    async def sent(self, limit_s: float = SEND_S, *, without: str = "") -> float:
+        """Before this node stops: wait for the partitions that it has started, because casts would be lost.
+
+        They cannot start on the node `without`. Returns the seconds that it has waited.
+        """
+        if not self._awaited:
+            return 0.0
+        began = self._clock.monotonic()
+        until, members = began + min(limit_s, SEND_S), self._directory.members
+        for name in sorted(self._awaited):
+            kind = partition_named(name).kind
+            while name in self._awaited and self._clock.monotonic() < until:
+                if not any(one.takes(kind) and one.node != without for one in members.values()):
+                    break
+                await sleep(self._clock, LOOK_S)
+        return min(limit_s, self._clock.monotonic() - began)

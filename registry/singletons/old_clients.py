@@ -1,0 +1,78 @@
+"""Finds the clients and hidden nodes of a release before 0.4.0, which cannot start a released partition.
+
+They have a session, but no member record. So in a cluster with partitions, a present node without that record writes `UNLISTED`.
+While a session stays without either, the leader keeps the record `OLD_CLIENTS`, and all partitions run.
+"""
+
+import logging
+from contextlib import suppress
+
+from quorate.consensus import Delete, Put, SessionInfo, StoreError
+from quorate.core import sleep
+from quorate.registry.records.keys import OLD_CLIENTS, UNLISTED
+from quorate.registry.records.members import member_key
+from quorate.registry.shards.site import Site
+
+log = logging.getLogger("quorate.registry")
+
+BRIEF_S = 1.0  # most nodes have their member record by then, and most commands have ended
+LOOK_S = 2.0
+
+
+class OldClients:
+    def __init__(self, site: Site) -> None:
+        self._site = site
+        self._store = site.store
+        self._unknown: dict[int, float] = {}  # sessions without a record, and since when
+        self._announces = self._searches = False
+
+    def look(self) -> None:
+        """Call this periodically."""
+        site, session = self._site, self._store.session
+        if not session.valid() or not (site.directory.partitions or site.directory.released_kinds):
+            self._unknown = {}
+            return
+        if not self._announces and session.age_s() >= BRIEF_S and not self._is_known(site.node.name):
+            self._announces = True
+            site.task(self._announce(session.id))
+        if not self._store.leads() or site.directory.has_old_members():
+            self._unknown = {}
+        elif not self._searches:
+            self._searches = True
+            site.task(self._search())
+
+    def _is_known(self, node: str) -> bool:
+        return any(self._store.peek(key).value for key in (member_key(node), UNLISTED + node.encode()))
+
+    async def _announce(self, session: int) -> None:
+        with suppress(StoreError):
+            await self._store.txn(
+                [], [Put(UNLISTED + self._site.node.name.encode(), b"", session)], urgent=True
+            )
+        self._announces = False
+
+    async def _search(self) -> None:
+        try:
+            others = [
+                one for one in await self._store.sessions() if one.holder not in self._site.directory.hosts
+            ]
+            await self._record([one for one in others if not self._is_known(one.holder)])
+        except StoreError:
+            self._unknown = {}
+        await sleep(self._site.clock, LOOK_S)
+        self._searches = False
+
+    async def _record(self, unknown: list[SessionInfo]) -> None:
+        """A node that has died before its first record loses its session in time."""
+        now, recorded = self._site.now(), self._store.peek(OLD_CLIENTS).value is not None
+        self._unknown = {one.id: self._unknown.get(one.id, now) for one in unknown}
+        old = [one.holder for one in unknown if now - self._unknown[one.id] > one.ttl_s + 2 * BRIEF_S]
+        if old and not recorded:
+            await self._store.txn([], [Put(OLD_CLIENTS, b"")])
+            log.warning(
+                "%s seems to use Quorate before 0.4.0, which cannot start an idle partition of entities. So all partitions run "
+                "while it is connected, and its first calls may have timed out. Upgrade it",
+                old[0],
+            )
+        elif recorded and not unknown:
+            await self._store.txn([], [Delete(OLD_CLIENTS)])

@@ -1,0 +1,81 @@
+"""How an owner releases a partition of entities that has no work. `ownership_machine.py` decides when it can.
+
+The shard ends first, in the turn in which it was found idle. So nothing is written after the time of its next work was taken, and later
+messages return to their routers, in order. Then one transaction ends the ownership:
+
+    deleted   the owner, the assignment, the record for new fences, an empty checkpoint, and `HAS_HINTS` if nothing is due
+    changed   the spec says `released`, and when to start the partition; `IN_USE` gets the last write to a database
+    kept      the history, `STORED`, and the states
+
+A partition is released while its spec says so and it has no assignment. Earlier releases see an ordinary spec, so their listings are
+complete, and their controllers assign it. Writing the plain spec starts it: for a message (`routing/demand.py`), or for any other reason
+(`released.py`). A needless start is always harmless. Fences are revisions, so they keep growing.
+"""
+
+from math import inf
+
+from quorate.consensus import Delete, Get, Op, Put, unchanged
+from quorate.registry.custody.keeper import Keeper
+from quorate.registry.custody.tenure import Tenure
+from quorate.registry.records.keys import (
+    ASSIGNMENTS,
+    CHECKPOINTS,
+    HAS_HINTS,
+    NEW_FENCES,
+    OWNERS,
+    STORED,
+    WANTS,
+)
+from quorate.registry.records.singleton_records import OwnerRecord, decode_owner, encode_released
+from quorate.registry.shards.lease import revision_of
+from quorate.registry.states.hints import Hint
+
+NEAR_RESTS = 3  # a partition stays if it has work within so many times its rest. It is started one rest before its work
+
+
+def may_vacate(keeper: Keeper, tenure: Tenure) -> bool:
+    """A pinned partition stays, so that the operator sees the pin."""
+    site, name, rest_s = keeper.site, tenure.lease.name, tenure.shard.keys.rest_s()
+    spec = site.directory.wants.get(name)
+    if rest_s is None or spec is None or spec.is_placed or name in site.directory.failures:
+        return False
+    allowed = site.directory.allows_releases() and tenure.lease.valid()
+    return allowed and tenure.is_settled() and tenure.shard.idle_s() > NEAR_RESTS * rest_s
+
+
+class Vacancy:
+    """The transaction for an ownership that `may_vacate` in this turn."""
+
+    def __init__(self, keeper: Keeper, tenure: Tenure) -> None:
+        site, lease, shard = keeper.site, tenure.lease, tenure.shard
+        self._lease, name = lease, lease.name
+        spec, history = site.directory.wants[name], tenure.still_missing()
+        left_s = shard.idle_s() - (shard.keys.rest_s() or 0.0)
+        hint = b"" if left_s == inf else Hint(site.clock.wall() + left_s, left_s).encode()
+        needless = [NEW_FENCES] if hint else [NEW_FENCES, HAS_HINTS]
+        if not history.missing and tenure.last_save() == site.encode_state({}, "states"):
+            needless.append(CHECKPOINTS)
+        self._guards = [
+            unchanged(OWNERS + name, lease.fence),
+            unchanged(WANTS + name, spec.revision),
+            *[
+                unchanged(key, revision_of(site.store.peek(key).value))
+                for key in (HAS_HINTS + name, STORED + name)
+            ],
+            *keeper.histories.as_known(name),
+        ]
+        self._then: list[Op] = [
+            Put(WANTS + name, encode_released(site.codec, spec, hint)),
+            Delete(ASSIGNMENTS + name),
+            Delete(OWNERS + name),
+            keeper.histories.put(name, history, lease.fence, None),
+            *[Delete(one + name) for one in needless if site.store.peek(one + name).value is not None],
+            *shard.last_marks(),
+        ]
+
+    async def record(self) -> tuple[bool, OwnerRecord | None, int]:
+        """Returns whether it has succeeded, the owner afterwards, and the revision. Raises `StoreError`."""
+        lease, site = self._lease, self._lease.site
+        result = await site.groups.txn(lease.session, self._guards, self._then, [Get(OWNERS + lease.name)])
+        item = None if result.succeeded else result.results[0]
+        return result.succeeded, None if item is None else decode_owner(site.codec, item), result.revision
