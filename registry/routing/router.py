@@ -55,6 +55,7 @@ from quorate.registry.records.singleton_records import PATIENT_TRIES, Owner, Own
 from quorate.registry.records.statuses import PAUSED, condition
 
 from .delivery_machine import Bounce, Envelope, Flush, Flushed, Lost
+from .demand import Demand
 from .direct import BY_ROUTE, Encoding, Entrance, FindLocal
 from .done import Done
 from .local_arguments import SCALARS, LocalArguments
@@ -366,6 +367,7 @@ class SingletonProxy:
     def _accept(self, message: object) -> None:
         """Accept a message. If its owner is known to be on another node, encoding errors are raised to the sender."""
         if self.instead is not None:
+            self.instead = self.router.proxy(self.instead.name)  # it may have been freed
             self.instead._accept(message)
             return
         if type(message) is Request:
@@ -425,6 +427,9 @@ class SingletonProxy:
     def _route_message(self, pending: PendingMessage) -> None:
         if self.instead is not None:
             self.instead._route_message(pending)
+            return
+        if self.freed and is_partition(self.name):  # after it had accepted this message
+            self.router.proxy(self.name)._route_message(pending)
             return
         self.report_lost_links()
         effects = self.route.send(pending, call=pending.caller is not None)
@@ -500,6 +505,7 @@ class SingletonProxy:
         for effect in self._refusals() if self.route.waiting else ():
             self._fail(effect)
         self.process.eased()
+        self.router.demand.changed(self.name, self.route.waiting)
 
     def _refusals(self) -> list[Fail]:
         """Take from the route the messages that would wait in vain."""
@@ -608,6 +614,7 @@ class Router:
         """Names that this node did not know, or not for certain, when they got a proxy; and that time."""
         self.unsettled: dict[bytes, SingletonProxy] = {}  # by name: those whose route is in such a phase
         self.lost_links = LostLinks(self.clock, transport.submit, self._proxies)
+        self.demand = Demand(self.clock, directory, transport, add_partition, self._free_released)
         self.closed = False
         self._backlog = Backlog(self.clock)
         transport.handlers[DirectCall] = Entrance(node.kernel, transport, find_local).arrived
@@ -652,6 +659,7 @@ class Router:
                 self._unsure[name] = self.clock.monotonic()
             if is_partition(name) and not wanted:  # the sender of a reference may die before it does
                 self.transport.task(self._need_partition(proxy))
+            self.demand.changed(name, 0)
             own = self.directory.owners.get(name) if self.directory.current else None
             if own is not None:
                 self.transport.submit(proxy.owner_changed, own, own.fence)
@@ -671,6 +679,8 @@ class Router:
         proxy = self._proxies.get(name)
         if self.directory.is_wanted(name):
             self.removed.pop(name, None)
+            if proxy is not None:
+                self.demand.changed(name, proxy.route.waiting)
         elif proxy is not None and not is_partition(name):
             self.removed.setdefault(name, self.clock.monotonic() + FREE_AFTER_S)
             proxy.perform([])
@@ -727,14 +737,30 @@ class Router:
         now = self.clock.monotonic()
         due = list(takewhile(lambda name: self.removed[name] <= now, self.removed))
         self._backlog.add(lambda name: self.transport.submit(self._free, name), due)
+        self.demand.tick()
 
     def _free(self, name: bytes) -> None:
         """Stop the proxy of a removed singleton, unless it is still in use."""
         proxy = self._proxies.get(name)
         if name in self.removed and proxy is not None and proxy.route.is_empty:
-            del self._proxies[name], self.removed[name]
-            self.last_number, proxy.freed = max(self.last_number, proxy.route.last_number), True
-            self.kernel.stop_process(proxy.process.pid, "normal")
+            del self.removed[name]
+            self._stop(proxy)
+
+    def _free_released(self, name: bytes) -> bool:
+        """See `Demand`. Its entities still exist, so no monitor may see the proxy exit."""
+        proxy = self._proxies.get(name)
+        if (
+            proxy is not None
+            and proxy.route.is_empty
+            and not (proxy.process.monitored_by or proxy.process.links)
+        ):
+            self._stop(proxy)
+        return name not in self._proxies
+
+    def _stop(self, proxy: SingletonProxy) -> None:
+        del self._proxies[proxy.name]
+        self.last_number, proxy.freed = max(self.last_number, proxy.route.last_number), True
+        self.kernel.stop_process(proxy.process.pid, "normal")
 
     def linked(self, host: Pid) -> bool:
         """Whether there is a link with this host, which is then watched. If there is none, one is begun."""

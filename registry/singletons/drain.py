@@ -224,7 +224,12 @@ async def _until(host: Host, done: Callable[[], bool], limit_s: float | None) ->
 
 def _is_empty(host: Host) -> bool:
     """Whether nothing runs here, the new owners have started, and nothing sent here may still need forwarding."""
-    return not (host.shards or host.keeper.given or any(_forwards(host, one) for one in host.owners.values()))
+    return not (
+        host.shards
+        or host.vacating
+        or host.keeper.given
+        or any(_forwards(host, one) for one in host.owners.values())
+    )
 
 
 def _forwards(host: Host, owner: ShardOwner) -> bool:

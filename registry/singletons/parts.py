@@ -43,6 +43,7 @@ from .hint_search import HintSearch
 from .host import Host
 from .member_record import MemberRecord
 from .old_owners import OldOwners
+from .released import Released
 
 log = logging.getLogger("quorate.registry")
 
@@ -77,7 +78,9 @@ class Parts:
         renames = self._renames = Renames(store, directory, node.exports, transport.task)
         self.wants = Wants(node, store, directory, renames)
         self.host = Host(
-            Site(node, store, directory, renames, transport, config, self._ref, states), Parking(disk)
+            Site(node, store, directory, renames, transport, config, self._ref, states),
+            Parking(disk),
+            self.wants.add_partition,
         )
         self.router = Router(
             node,
@@ -93,6 +96,7 @@ class Parts:
         self._dropped_jobs = DroppedJobs(self.host.site)
         self._hint_search = HintSearch(self.host.site, self.host.shards, self.wants.add_partition)
         self._old_owners = OldOwners(self.host.site)
+        self._released = Released(self.host.site, self.wants.add_partition)
         self.catalog = Catalog(self.host.site, self.host.shards)
         self.record = record(self.host)
         self.controller = Controller(
@@ -124,6 +128,7 @@ class Parts:
         self._tick(get)
 
     async def close(self) -> None:
+        await self.router.demand.sent(without=self._node.name)
         if self._tick_timer is not None:
             self._tick_timer.cancel()
         self._session_watch.cancel()
@@ -134,6 +139,7 @@ class Parts:
         self.sweeper.close()
         self._dropped_jobs.close()
         self._hint_search.close()
+        self._released.close()
         self.catalog.close()
         await self.host.site.kill_children()
         await self.router.close()
@@ -249,6 +255,7 @@ class Parts:
         self.controller.tick()
         self.mover.look()
         self._hint_search.look()
+        self._released.look()
         self._old_owners.look()
         if get is not None:
             self._start_exported(get)

@@ -604,8 +604,9 @@ class Owned:
             )
         if first and (refusal := await self._home.setting.refusal()):
             raise StateUnavailable(refusal)
-        if not self._claims and (marked := fence_in(self._in_use)):
-            self._went_back(last, marked)
+        marked = None if self._claims else fence_in(self._in_use)
+        if marked and self._went_back(last, marked) and self.keeps_hints:
+            self._watcher().open()  # hints may be back, although the partition was released without any
         era = stored.era
         if last is not None and (first or tenancy is not None):  # it may be that of another cluster
             era = max(era, last.era + (last > (last.era, self._lease.fence, self._writes)))
