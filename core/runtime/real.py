@@ -21,7 +21,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from contextvars import Context
 from functools import lru_cache, partial
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 from uuid import UUID as UUID  # noqa: PLC0414 -- exports the type alone; its module also draws random numbers
 from zoneinfo import ZoneInfo
 
@@ -476,11 +476,20 @@ def create_private_file(path: str | Path, data: bytes) -> None:
         temporary.unlink(missing_ok=True)
 
 
-def replace_private_file(path: Path, data: bytes) -> None:
+def open_to_read(path: Path) -> BinaryIO:
+    """Open a file or a pipe. Raises `OSError`."""
+    return path.open("rb")
+
+
+@contextmanager
+def replacing_private_file(path: Path) -> Generator[BinaryIO]:
     """Write a file atomically and durably, with mode 0600, in place of an existing one. Raises `OSError`."""
     temporary = path.with_name(f".{path.name}.{secrets.token_hex(8)}")
     try:
-        _create_file(temporary, data)
+        with open(temporary, "xb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+            yield file
+            file.flush()
+            sync_fd(file.fileno(), True)
         temporary.replace(path)
     finally:
         temporary.unlink(missing_ok=True)

@@ -2,17 +2,18 @@
 
 import shlex
 import sys
-from collections.abc import Callable, Container, Mapping, Sequence
-from contextlib import closing
+from collections.abc import AsyncGenerator, Callable, Container, Generator, Mapping, Sequence
+from contextlib import ExitStack, asynccontextmanager, closing, contextmanager
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from quorate.consensus.engines.sql.port import LogDatabase
-from quorate.core import ConfigError, NodeName
-from quorate.core.runtime.real import RealClock, RealEntropy, read_file, replace_private_file
+from quorate.core import ConfigError, NodeName, QuorateError
+from quorate.core.runtime.real import RealClock, RealEntropy, open_to_read, replacing_private_file
 from quorate.core.values.passwords import without_password
 from quorate.loop import run_command
 
@@ -22,6 +23,8 @@ from .options import ACCESS, Access, At, Json
 
 if TYPE_CHECKING:  # slow to import
     from quorate.consensus.engines.raft.backup import Contents
+    from quorate.consensus.engines.sql.bulk import Pages
+    from quorate.consensus.state.machine import StoreMachine
     from quorate.registry.records.left_states import LeftStates
 
 
@@ -48,39 +51,46 @@ def backup(
         ),
     ] = None,
 ) -> None:
-    """Write the whole store to a file: quorate backup --out FILE."""
-    from quorate.consensus.engines.raft.backup import read_backup  # slow to import
-
+    """Write the whole store to a file, with the states in its tables: quorate backup --out FILE."""
     file = None if out is None or str(out) == "-" else _file_to_replace(out)
     if file is None and sys.stdout.isatty():
         raise typer.BadParameter("a backup is not text: write it to a file, with --out FILE")
     database = access.database()
-    if database is not None and (access.store is not None or connect.chosen_node(at, access) is None):
-        parts = [run_command(_backup_of(database))]
-    else:
-        parts = connect.backup_parts(at, access=access)
-    data = b"".join(parts)
+    with _writing(file) as write:
+        if database is not None and (access.store is not None or connect.chosen_node(at, access) is None):
+            machine = run_command(_back_up(database, write))
+        else:
+            from quorate.consensus.engines.raft.backup import read_backup  # slow to import
+
+            write(data := b"".join(connect.backup_parts(at, access=access)))
+            machine = run_command(read_backup(data, "the backup")).machine
+    warn_of_states_elsewhere(machine, "backup", "Back that database up too")
+
+
+@contextmanager
+def _writing(file: Path | None) -> Generator[Callable[[bytes], object]]:
     if file is None:
-        sys.stdout.buffer.write(data)
-    else:
-        try:
-            replace_private_file(file, data)
-        except OSError as error:
-            raise CommandFailed(f"cannot write the backup to {out}: {error.strerror or error}") from error
-    warn_of_states_elsewhere(
-        run_command(read_backup(data, "the backup")), "backup", "Back that database up too"
-    )
+        yield sys.stdout.buffer.write
+        return
+    try:
+        with replacing_private_file(file) as opened:
+            yield opened.write
+    except QuorateError:  # those of the source may be an OSError too
+        raise
+    except OSError as error:
+        raise CommandFailed(f"cannot write the backup to {file}: {error.strerror or error}") from error
 
 
-def warn_of_states_elsewhere(contents: "Contents", what: str, advice: str) -> None:
+def warn_of_states_elsewhere(machine: "StoreMachine", what: str, advice: str) -> None:
     """Say so if the cluster keeps states in the database of its setting `states`."""
     from quorate.registry.records.keys import STORED  # slow to import
     from quorate.registry.states.coordination import CoordinationStates
     from quorate.registry.states.records import Stored
+    from quorate.registry.states.transplant import name_of_tables
     from quorate.registry.states.voters import VoterStates
 
-    used = {Stored.decode(item).store for item in contents.machine.range(STORED)}
-    if databases := used - {"", CoordinationStates.name, VoterStates.name}:
+    used = {Stored.decode(item).store for item in machine.range(STORED)}
+    if databases := used - {"", CoordinationStates.name, VoterStates.name, name_of_tables(machine)}:
         output.say(
             f"quorate: this {what} lacks the states of Durable classes, which are in the state store "
             f"({', '.join(sorted(databases))}). {advice}",
@@ -100,22 +110,19 @@ def _file_to_replace(out: Path) -> Path:
     return file
 
 
-async def _backup_of(database: LogDatabase) -> bytes:
-    """A backup in the format of the built-in store. Nothing is written to the database."""
-    from crc32c import crc32c
+async def _back_up(database: LogDatabase, write: Callable[[bytes], object]) -> "StoreMachine":
+    """Nothing is written to the database."""
+    from quorate.consensus.engines.sql.copying import reading  # slow to import
+    from quorate.registry.states.transplant import uses_tables
 
-    from quorate.consensus.engines.raft.backup import encode_backup  # slow to import
-    from quorate.consensus.engines.sql.copying import read_state
-    from quorate.consensus.raft import Configuration, Snapshot, SnapshotMeta
+    from .backup_file import write_backup
 
     try:
-        machine = await read_state(database, RealClock())
+        async with reading(database, RealClock(), partial(uses_tables, log=database)) as (machine, pages):
+            await write_backup(write, machine, pages)
     finally:
         await database.close()
-    data, nobody = machine.snapshot(), Configuration(frozenset({"none"}))
-    return encode_backup(
-        Snapshot(SnapshotMeta(machine.applied_index, 1, nobody, crc32c(data), len(data)), data)
-    )
+    return machine
 
 
 def restore(
@@ -218,22 +225,43 @@ async def _survivors(directories: list[Path]) -> list[dict[str, Any]]:
     return rows
 
 
-async def read_contents(source: Path, is_directory: bool) -> "Contents":
-    """Read a backup, also through a link or from a pipe, or the data directory of a stopped node."""
-    from quorate.consensus.engines.raft.backup import read_backup, read_directory
+@asynccontextmanager
+async def reading_files(source: Path, is_directory: bool) -> "AsyncGenerator[tuple[Contents, Pages | None]]":
+    """Read a backup, also through a link or from a pipe, or the data directory of a stopped node. Pages are states from tables."""
+    from quorate.consensus.engines.raft.backup import read_directory
     from quorate.core.runtime.real_disk import RealDisk
 
-    try:
-        if is_directory:
-            with closing(RealDisk(source)) as disk:
-                return await read_directory(disk)
-        if not (data := read_file(source)):
-            raise CommandFailed(f"{source} is empty: `quorate backup` has failed when it was to write it")
-        return await read_backup(data, str(source))
-    except FileNotFoundError as error:
-        raise ConfigError(f"there is no file or directory {without_password(str(source))}") from error
-    except ValueError as error:
-        raise CommandFailed(f"{source} cannot be restored: {error}") from error
+    from .backup_file import BackupReader
+
+    with ExitStack() as stack:
+        try:
+            if is_directory:
+                with closing(RealDisk(source)) as disk:
+                    contents, pages = await read_directory(disk), None
+            else:
+                contents, pages = await BackupReader(
+                    stack.enter_context(open_to_read(source)), str(source)
+                ).read()
+        except FileNotFoundError as error:
+            raise ConfigError(f"there is no file or directory {without_password(str(source))}") from error
+        except ValueError as error:
+            raise CommandFailed(f"{source} cannot be restored: {error}") from error
+        yield contents, pages
+
+
+async def with_states_inside(contents: "Contents", pages: "Pages | None") -> "Contents":
+    """For a target without tables: the same cluster, with the states in its coordination store."""
+    from quorate.consensus.engines.raft.backup import with_keys
+    from quorate.registry.states.transplant import keys_with_states
+
+    if pages is None:
+        return contents
+    return with_keys(contents, await keys_with_states(contents.machine, pages))
+
+
+async def _read_whole(source: Path, is_directory: bool) -> "Contents":
+    async with reading_files(source, is_directory) as (contents, pages):
+        return await with_states_inside(contents, pages)
 
 
 async def found_cluster(
@@ -275,7 +303,7 @@ async def _restore(
     from quorate.consensus.engines.raft.backup import with_keys
 
     NodeName.parse(name)
-    found = {one: await read_contents(one, is_directory) for one in (source, *others)}
+    found = {one: await _read_whole(one, is_directory) for one in (source, *others)}
     source, contents = max(found.items(), key=lambda one: (one[1].term, one[1].index))
     if not is_directory:
         if where := _listed(_possibly_left(contents, latest=True)):

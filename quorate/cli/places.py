@@ -1,8 +1,9 @@
 """The places between which `quorate store copy` copies: files, etcd, and databases."""
 
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, closing
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from types import ModuleType
 from typing import Protocol
@@ -14,36 +15,40 @@ from quorate.consensus.engines.etcd.address import EtcdAddress
 from quorate.consensus.engines.raft.backup import Contents, contents_of, later_revision
 from quorate.consensus.engines.sql import copying as sql
 from quorate.consensus.engines.sql.address import database_at
+from quorate.consensus.engines.sql.bulk import HasBulk, Pages
 from quorate.consensus.engines.sql.port import LogDatabase
 from quorate.consensus.storage.datadir import set_seal
 from quorate.core import ConfigError, NodeName, QuorateError
 from quorate.core.runtime.real import RealClock, RealEntropy
 from quorate.core.runtime.real_disk import RealDisk
 from quorate.core.values.passwords import only_scheme, without_password
-from quorate.registry.states import journal
+from quorate.registry.states import journal, transplant
+from quorate.registry.states.tables import tables_of
 
 from .backup import (
     KEEP,
     check_states,
     found_with_states,
     how_to_start,
-    read_contents,
+    reading_files,
     warn_of_states_elsewhere,
+    with_states_inside,
 )
 from .failures import CommandFailed
 
 
 @dataclass(frozen=True, slots=True)
 class Original:
-    """What a source has. One that is a file or a directory has a `path`."""
+    """What a source has. One that is a file or a directory has a `path`. The `states` from its tables can be read once."""
 
     contents: Contents
     path: Path | None = None
     is_backup: bool = False
+    states: Pages | None = None
 
 
 class Source(Protocol):
-    async def read(self) -> Original:
+    def read(self) -> AbstractAsyncContextManager[Original]:
         """Read the store, and change nothing. Raises an error if there is none, or if nodes use it."""
         ...
 
@@ -69,11 +74,13 @@ class Target(Protocol):
 
 
 async def copy_store(source: Source, target: Target, *, force: bool) -> dict[str, object]:
-    original = await source.read()
-    check_states(original.contents, force=force, of_backup=original.is_backup)
-    found, contents = await target.write(original), original.contents
+    async with source.read() as original:
+        check_states(original.contents, force=force, of_backup=original.is_backup)
+        found, contents = await target.write(original), original.contents
     warn_of_states_elsewhere(
-        contents, "copy", "Keep `states` as it is, and run `quorate accept-states` if the nodes ask for it"
+        contents.machine,
+        "copy",
+        "Keep `states` as it is, and run `quorate accept-states` if the nodes ask for it",
     )
     if contents.seal:
         _warn(f"the source is sealed, because {contents.seal}. This copy lacks what was written there")
@@ -90,7 +97,7 @@ async def _seal_copied(source: Source, copied: Contents, where: str) -> None:
             f"the source may still accept nodes: {error}. Start none on it, and run `quorate store seal` on it when you can"
         )
     try:
-        is_unchanged = _lasting((await source.read()).contents) == _lasting(copied)
+        is_unchanged = _lasting(await _contents_of(source)) == _lasting(copied)
     except QuorateError as error:
         raise CommandFailed(
             f"{where} was written, but a node may have used the source during the copy: {error}. Copy it to an empty store again"
@@ -107,8 +114,13 @@ async def _seal_copied(source: Source, copied: Contents, where: str) -> None:
 
 
 async def seal_store(source: Source) -> None:
-    if not (await source.read()).contents.seal:
+    if not (await _contents_of(source)).seal:
         await source.seal("it was given up for a copy with `quorate store seal`")
+
+
+async def _contents_of(source: Source) -> Contents:
+    async with source.read() as original:
+        return original.contents
 
 
 def _lasting(contents: Contents) -> dict[bytes, bytes]:
@@ -155,9 +167,10 @@ class _Files:
         self._path = path
         self._is_directory = path.is_dir()
 
-    async def read(self) -> Original:
-        contents = await read_contents(self._path, self._is_directory)
-        return Original(contents, self._path, is_backup=not self._is_directory)
+    @asynccontextmanager
+    async def read(self) -> AsyncIterator[Original]:
+        async with reading_files(self._path, self._is_directory) as (contents, pages):
+            yield Original(contents, self._path, is_backup=not self._is_directory, states=pages)
 
     async def seal(self, why: str) -> None:
         await self._set_seal(why)
@@ -186,8 +199,8 @@ class _NewDirectory:
         self._name = name
 
     async def write(self, original: Original) -> dict[str, object]:
-        path = Path(self.where)
-        return await found_with_states(original.contents, original.path or path, None, path, self._name)
+        path, contents = Path(self.where), await with_states_inside(original.contents, original.states)
+        return await found_with_states(contents, original.path or path, None, path, self._name)
 
 
 class _Etcd:
@@ -197,20 +210,21 @@ class _Etcd:
         self.where = where
         self._address = address
 
-    async def read(self) -> Original:
+    @asynccontextmanager
+    async def read(self) -> AsyncIterator[Original]:
         found, seal = await _etcd().read_keys(self._address, RealClock())
-        return Original(replace(await contents_of(found, found.revision), seal=seal))
+        yield Original(replace(await contents_of(found, found.revision), seal=seal))
 
     async def seal(self, why: str) -> None:
         await _etcd().raise_fences(self._address, RealClock(), _later, why)
 
     async def release(self) -> bool:
-        if was_sealed := bool((await self.read()).contents.seal):
+        if was_sealed := bool((await _contents_of(self)).seal):
             await self.seal("")
         return was_sealed
 
     async def write(self, original: Original) -> dict[str, object]:
-        machine = original.contents.machine
+        machine = (await with_states_inside(original.contents, original.states)).machine
         count = await _etcd().write_keys(
             self._address, RealClock(), machine.range(b""), _later(machine.revision)
         )
@@ -225,11 +239,17 @@ class _Database:
         self.where = where
         self._url = url
 
-    async def read(self) -> Original:
+    @asynccontextmanager
+    async def read(self) -> AsyncIterator[Original]:
         async with self._opened() as database:
             machine, seal = await sql.read_stopped(database, RealClock())
-        lasting = [item for item in machine.range(b"") if not item.session]
-        return Original(replace(await contents_of(lasting, machine.revision), seal=seal))
+            lasting = [item for item in machine.range(b"") if not item.session]
+            contents = replace(await contents_of(lasting, machine.revision), seal=seal)
+            if isinstance(database, HasBulk) and transplant.uses_tables(machine, database):
+                async with database.bulk(writes=False) as bulk:
+                    yield Original(contents, states=bulk.pages())
+            else:
+                yield Original(contents)
 
     async def seal(self, why: str) -> None:
         async with self._opened() as database:
@@ -242,8 +262,14 @@ class _Database:
     async def write(self, original: Original) -> dict[str, object]:
         machine = original.contents.machine
         async with self._opened() as database:
+            items, states = list(machine.range(b"")), None
+            if original.states is not None:
+                tables = tables_of(database)
+                assert tables is not None
+                items = transplant.keys_for_tables(machine, tables.name)
+                states = partial(transplant.rows_for_cluster, original.states)
             count = await sql.write_keys(
-                database, RealClock(), RealEntropy(), machine.range(b""), _later(machine.revision)
+                database, RealClock(), RealEntropy(), items, _later(machine.revision), states
             )
         _warn_of_states_on_voters(original.contents)
         return {"store": self.where, "keys": count}

@@ -12,6 +12,7 @@ from quorate.consensus.engines.sql.state_tables import StateTables
 from quorate.core import unpack
 
 from .checked import CheckedStore
+from .records import SETTING
 
 if TYPE_CHECKING:
     from quorate.consensus.engines.sql.postgres import PostgresLog
@@ -36,14 +37,16 @@ def tables_of(log: object) -> CheckedStore | None:
     if getattr(log, "engine", "") == "sqlite":
         from .tables_sqlite import SqliteTables
 
-        return SqliteTables(cast("SqliteLog", log))
+        return SqliteTables(cast("SqliteLog", log), TABLES)
     from .tables_postgres import PostgresTables
 
-    return PostgresTables(cast("PostgresLog", log))
+    return PostgresTables(cast("PostgresLog", log), TABLES)
 
 
 def begins_with_tables(store: Store) -> bool:
-    """Whether the cluster was founded with tables. All nodes know that before they have a session, or any record."""
+    """Whether the cluster was founded with tables, and has chosen no other state store. A node knows that once it has a session."""
+    if (setting := store.peek(SETTING).value) is not None:
+        return names_tables(setting)
     tables = getattr(capabilities_of(store).database, "state_tables", None)
     return isinstance(tables, StateTables) and tables.founded
 

@@ -9,7 +9,6 @@ from quorate.consensus.engines.sql.postgres_schema import ERA_IS_OPEN, find
 
 from .postgres import PostgresStates
 from .postgres_schema import CREATION
-from .tables import TABLES
 
 
 class PostgresTables(PostgresStates):
@@ -18,9 +17,9 @@ class PostgresTables(PostgresStates):
     # After a failover or a restore, an earlier owner may act on writes that were lost, such as a debit whose credit it still sends.
     condition = ERA_IS_OPEN
 
-    def __init__(self, log: PostgresLog) -> None:
+    def __init__(self, log: PostgresLog, where: str) -> None:
         super().__init__(log.url, log.lines.connector.password, log)
-        self.where = TABLES
+        self.where = where
         self._log = log
         log.state_tables.make_with(CREATION)
 

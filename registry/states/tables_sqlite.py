@@ -3,13 +3,12 @@
 from quorate.consensus.engines.sql.sqlite import SqliteLog
 
 from .sqlite import SCHEMA, SqliteStates
-from .tables import TABLES
 
 CREATION = ";".join(one for one in SCHEMA.split(";") if "CREATE" in one)  # without its own transaction
 
 
 class SqliteTables(SqliteStates):
-    def __init__(self, log: SqliteLog) -> None:
+    def __init__(self, log: SqliteLog, where: str) -> None:
         super().__init__(log.path)
-        self.where = TABLES
+        self.where = where
         log.state_tables.make_with(CREATION)

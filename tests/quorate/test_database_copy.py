@@ -9,6 +9,7 @@ import quorate
 from quorate.cli import main
 from quorate.cli.failures import DONE, FAILED, INTERRUPTED, USAGE
 from quorate.consensus import Put
+from quorate.consensus.engines.sql.bulk_sqlite import SqliteBulk
 from quorate.consensus.engines.sql.sqlite import SqliteLog
 from tests import servers
 from tests.consensus.engines.etcd.members import Members
@@ -79,7 +80,9 @@ def test_a_source_or_a_target_in_use_is_refused(tmp_path, capsys):
     run(main())
 
 
-@pytest.mark.parametrize("step", [pytest.param("put_part", marks=pytest.mark.long), "set_snapshot"])
+@pytest.mark.parametrize(
+    "step", [pytest.param((SqliteLog, "put_part"), marks=pytest.mark.long), (SqliteBulk, "commit")]
+)
 def test_an_interrupted_copy_is_not_used_and_can_be_repeated(step, tmp_path, monkeypatch, capsys):
     async def interrupt(*_):
         raise KeyboardInterrupt
@@ -92,7 +95,7 @@ def test_an_interrupted_copy_is_not_used_and_can_be_repeated(step, tmp_path, mon
     old, new = f"sqlite://{tmp_path}/old.db", f"sqlite://{tmp_path}/new.db"
     run(incremented(None, store=old, timing=TIMING))
     with monkeypatch.context() as broken:
-        broken.setattr(SqliteLog, step, interrupt)
+        broken.setattr(*step, interrupt)
         assert run(copy(old, new)) == INTERRUPTED
     run(refuses())
     for command in (

@@ -11,6 +11,7 @@ import pytest
 import quorate
 from quorate.cli import main
 from quorate.cli.failures import DONE, FAILED, USAGE
+from quorate.consensus.engines.sql.bulk_sqlite import SqliteBulk
 from quorate.consensus.engines.sql.port import DatabaseProblem
 from quorate.consensus.engines.sql.sqlite import SqliteLog
 from tests import servers
@@ -132,13 +133,13 @@ def test_a_source_that_cannot_be_written_is_copied_with_a_warning(tmp_path, monk
 
 
 def test_a_copy_fails_if_a_node_has_used_the_source_meanwhile(tmp_path, monkeypatch, capsys):
-    old, set_snapshot = f"sqlite://{tmp_path}/old.db", SqliteLog.set_snapshot
+    old, commit = f"sqlite://{tmp_path}/old.db", SqliteBulk.commit
 
     async def late(*arguments):
         await incremented(None, store=old, timing=TIMING)
-        return await set_snapshot(*arguments)
+        return await commit(*arguments)
 
     run(incremented(None, store=old, timing=TIMING))
-    monkeypatch.setattr(SqliteLog, "set_snapshot", late)
+    monkeypatch.setattr(SqliteBulk, "commit", late)
     assert run(store("copy", old, f"sqlite://{tmp_path}/new.db")) == FAILED
     assert "during the copy" in capsys.readouterr().err

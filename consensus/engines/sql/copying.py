@@ -4,7 +4,8 @@ A copy is founded with `COPY_MARK` in its id, and is complete when its first sna
 it, and another copy may take it over. The caller closes the database.
 """
 
-from collections.abc import Awaitable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager, suppress
 from typing import TypeVar
 
 from quorate.consensus.seal import Sealed
@@ -15,6 +16,7 @@ from quorate.consensus.store import BUSY_TTL_S, NO_SESSION, KeyValue, SessionInf
 from quorate.core import Clock, ConfigError, Entropy, sleep
 
 from . import snapshots
+from .bulk import HasBulk, Pages
 from .eras import next_era
 from .limits import BULK_S, within
 from .log_copy import LogCopy
@@ -25,6 +27,7 @@ from .store import new_identity
 T = TypeVar("T")
 
 LOOK_S = 0.1  # between two looks for renewed sessions
+ATTEMPTS = 3  # to begin a backup, while the log is compacted or restored
 
 
 class Renewals:
@@ -44,11 +47,29 @@ async def identity_of(database: LogDatabase, clock: Clock) -> Identity:
     return await _done(database, clock, database.open(None))
 
 
-async def read_state(database: LogDatabase, clock: Clock) -> StoreMachine:
-    """The state at one moment after this call began. Nodes may be running. Raises `StoreError`s."""
+@asynccontextmanager
+async def reading(
+    database: LogDatabase, clock: Clock, has_states: Callable[[StoreMachine], bool]
+) -> AsyncGenerator[tuple[StoreMachine, Pages | None]]:
+    """The state at one moment after this call began. Nodes may be running. Raises `StoreError`s.
+
+    If the cluster `has_states` in its tables, the pages are their rows at that very moment.
+    """
     await identity_of(database, clock)
-    copy, _, _ = await _caught_up(database, clock, LogCopy(clock))
-    return copy.machine
+    copy = LogCopy(clock)
+    for _ in range(ATTEMPTS):
+        copy = (await _caught_up(database, clock, copy))[0]
+        if not (isinstance(database, HasBulk) and has_states(copy.machine)):
+            yield copy.machine, None
+            return
+        async with database.bulk(writes=False) as bulk:
+            rows = await bulk.rows_from(copy.n)
+            if rows and rows[0][:3] == (copy.n, copy.era, copy.mark):
+                with suppress(Sealed):
+                    await copy.apply(rows[1:])
+                yield copy.machine, bulk.pages() if has_states(copy.machine) else None
+                return
+    raise DatabaseProblem(f"the log in {database.where} keeps being replaced. Repeat this command")
 
 
 async def read_stopped(database: LogDatabase, clock: Clock) -> tuple[StoreMachine, str]:
@@ -101,10 +122,16 @@ async def release(database: LogDatabase, clock: Clock, entropy: Entropy) -> bool
 
 
 async def write_keys(
-    database: LogDatabase, clock: Clock, entropy: Entropy, items: Sequence[KeyValue], revision: int
+    database: LogDatabase,
+    clock: Clock,
+    entropy: Entropy,
+    items: Sequence[KeyValue],
+    revision: int,
+    states: Callable[[bytes], Pages] | None = None,
 ) -> int:
     """Found a cluster with the keys that belong to no session. Returns how many. All later revisions are above `revision`.
 
+    `states(cluster_id)` are the rows for its tables of states, which are stored in the transaction that completes the copy.
     Raises `ConfigError` if there is a cluster already, and `DatabaseProblem`.
     """
     cluster, cookie = new_identity(entropy)
@@ -113,6 +140,11 @@ async def write_keys(
     if not _is_incomplete(view) or view.anchor is None:
         raise ConfigError(
             f"{database.where} has the store of a cluster already, so nothing was copied. Name another file or schema"
+        )
+    if (states is not None) != (isinstance(database, HasBulk) and database.state_tables.founded):
+        raise ConfigError(
+            f"{database.where} has tables of another cluster, or of its interrupted copy, so nothing was copied. Name another "
+            "file or schema"
         )
     era = await _current_era(database, clock, view, revision)
     copied, revision = (
@@ -123,7 +155,14 @@ async def write_keys(
         StateSnapshot.of(1, revision, (), KeySpace(copied).frozen()), 1, *view.anchor, revision
     )
     snapshot = await snapshots.save(database, clock, entropy, captured)
-    if not await _done(database, clock, database.set_snapshot(era, snapshot)):
+    if states is not None and isinstance(database, HasBulk):
+        async with database.bulk(writes=True) as bulk:
+            async for page in states(view.cluster):
+                await bulk.insert(page)
+            is_complete = await bulk.commit(era, snapshot)
+    else:
+        is_complete = await _done(database, clock, database.set_snapshot(era, snapshot))
+    if not is_complete:
         raise DatabaseProblem(
             f"nothing was copied, because {database.where} has restarted or got another copy meanwhile. Repeat this command"
         )

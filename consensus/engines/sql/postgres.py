@@ -10,8 +10,8 @@ import re
 import secrets
 import struct
 import zlib
-from collections.abc import Callable, Collection, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Sequence
+from contextlib import asynccontextmanager, suppress
 from math import inf
 from time import monotonic
 from typing import Any
@@ -21,6 +21,8 @@ import asyncpg
 
 from quorate.consensus.store import SessionInfo
 
+from .bulk import Bulk
+from .bulk_postgres import bulk_in
 from .port import FORMAT, DatabaseProblem, Identity, Password, Row, SnapshotId, View
 from .postgres_connector import INCOMPLETE
 from .postgres_line import Connection, Line
@@ -171,6 +173,11 @@ class PostgresLog:
 
     async def trim(self, era: int, below: int, revision: int, living: Collection[int]) -> bool:
         return await self._call(self._main, "trim", era, below, revision, _array(living)) is not None
+
+    @asynccontextmanager
+    async def bulk(self, *, writes: bool) -> AsyncGenerator[Bulk]:
+        async with bulk_in(self._connector, await self.schema(), writes=writes) as bulk:
+            yield bulk
 
     async def close(self) -> None:
         try:

@@ -7,13 +7,15 @@ import asyncio
 import sqlite3
 import time
 from collections.abc import Callable, Collection, Sequence
-from contextlib import closing, suppress
+from contextlib import AbstractAsyncContextManager, closing, suppress
 from pathlib import Path
 from typing import Any
 
 from quorate.consensus.errors import StoreStopped
 from quorate.consensus.store import SessionInfo
 
+from .bulk import Bulk
+from .bulk_sqlite import bulk_in
 from .port import FORMAT, READ_BYTES, READ_ROWS, TRIM_ROWS, DatabaseProblem, Identity, Row, SnapshotId, View
 from .sqlite_connection import RESTART, SqliteConnection
 from .sqlite_locks import HAS_LOCKS, NodeLocks, life_of
@@ -173,6 +175,9 @@ class SqliteLog:
             )
 
         return await self._log.run(work)
+
+    def bulk(self, *, writes: bool) -> AbstractAsyncContextManager[Bulk]:
+        return bulk_in(self._path, writes=writes)
 
     async def close(self) -> None:
         self._changed = None

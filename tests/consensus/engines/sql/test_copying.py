@@ -3,7 +3,7 @@
 import pytest
 
 from quorate.consensus import KeyValue
-from quorate.consensus.engines.sql.copying import read_state, read_stopped, release, seal, write_keys
+from quorate.consensus.engines.sql.copying import read_stopped, reading, release, seal, write_keys
 from quorate.consensus.engines.sql.port import DatabaseProblem
 from quorate.core import ConfigError
 from quorate.jepsen_like.simulation.database import DatabaseServer
@@ -17,6 +17,11 @@ FAR_AHEAD = 1 << 60  # of the server's clock
 
 def written(c):
     return c.do(write_keys(c.server.connect(), c.clock, c.entropy, [KEPT, OF_A_SESSION], FAR_AHEAD))
+
+
+async def read_state(c):
+    async with reading(c.server.connect(), c.clock, lambda _: False) as (machine, _):
+        return machine
 
 
 @on(1)
@@ -39,7 +44,7 @@ async def test_a_killed_node_does_not_prevent_a_copy(c):
     items = [
         await put(c, c.stores[0], b"%02d" % number, bytes(2000)) for number in range(30)
     ]  # the log is compacted
-    assert (await c.do(read_state(c.server.connect(), c.clock))).range(b"") == items
+    assert (await c.do(read_state(c))).range(b"") == items
     await c.crash(c.stores[0])
     assert (await c.do(read_stopped(c.server.connect(), c.clock)))[0].range(b"") == items
 
