@@ -19,6 +19,7 @@ from quorate.core.values.saved_text import setting
 from quorate.hashing import WEIGHT_LIMIT
 from quorate.registry import Labels, StateStore, state_store
 from quorate.registry.states.checked import CheckedStore
+from quorate.registry.states.tables import tables_of
 
 from .cluster_store import REPLICATED, Role, StoreSetup, features_of, listed_nodes, store_setup
 from .presets import Preset, times_of
@@ -70,6 +71,8 @@ class NodeConfig:
 
     def state_store(self) -> StateStore | None:
         """Make the database of the states, or return that of the user. Raises `ConfigError`."""
+        if self.states is None:
+            tables_of(self.setup.database)  # so that a cluster that this node founds has them
         if isinstance(self.states, CheckedStore):
             self.states.count_with(self.setup.database)
         if not isinstance(self.states, str):
