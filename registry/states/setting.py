@@ -25,6 +25,7 @@ from . import reminder_place
 from .coordination import CoordinationStates
 from .layout import Layout
 from .records import LAYOUT, SETTING, Place, Stored
+from .tables import TABLES
 
 AT_ONCE = 500  # records that are decoded in one turn of the loop
 
@@ -117,7 +118,8 @@ class StatesSetting:
                     return recorded
                 if has_address and not await evidence.is_current(held):
                     return recorded
-        if held:
+        # An address in place of the tables would not follow the log, and backups would leave the states out.
+        if held or (used and recorded is not None and recorded.where == TABLES):
             self._agreed = item
         else:
             if_new = [] if used else [reminder_place.record(own.name != CoordinationStates.name)]
