@@ -20,10 +20,11 @@ from .keys import (
     OLD_CLIENTS,
     OWNERS,
     WANTS,
+    holds_singletons,
     is_partition,
     singletons_partition,
 )
-from .members import Member, decode_member
+from .members import Member, decode_member, member_key
 from .singleton_records import (
     SingletonSpec,
     StartFailure,
@@ -200,6 +201,12 @@ class Directory:
     def allows_releases(self) -> bool:
         return False  # nothing starts a released partition yet
 
+    def is_orphan(self, name: bytes) -> bool:
+        """Whether this is a partition of entities without an owner, and the node to which it is assigned has left."""
+        if name in self.owners or name not in self.places or not is_partition(name) or holds_singletons(name):
+            return False
+        return self._store.peek(member_key(self.places[name][0])).value is None
+
     def spec(self, name: bytes) -> SingletonSpec | None:
         """The spec of a singleton or a partition, unless it is removed."""
         want = self.wants.get(name) or self.partitioned.get(name)
@@ -282,6 +289,8 @@ class Directory:
         self.tally.update(name, self.spec(name), owned=name in self.owners, failing=name in self.failures)
 
     def _want(self, name: bytes, item: KeyValue | None, revision: int) -> None:
+        if is_partition(name):  # `_place` and `_owner` read ahead, and an earlier change must not undo that
+            item = self._store.peek(WANTS + name).value
         before, want = self.wants.get(name), self._read(decode_spec, item)
         if want is not None and want.released is not None and name not in self.places:
             self.released_kinds.add(want.kind)
@@ -316,15 +325,18 @@ class Directory:
 
     def _place(self, name: bytes, item: KeyValue | None, revision: int) -> None:
         node = self._read(decode_assignment, item)
+        self.tally.place_changed(name, self.places.get(name, (None, 0))[0], node)
         _set(self.places, name, None if node is None or item is None else (node, item.mod_revision))
         want = self.wants.get(name)
         if (want is None or want.released is not None) and is_partition(name):
-            self._want(name, self._store.peek(WANTS + name).value, revision)
+            self._want(name, None, revision)
         if self._listener is not None:
             self._listener.place_changed(name)
 
     def _owner(self, name: bytes, item: KeyValue | None, revision: int) -> None:
         own = self._read(decode_owner, item)
+        if own is not None and name not in self.wants and is_partition(name):
+            self._want(name, None, revision)  # one transaction may have written both
         released = own is None and self._was_released(name, revision)
         if self._listener is None or released:
             self.timeline.found(name, own)

@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Collection
 
+from .keys import is_partition, partition_named
 from .singleton_records import OwnerRecord, SingletonSpec
 
 
@@ -20,9 +21,26 @@ class Tally:
         self.ownerships_ended = 0  # of singletons that should still run
         self.job_runs: Counter[str] = Counter()  # that have ended on this node, by result; their owners count
         self._owned: dict[str, set[bytes]] = {}  # by node
+        self._assigned: dict[str, Counter[str | None]] = {}  # see `partitions_of`
 
     def owned_by(self, node: str) -> Collection[bytes]:
         return self._owned.get(node, ())
+
+    def partitions_of(self, kind: str) -> Counter[str | None]:
+        """How many partitions of a class are assigned to each node."""
+        return Counter(self._assigned.get(kind, ()))
+
+    def place_changed(self, name: bytes, before: str | None, now: str | None) -> None:
+        if not is_partition(name):
+            return
+        if (loads := self._assigned.get(kind := partition_named(name).kind)) is None:
+            loads = self._assigned[kind] = Counter()
+        if now is not None:
+            loads[now] += 1
+        if before is not None:
+            loads[before] -= 1
+            if not loads[before]:
+                del loads[before]
 
     def update(self, name: bytes, want: SingletonSpec | None, *, owned: bool, failing: bool) -> None:
         """A record of this name has changed."""

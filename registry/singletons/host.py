@@ -48,6 +48,7 @@ class Host:
         self.shards: dict[bytes, Shard] = {}  # that run here, or are about to
         self.moved: set[bytes] = set()  # the names of shards that have moved away, or were released
         self.vacating: set[bytes] = set()  # partitions that have ended here, until the store says so
+        self.postponed: set[bytes] = set()  # see `postpone`
         self.finishing = False  # see `finish`
         self.changed = asyncio.Event()  # set whenever a shard starts or stops here
         self.lost_links = LostLinks(site.clock, site.transport.submit, self.owners)
@@ -254,4 +255,17 @@ class Host:
     def close(self) -> None:
         """Acquire nothing any more, and give up what runs."""
         self._closing = True
-        self._for_all(ShardOwner.close)
+        self._for_all(self._close)
+
+    def postpone(self, name: bytes) -> None:
+        """Keep `close` away from a shard, until `resume`."""
+        self.postponed.add(name)
+
+    def resume(self, name: bytes) -> None:
+        self.postponed.discard(name)
+        if self._closing and name in self.owners:
+            self.site.transport.submit(self.owners[name].close)
+
+    def _close(self, owner: ShardOwner) -> None:
+        if owner.name not in self.postponed:
+            owner.close()
