@@ -3,7 +3,7 @@
 Senders and receivers refuse or fail after they have made their changes (`wallets.py`). A refused credit is refunded. Wallets set
 reminders, stop when idle, move and retire. One is a singleton. A guest pays once and is never called again, so only the library can
 start it. Neighbouring nodes begin with different versions, and a node changes its version at each start. In the simulation, the seed
-chooses the state store.
+chooses the state store. Beside the payments, there are rushes on two other entities (`turnstiles.py`).
 
 What must hold is in `checkers/transfers.py`. It is checked twice after the heal: on the stored states before anyone has called an
 entity, and again after all have been started.
@@ -28,7 +28,7 @@ from quorate.registry import Name, SingletonError, factory
 from .base import CLIENTS_PER_NODE, PlannedOp, Workload, draw_request_s, no_surprises, on_all, planned, probe
 from .context import Outcome, RunContext
 from .stores import Database, FullDatabase, restart_with
-from .wallet_moments import CLOSING, CREDITED, DEBITED
+from .wallet_moments import CLOSING, CREDITED, DEBITED, RUSHED
 
 if TYPE_CHECKING:
     from .wallets import Wallet
@@ -42,6 +42,7 @@ CLOSINGS = ("accepted", "accepted", "accepted", "sender refuses", "sender fails"
 REMINDERS_S = (None, None, None, 0.0, 0.2, 3.0)
 CROSSED = FOLLOWED = 0.3  # the chances that a payment meets one the other way, and that another takes its way
 VISITS = 0.4  # of the rate: those are added, and a payment costs several commits
+RUSHES, VISITORS = 0.1, 3  # the chance that all nodes rush after an operation, and the visitors of each
 CALL_S, LOOK_S = 3.0, 2.0
 READY_S = 40.0  # after the heal, until a wallet can be read
 DELIVERED_S = 90.0  # after the heal; a failure is repeated after up to 60 s
@@ -53,12 +54,13 @@ class BankWorkload(Workload):
 
     name = "bank"
     doc = "transfers between typed wallets by after_save, with refusals, retirements and deploys"
-    moments = (DEBITED, CREDITED, CREDITED, CLOSING)
+    moments = (DEBITED, CREDITED, CREDITED, CLOSING, RUSHED)
 
     def __init__(self) -> None:
-        from . import wallets  # its models import pydantic, which no other workload needs
+        from . import turnstiles, wallets  # their models import pydantic, which no other workload needs
 
         self._app = wallets
+        self._turnstiles = turnstiles
         self._starts: Counter[str] = Counter()  # of simulated nodes
         self._database: Database | None = None
 
@@ -67,6 +69,9 @@ class BankWorkload(Workload):
 
     def plan(self, stream: Stream, nodes: Sequence[str], time_s: float, rate: float) -> tuple[PlannedOp, ...]:
         ids = itertools.count(1)
+        rushers = range(
+            CLIENTS_PER_NODE * len(nodes), (CLIENTS_PER_NODE + 1) * len(nodes)
+        )  # one on each node
 
         def payment(to: str) -> dict[str, Any]:
             return _payment(next(ids), to, stream.choice(PAYMENTS), stream.choice(REMINDERS_S))
@@ -89,13 +94,19 @@ class BankWorkload(Workload):
                     ops.append(PlannedOp(op.at_s, other, "pay", op.value["to"], payment(op.key)))
                 while stream.chance(FOLLOWED):
                     ops.append(PlannedOp(op.at_s, op.client, "pay", op.key, payment(op.value["to"])))
+            if stream.chance(RUSHES):
+                key = stream.choice(list(self._turnstiles.KINDS))
+                ops += [
+                    PlannedOp(op.at_s, client, "rush", key, [next(ids) for _ in range(VISITORS)])
+                    for client in rushers
+                ]
         return tuple(ops)
 
     # -- deploys -------------------------------------------------------------------------------------------
 
     def exports_at(self, context: RunContext, node: str, start: int) -> Sequence[Any]:
         kind = self._app.StampedWallet if (context.nodes.index(node) + start) % 2 else self._app.PlainWallet
-        return factory(kind, context), self._app.Archive
+        return factory(kind, context), self._app.Archive, *self._turnstiles.KINDS.values()
 
     def happened(self, context: RunContext, event: SimEvent) -> None:
         if event.kind == "started" and not context.real:
@@ -195,6 +206,9 @@ class BankWorkload(Workload):
     async def _read(self, context: RunContext, node: Node, op: PlannedOp) -> Statement:
         return await self._statement(node, op.key)
 
+    async def _rush(self, context: RunContext, node: Node, op: PlannedOp) -> None:
+        await self._turnstiles.rush(context, node, op.key, op.value)
+
     async def _move(self, context: RunContext, node: Node, op: PlannedOp) -> None:
         name = op.key if op.key == TILL else node.singletons.partition_of(self._kind(node), op.key)
         await node.singletons.move(name, None if op.value is None else context.full(op.value))
@@ -217,6 +231,10 @@ class BankWorkload(Workload):
         await on_all(context, self._probe, WALLETS)
         await context.sleep(LOOK_S)
         await _note_settled(context, "transfers", look, READY_S)
+        await context.on(reader, self._note_visitors)
+
+    async def _note_visitors(self, context: RunContext, node: str) -> None:
+        await self._turnstiles.note_visitors(context, node, READY_S)
 
     async def _look(
         self, context: RunContext, node: str, keys: Sequence[str], closings: Sequence[int]
@@ -264,6 +282,7 @@ class BankWorkload(Workload):
         return [
             *verdicts,
             check_variety(history, ends.get("transfers") or ()),
+            self._turnstiles.check_rushes(history),
             check_liveness(history, limit_s=READY_S),
             no_surprises(context, len(history)),
         ], []

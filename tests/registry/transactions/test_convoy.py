@@ -5,7 +5,8 @@ import asyncio
 import pytest
 
 import quorate
-from tests.registry.states.support import Database
+from quorate.jepsen_like import simulate
+from tests.registry.states.support import Database, cluster, find, move, owner
 
 from .support import Ear, Refusal, Typed, Untyped, numbered, on_bench
 
@@ -219,3 +220,44 @@ async def test_only_so_many_run_ahead_and_a_kill_fails_only_those(bench, kind):
     bench.node.exit(pids[0], "kill")
     bench.database.down = False
     assert await outcomes(calls) == [quorate.CalleeExited] * 101 + [None] * 10
+
+
+class Counter(quorate.Durable):
+    drop_late_calls = True
+
+    def add(self):
+        self.state["n"] = self.state.get("n", 0) + 1
+        return self.state["n"]
+
+    async def pause(self):
+        await asyncio.sleep(0.5)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("entity", [False, True])
+@pytest.mark.parametrize("event", ["move", "stop", "lost lease"])
+def test_a_shared_commit_ends_before_its_object_leaves(entity, event):
+    async def main():
+        async with cluster(Counter, states=(database := Database())) as sim:
+            ref = await find(sim, Counter, entity=entity)
+            await ref.call(Counter.add)
+            calls = [sim.start("n1", ref.call(method)) for method in (Counter.pause, *[Counter.add] * 5)]
+            database.down = True
+            await sim.run_for(0.6)
+            if event == "lost lease":
+                sim.isolate(owner(sim))
+                await sim.run_for(5)
+                sim.heal()
+                database.down = False
+                errors = (await asyncio.gather(*calls, return_exceptions=True))[1:]
+                assert [error.outcome for error in errors] == ["unknown"] * 5
+                await sim.run_for(10)
+                assert await ref.call(Counter.add) == 2
+            else:
+                sim.clock.call_later(0.3, setattr, database, "down", False)
+                await (move(sim) if event == "move" else sim.stop(owner(sim)))
+                assert await outcomes(calls) == [None, 2, 3, 4, 5, 6]
+                assert await ref.call(Counter.add) == 7
+                assert len(database.written) == 3
+
+    simulate(main)
