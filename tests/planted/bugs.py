@@ -7,6 +7,7 @@ from typing import Any
 
 from quorate.jepsen_like.runs.spec import RunSpec
 
+from . import convoy_plants as convoy
 from . import outbox_plants as outbox
 from . import pool_plants as pools
 from . import process_plants as process
@@ -291,6 +292,13 @@ _ALL = (
         "an entity with unsent messages is not started until somebody calls it",
         outbox.outbox_without_a_hint,
         "bank",
+    ),
+    PlantedBug(
+        "read-before-its-commit",
+        "a read that shares the commit of earlier messages replies before that is durable",
+        convoy.read_before_its_commit,
+        "bank",
+        faults="crash",
     ),
     PlantedBug(
         "broken-stream-ends",
