@@ -19,6 +19,7 @@ from quorate.registry import Durable, SingletonStatus, every
 
 from .context import RunContext
 from .entities import KEYS, EntityWithoutHandOver
+from .lulls import SLEEPER
 from .singletons import MIDWAY_S, Ledger, SingletonsWorkload
 
 SINGLETONS = ("ledger/0", "ledger/1", "ledger/3")
@@ -97,7 +98,7 @@ class DurableWorkload(SingletonsWorkload):
     name = "durable"
     doc = "as singletons and entities, but with stored states and reminders"
     ledger: ClassVar[type[Ledger]] = DurableLedger
-    keys: ClassVar[tuple[str, ...]] = ("ledger/0", *KEYS[:3])
+    keys: ClassVar[tuple[str, ...]] = ("ledger/0", *KEYS[:3], SLEEPER)
     others: ClassVar[Mapping[str, type[Ledger]]] = {"ledger/1": LedgerThatRuns, "ledger/3": LedgerWithAJob}
 
     async def find(self, node: Node, key: str, timeout_s: float) -> Ref[Ledger]:

@@ -10,6 +10,7 @@ from quorate.core import Ref
 from quorate.node import Node
 from quorate.registry import SingletonStatus
 
+from .lulls import SLEEPER
 from .singletons import Ledger, LedgerInHalves, LedgerWithoutHandOver, SingletonsWorkload
 
 IDLE_S = 1.0
@@ -41,7 +42,7 @@ class EntitiesWorkload(SingletonsWorkload):
     name = "entities"
     doc = "as singletons, but with entities, which start with a message and stop when they are idle"
     ledger: ClassVar[type[Ledger]] = EntityLedger
-    keys: ClassVar[tuple[str, ...]] = KEYS
+    keys: ClassVar[tuple[str, ...]] = (*KEYS, SLEEPER)
     others: ClassVar[Mapping[str, type[Ledger]]] = {
         "ledger/2": EntityWithoutHandOver,
         "ledger/3": EntityInHalves,

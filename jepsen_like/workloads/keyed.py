@@ -21,6 +21,7 @@ from quorate.registry import Durable, PartlyDone, SingletonStatus
 from .base import PlannedOp, on_all
 from .context import Outcome, RunContext
 from .entities import KEYS, EntityWithoutHandOver
+from .lulls import SLEEPER
 from .singletons import MIDWAY_S, Ledger, SingletonsWorkload
 
 CRASH_EVERY = 13  # ids
@@ -59,7 +60,7 @@ class KeyedWorkload(SingletonsWorkload):
     doc = "calls with a key to Durable objects; each key has one effect and one reply"
     excuses_losses = False
     ledger: ClassVar[type[Ledger]] = KeyedLedger
-    keys: ClassVar[tuple[str, ...]] = ("ledger/0", *KEYS[:3])
+    keys: ClassVar[tuple[str, ...]] = ("ledger/0", *KEYS[:3], SLEEPER)
     others: ClassVar[Mapping[str, type[Ledger]]] = {"ledger/4": LedgerThatSaves}
     singletons: ClassVar[tuple[str, ...]] = ("ledger/0",)  # the other ledgers are entities
     unkeyed: ClassVar[tuple[str, ...]] = ()  # ledgers whose calls have no key

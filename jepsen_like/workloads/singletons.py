@@ -39,6 +39,7 @@ from .base import (
     probe,
 )
 from .context import Outcome, RunContext
+from .lulls import SLEEPER, with_lulls
 
 KEYS = tuple(f"ledger/{number}" for number in range(2))
 STEPS = 8
@@ -170,7 +171,8 @@ class SingletonsWorkload(Workload):
                 return "move", key, stream.choice([*nodes, None])
             return "act", key, {"id": next(ids)}
 
-        return planned(stream, nodes, time_s, rate, draw)
+        ops = planned(stream, nodes, time_s, rate, draw)
+        return tuple(with_lulls(ops, stream, self.keys[1])) if SLEEPER in keys else ops
 
     def enter(self, context: RunContext, node: str) -> None:
         for kind in self._kinds.values():

@@ -199,7 +199,7 @@ class Directory:
         return bool(self._old_members) or self._store.peek(OLD_CLIENTS).value is not None
 
     def allows_releases(self) -> bool:
-        return False  # nothing starts a released partition yet
+        return not self.has_old_nodes() and self._clock.monotonic() >= self._upgraded_at + UPGRADED_S
 
     def is_orphan(self, name: bytes) -> bool:
         """Whether this is a partition of entities without an owner, and the node to which it is assigned has left."""

@@ -37,7 +37,7 @@ OWNERS_AT_A_TIME = 25  # notified in one turn of the loop: a few milliseconds
 
 class Host:
     def __init__(
-        self, site: Site, parking: Parking, start: Callable[[bytes], Coroutine[Any, Any, object]] = lambda _: asyncio.sleep(0)
+        self, site: Site, parking: Parking, start: Callable[[bytes], Coroutine[Any, Any, object]]
     ) -> None:
         """`start(name)` has a released partition run."""
         self.site = site

@@ -327,7 +327,10 @@ class Singletons:
         return found, names[-1] if first + PAGE < len(items) else b""
 
     def partitions(self) -> list[SingletonStatus]:
-        """The partitions that entities and partitioned singletons live in, as `status` describes singletons."""
+        """The partitions that entities and partitioned singletons live in, as `status` describes singletons.
+
+        A partition of entities is listed only while it has work, and for some seconds after that.
+        """
         return self._statuses(None, b"", partitions=True)
 
     def _statuses(self, limit: int | None, prefix: bytes, *, partitions: bool) -> list[SingletonStatus]:
@@ -340,7 +343,9 @@ class Singletons:
 
     def status_of(self, name: object) -> SingletonStatus | None:
         """The status of a singleton, as this node last knew it, or None if there is none with that name."""
-        return next(iter(self._described([encode_name(term_of(name))])), None)
+        key = encode_name(term_of(name))
+        want = self._directory.spec(key) or self._directory.released_spec(key)
+        return None if want is None else self._status(key, want)
 
     def ref_of(self, name: object) -> Ref[Any]:
         """A reference to a singleton of any class. Unlike `get`, it starts none."""
@@ -435,9 +440,10 @@ class Singletons:
         Other nodes that stop need a majority of the voters to save their states. If too few voters would remain for that, a
         voter waits for those nodes until the deadline.
         """
+        waited_s = await self._router.demand.sent(deadline_s / 4)
         self._record.drained = True
         self._record.changed()
-        return await drain(self._host, deadline_s)
+        return await drain(self._host, deadline_s - waited_s)
 
     async def stop(self) -> None:
         """Give up what runs here, and stop taking part."""

@@ -114,7 +114,7 @@ def test_entities_that_run_or_have_saved_anything_are_listed_once(states):
         await node.entity(Chat, "reminder").call(Chat.remind)
         await node.entity(Chat, "user-1").call(Chat.remind)
         await node.entity(Chat, "only runs").call(Chat.length)
-        stored, partitions = [*KEYS, "checkpoint", "reminder"], len(node.singletons.partitions())
+        stored, partitions = [*KEYS, "checkpoint", "reminder"], len(await node.store.range(b"sw/p"))
         assert await listed(chats) == sorted([*stored, "only runs"], key=repr)
         running = await chats.show("user-1")
         assert running.running
@@ -126,13 +126,14 @@ def test_entities_that_run_or_have_saved_anything_are_listed_once(states):
         assert (await chats.count(), await chats.count("user-")) == (len(stored), 2)
         assert await listed(chats, "user-") == ["user-1", "user-2"]
         idle = await chats.show("user-1")
-        assert (idle.running, idle.fence, idle.owner, idle.version) == (False, None, running.owner, 3)
+        owner = node.singletons.status_of(node.singletons.partition_of(Chat, "user-1")).owner
+        assert (idle.running, idle.fence, idle.owner, idle.version) == (False, None, owner, 3)
         assert (idle.state, list(idle.reminders)) == ({"last": "hello", "lines": {0: "hello"}}, ["later"])
         assert (await chats.show("checkpoint")).state == "x"
         for key in stored:
             assert (await chats.delete(key), await chats.delete(key)) == (True, False)
         assert await listed(chats) == []
-        assert (Chat.starts, len(node.singletons.partitions())) == (starts, partitions)
+        assert (Chat.starts, len(await node.store.range(b"sw/p"))) == (starts, partitions)
 
     on_client(story, Chat, states=states() if callable(states) else states)
 
@@ -411,9 +412,10 @@ def test_a_deletion_in_progress_delays_a_move_and_is_unknown_after_a_crash(troub
         chats = node.entities(Chat, timeout_s=30)
         await node.entity(Chat, "x").call(Chat.say, "old")
         await asyncio.sleep(IDLE_AGAIN_S)
-        owner, database.down = sim.short((await chats.show("x")).owner), True
+        database.down = True
         deleting = asyncio.ensure_future(chats.delete("x"))
         await asyncio.sleep(0.5)
+        owner = sim.short(node.singletons.status_of(node.singletons.partition_of(Chat, "x")).owner)
         if trouble == "move":
             sim.node(owner).singletons.draining = True
         else:
