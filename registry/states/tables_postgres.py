@@ -4,9 +4,10 @@ from dataclasses import replace
 
 from quorate.consensus.engines.sql.port import DatabaseProblem
 from quorate.consensus.engines.sql.postgres import PostgresLog
-from quorate.consensus.engines.sql.postgres_connector import INCOMPLETE
+from quorate.consensus.engines.sql.postgres_connector import INCOMPLETE, Contended
 from quorate.consensus.engines.sql.postgres_schema import ERA_IS_OPEN, find
 
+from .port import StateWrite
 from .postgres import PostgresStates
 from .postgres_schema import CREATION
 
@@ -18,7 +19,7 @@ class PostgresTables(PostgresStates):
     condition = ERA_IS_OPEN
 
     def __init__(self, log: PostgresLog, where: str) -> None:
-        super().__init__(log.url, log.lines.connector.password, log)
+        super().__init__(log.given_url, log.lines.connector.password, log)
         self.where = where
         self._log = log
         log.state_tables.make_with(CREATION)
@@ -35,6 +36,15 @@ class PostgresTables(PostgresStates):
         schema = await self._log.schema()
         self._url = replace(self._url, schemas=(schema,))
         return await super()._find_tables()
+
+    async def _store_alone(self, write: StateWrite, *more: str) -> None:
+        try:
+            await super()._store_alone(write, *more)
+        except Contended as problem:
+            raise Contended(
+                f"another transaction in the database {self._log.where} has locked a row or a table of the states (see "
+                "pg_stat_activity), or the database was restarted or restored, and the earlier sessions have not ended yet"
+            ) from problem
 
     def _incomplete(self) -> DatabaseProblem:
         return DatabaseProblem(f"the database {self._log.where} {INCOMPLETE}")

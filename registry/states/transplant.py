@@ -31,7 +31,9 @@ def uses_tables(machine: StoreMachine, log: object = None) -> bool:
         )
     if setting is not None:
         return names_tables(setting)
-    return isinstance(log, HasBulk) and log.state_tables.founded
+    if not (isinstance(log, HasBulk) and log.state_tables.founded):
+        return False
+    return not any(Stored.decode(item).store for item in machine.range(STORED))  # by an earlier release
 
 
 def name_of_tables(machine: StoreMachine) -> str:

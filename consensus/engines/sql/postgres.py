@@ -56,7 +56,7 @@ class PostgresLog:
         self.lines = Lines(read_url(url), password)  # the node's states may use them too
         self.state_tables = StateTables()
         self.cookie_exposure = ""
-        self._url = url
+        self.given_url = self._url = url
         self._url_due = inf
         self._connector = self.lines.connector
         self._main, self._signs = self.lines.main, self.lines.signs
