@@ -16,7 +16,7 @@ from collections import Counter
 from contextlib import suppress
 from typing import Protocol
 
-from quorate.consensus import KeyValue, Put, Store, unchanged
+from quorate.consensus import KeyValue, Put, Store, StoreError, absent, unchanged
 from quorate.core import Codec, DecodeError, pack, slices, unpack
 from quorate.registry.records.keys import MEMBERS, STORED
 from quorate.registry.records.members import decode_member
@@ -101,6 +101,12 @@ class StatesSetting:
             return None
         if recorded and own in layout.outdated:
             return recorded
+        if recorded is None and own.where == TABLES and used[CoordinationStates.name]:
+            # An earlier release has stored the first states. The tables are only a default, so all nodes follow this record.
+            await self._store.txn([absent(SETTING)], [Put(SETTING, pack([CoordinationStates.name, "", 0]))])
+            raise StoreError(
+                "the cluster keeps its states in the coordination store, which this node uses from now on"
+            )
         held = item is not None and await self._is_held(item)
         has_address = recorded is not None and recorded.name == own.name
         if used:
