@@ -6,7 +6,8 @@ import pytest
 
 import quorate
 from quorate.jepsen_like import simulate
-from tests.registry.states.support import Database, cluster, find, move, owner
+from tests.quorate.integrations.test_otel import Spans
+from tests.registry.states.support import Database, cluster, find, owner
 
 from .support import Ear, Refusal, Typed, Untyped, numbered, on_bench
 
@@ -235,17 +236,17 @@ class Counter(quorate.Durable):
 
 @pytest.mark.long
 @pytest.mark.parametrize("entity", [False, True])
-@pytest.mark.parametrize("event", ["move", "stop", "lost lease"])
+@pytest.mark.parametrize("event", ["drain", "stop", "lost lease"])
 def test_a_shared_commit_ends_before_its_object_leaves(entity, event):
     async def main():
         async with cluster(Counter, states=(database := Database())) as sim:
             ref = await find(sim, Counter, entity=entity)
             await ref.call(Counter.add)
             calls = [sim.start("n1", ref.call(method)) for method in (Counter.pause, *[Counter.add] * 5)]
-            database.down = True
+            first, database.down = owner(sim), True
             await sim.run_for(0.6)
             if event == "lost lease":
-                sim.isolate(owner(sim))
+                sim.isolate(first)
                 await sim.run_for(5)
                 sim.heal()
                 database.down = False
@@ -255,9 +256,30 @@ def test_a_shared_commit_ends_before_its_object_leaves(entity, event):
                 assert await ref.call(Counter.add) == 2
             else:
                 sim.clock.call_later(0.3, setattr, database, "down", False)
-                await (move(sim) if event == "move" else sim.stop(owner(sim)))
+                if event == "drain":
+                    sim.node(first).singletons.draining = True
+                else:
+                    await sim.stop(first)
                 assert await outcomes(calls) == [None, 2, 3, 4, 5, 6]
                 assert await ref.call(Counter.add) == 7
+                assert owner(sim) != first
                 assert len(database.written) == 3
 
     simulate(main)
+
+
+@pytest.fixture
+def spans():
+    return Spans()
+
+
+@on_bench(Untyped)
+async def test_traced_calls_share_a_commit_and_their_spans_last_until_it(bench, spans):
+    spans.trace(bench.node)
+    bench.database.down = True
+    calls = await queued(bench, add, refuse, add)
+    assert not [span for span in spans.take() if "plain" in span.name]
+    bench.database.down = False
+    assert await outcomes(calls) == [1, Refusal, 2]
+    assert [span.status.is_ok for span in spans.take() if span.kind.name == "SERVER"] == [True, False, True]
+    assert len(bench.database.written) == 1
