@@ -13,7 +13,8 @@ That write begins a *claim*. A write has only the changed parts, so it is right 
 * A database must still have the last write that it has confirmed, at each read and each write. Otherwise the claim ends.
 * A state can be changed only under the claim under which it was loaded. The next load begins another claim.
 
-The coordination store gets the fence of a recent write, so that the next owner notices a loss too.
+The coordination store gets the fence of a recent write, so that the next owner notices a loss too. That is needless for
+tables beside its log, which lose writes only together with it.
 
 A change of the part `DUE` takes its hint along: in the same write of a batch, and otherwise in a write before (`hints.py`).
 """
@@ -534,7 +535,7 @@ class Owned:
             self._recent = deque(maxlen=RECENT)
         for key in states:
             self._recent.append((fence, key))
-        if not self._marking:
+        if not (self._marking or self._home.tenancy.is_beside_log):
             self._marking = True
             self._stores.task(self._keep_marking())
 
