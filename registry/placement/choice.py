@@ -169,8 +169,16 @@ class Choice:
         if wanted.apart is not None:
             return self._apart(wanted, pool, group, nodes)
         if holder is None:
-            return self._arrival(wanted, pool, group, nodes) or next(iter(nodes))
+            return self._arrival(wanted, pool, group.loads, _movable(pool, group), nodes)
         return self._departure(wanted, pool, group, nodes, rebalance=rebalance) or holder
+
+    def first_node(self, wanted: PlacementInput, loads: Counter[str | None]) -> str | None:
+        """`goal` for a partition without an owner or a pin, if nothing is counted. `loads` has the assigned partitions of its class."""
+        pool = self._pool(wanted)
+        if self.may_stay(wanted):
+            return wanted.assigned
+        total = loads.total() + (wanted.assigned is None) - sum(loads[node] for node in pool.cordoned)
+        return self._arrival(wanted, pool, loads, total, pool.newest) if pool.newest else None
 
     def _apart(
         self, wanted: PlacementInput, pool: _Pool, group: _Group, nodes: Collection[str]
@@ -194,16 +202,21 @@ class Choice:
         return self._pick(wanted, nodes, lambda node: crowding(node) == least)
 
     def _arrival(
-        self, wanted: PlacementInput, pool: _Pool, group: _Group, nodes: Collection[str]
-    ) -> str | None:
+        self,
+        wanted: PlacementInput,
+        pool: _Pool,
+        loads: Counter[str | None],
+        total: int,
+        nodes: Collection[str],
+    ) -> str:
         """The node for a singleton that has none. A leave or a deploy fills nodes evenly, so that nothing has to move again."""
-        total, loads, weights = _movable(pool, group), group.loads, pool.weights
+        weights = pool.weights
         limit = total / pool.weight * (FACTOR if wanted.assigned is None and not pool.mixed else 1)
         node = self._pick(wanted, nodes, lambda node: loads[node] < limit * weights[node])
         if node is None:  # only nodes that are left out have room
             more = total / sum(weights[node] for node in nodes)
             node = self._pick(wanted, nodes, lambda node: loads[node] < more * weights[node])
-        return node
+        return node or next(iter(nodes))
 
     def _departure(
         self, wanted: PlacementInput, pool: _Pool, group: _Group, nodes: Collection[str], *, rebalance: bool

@@ -23,6 +23,7 @@ from quorate.registry.routing.transport import SingletonTransport
 from .choice import PlacementInput
 from .exclusions import Exclusions
 from .placement import Assign, Planner
+from .takeovers import MANY, Takeovers, is_on_demand
 
 log = logging.getLogger("quorate.registry")
 
@@ -51,8 +52,9 @@ class Controller:
         self._clear = clear
         self._codec = node.kernel.codec
         self._clock = node.runtime.clock
-        self._planner = Planner(self.look, max_moves=max_moves, settle_s=settle_s)
+        self._planner = Planner(self._to_plan, max_moves=max_moves, settle_s=settle_s)
         self._exclusions = Exclusions()
+        self._takeovers = Takeovers(self._applies)
         self._behind = True  # the planner has missed changes, because this node did not lead
         self._running = False
         self._groups = TxnGroups(store, self._clock, transport.task)
@@ -66,6 +68,9 @@ class Controller:
             self._behind = True
             return
         self._planner.changed(name)
+        own, place = self._directory.owners.get(name), self._directory.places.get(name)
+        if place is None or (own is not None and own.node == place[0]):
+            self._takeovers.ended(name)
         self._clear_if_removed(name)
         self._run_soon()
 
@@ -153,20 +158,51 @@ class Controller:
                 now = self._clock.monotonic()
                 if self._behind:
                     self._behind = False
+                    self._takeovers.clear()
                     self._planner.members_changed(self._directory.members, self._directory.wants, now)
                     for name in self._directory.places.keys() - self._directory.wants.keys():
                         self._clear_if_removed(name)
                 actions = self._planner.next(now)
                 for action in actions:
-                    if action.name in self._writing:
-                        self._writing[action.name] = True
-                    else:
-                        self._writing[action.name] = False
-                        self._transport.task(self._assign(action))
-                if not actions and self._planner.looked_at_all() and not self._behind:
+                    (self._takeovers.add if self._may_wait(action.name) else self._begin)(action)
+                for action in self._takeovers.next(now):
+                    self._begin(action)
+                if self._planner.looked_at_all() and not (
+                    actions or self._behind or self._takeovers.has_next()
+                ):
                     return
         finally:
             self._running = False
+
+    def _may_wait(self, name: bytes) -> bool:
+        return self._directory.is_orphan(name) and is_on_demand(name, self._directory.wants[name])
+
+    def _to_plan(self, name: bytes) -> PlacementInput | None:
+        """`look`, but None for what its owner takes care of."""
+        directory = self._directory
+        own, want = directory.owners.get(name), directory.wants.get(name)
+        holder = None if own is None else directory.members.get(own.node)
+        if (
+            want is None
+            or holder is None
+            or not (holder.stopping and holder.library and is_on_demand(name, want))
+        ):
+            return self.look(name)
+        stays = directory.places.get(name, (None, 0))[0] == holder.node
+        return None if stays and len(directory.tally.owned_by(holder.node)) > MANY else self.look(name)
+
+    def _applies(self, action: Assign) -> bool:
+        want, place = self._directory.wants.get(action.name), self._directory.places.get(action.name)
+        if want is None or place is None:
+            return False
+        return (want.revision, place[1]) == (action.want_revision, action.assigned_revision)
+
+    def _begin(self, action: Assign) -> None:
+        if action.name in self._writing:
+            self._writing[action.name] = True
+        else:
+            self._writing[action.name] = False
+            self._transport.task(self._assign(action))
 
     async def _assign(self, action: Assign) -> None:
         """Write an assignment. If that fails, or the plan was outdated, consider the singleton again later."""

@@ -22,6 +22,7 @@ from quorate.registry.shards.lease import RETRY_S
 from quorate.registry.shards.pacer import while_falling
 from quorate.registry.shards.site import Site
 
+from .exodus import Exodus
 from .host import Host
 from .owner import ShardOwner
 
@@ -32,7 +33,7 @@ LATE_S = 3.0  # the last voter of a majority waits this long for other nodes to 
 READ_S = 2.0  # for the store to say whether another node can take over
 SAVE_S = 0.0002  # what saving one of many objects takes
 LOOK_EACH_S = 0.00005  # the pause between two looks, for each object: many times what looking takes
-LOOKED_AT_ONCE = 500  # objects, in one turn of the loop
+LOOKED_AT_ONCE = 300  # objects, in one turn of the loop
 
 
 async def drain(host: Host, deadline_s: float) -> DrainReport:
@@ -64,6 +65,7 @@ class Drain:
         self._rests = asyncio.Event()  # the work of this node needs no other node any more
         self._worked_at = deadline.began  # when work was last seen in progress
         self._objects = 0
+        self._exodus = Exodus(host)
 
     def __enter__(self) -> Self:
         self._site.drains.append(self._deadline)
@@ -189,6 +191,7 @@ class Drain:
                 self._worked_at = self._site.now()
             elif shard.begun and not shard.is_open and shard.lease.valid():
                 work = Work.BACKGROUND  # if its move is called off, it has messages again
+            self._exodus.look(name, shard, busy=bool(work))
             most, objects = max(most, work), objects + 1 + len(shard.active)
             if objects >= pause_at:
                 pause_at = objects + LOOKED_AT_ONCE
@@ -202,8 +205,11 @@ async def give_up(host: Host, limit_s: float | None) -> None:
     host.site.drains.clear()
     host.site.transport.submit(host.close)
     idle = _until(host, lambda: not host.shards, limit_s)
+    releases = bool(host.postponed)
     if limit_s is None:
         await while_falling(host.site.pacer, idle, host.shards.__len__, _giving_up_s(host.site))
+        if releases:
+            await _until(host, lambda: _is_empty(host), host.site.config.park_s)
     else:
         await idle
 

@@ -6,12 +6,23 @@ that was true. All raise `StoreError`s. After `OutcomeUnknown`, a transaction ma
 
 from collections.abc import Sequence
 
-from quorate.consensus import Compare, Delete, Get, KeyValue, Op, Put, absent, session_alive, unchanged
+from quorate.consensus import (
+    Compare,
+    Delete,
+    Get,
+    KeyValue,
+    Op,
+    Put,
+    TxnResult,
+    absent,
+    session_alive,
+    unchanged,
+)
 from quorate.core import Pid
 from quorate.registry.custody.keeper import Keeper
 from quorate.registry.custody.machine import after_release
 from quorate.registry.custody.tenure import Tenure
-from quorate.registry.records.keys import ASSIGNMENTS, CHECKPOINTS, FAILURES, HISTORIES, OWNERS
+from quorate.registry.records.keys import ASSIGNMENTS, CHECKPOINTS, FAILURES, HISTORIES, OWNERS, is_partition
 from quorate.registry.records.singleton_records import (
     CHECKPOINT_BYTES,
     Missing,
@@ -39,13 +50,19 @@ class Transactions:
 
     async def acquire(self, name: bytes, session: int, assigned_revision: int) -> Answer:
         """Become the owner, if there is none and the assignment has not changed."""
-        histories, me = self._histories, self._site.pid
+        guards, then = self.acquisition(name, self._site.pid, session, assigned_revision)
+        result = await self._site.groups.txn(session, guards, then, [Get(OWNERS + name)], timeout_s=ACQUIRE_S)
+        return self._read(result.results[0]), result.revision
+
+    def acquisition(
+        self, name: bytes, host: Pid, session: int, assigned_revision: int
+    ) -> tuple[list[Compare], list[Op]]:
+        """The guards and the operations of `acquire`, for any host."""
+        histories = self._histories
         assigned = unchanged(ASSIGNMENTS + name, assigned_revision)
         guards = [absent(OWNERS + name), assigned, *histories.as_known(name)]
         ended = histories.of(name).ended(revision_of(histories.checkpoint(name)))
-        then = [self._put_owner(name, me, session), histories.put(name, ended, 0, me.node)]
-        result = await self._site.groups.txn(session, guards, then, [Get(OWNERS + name)], timeout_s=ACQUIRE_S)
-        return self._read(result.results[0]), result.revision
+        return guards, [self._put_owner(name, host, session), histories.put(name, ended, 0, host.node)]
 
     async def commit(self, tenure: Tenure, data: bytes, target: Pid, session: int, attempt: int) -> Answer:
         """Make `target` the owner, with the state that was handed over, unless the target's session has ended.
@@ -91,7 +108,7 @@ class Transactions:
             if not tenure.awaits_state():
                 then.append(histories.put_checkpoint(name, fence, data))
             else_ = [Get(OWNERS + name), Get(HISTORIES + name)]
-            result = await self._site.store.txn([unchanged(OWNERS + name, fence)], then, else_, urgent=True)
+            result = await self._txn(name, [unchanged(OWNERS + name, fence)], then, else_)
         if result.succeeded:
             return True, None, result.revision
         history = decode_history(self._site.codec, result.results[1])
@@ -118,9 +135,18 @@ class Transactions:
     async def _as_owner(self, name: bytes, fence: int, guards: list[Compare], then: Sequence[Op]) -> Answer:
         """Run a transaction whose first operation is on the owner's record."""
         key = OWNERS + name
-        result = await self._site.store.txn([unchanged(key, fence), *guards], then, [Get(key)], urgent=True)
+        result = await self._txn(name, [unchanged(key, fence), *guards], then, [Get(key)])
         deleted = result.succeeded and isinstance(then[0], Delete)
         return None if deleted else self._read(result.results[0]), result.revision
+
+    async def _txn(
+        self, name: bytes, guards: list[Compare], then: Sequence[Op], else_: list[Op]
+    ) -> TxnResult:
+        """Partitions leave by the thousand, so they share their transactions."""
+        site = self._site
+        if is_partition(name):
+            return await site.groups.txn(site.store.session.id, guards, then, else_)
+        return await site.store.txn(guards, then, else_, urgent=True)
 
     def _read(self, item: KeyValue | None) -> OwnerRecord | None:
         return None if item is None else decode_owner(self._site.codec, item)
