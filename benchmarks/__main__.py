@@ -13,7 +13,19 @@ import typer
 
 from . import calls, evidence, report
 from .harness import TURN_LIMIT_MS, Result, Row, measure
-from .rows import failover, messages, models, names, overload, pools, scale, simulation, sql, writes
+from .rows import (
+    failover,
+    first_calls,
+    messages,
+    models,
+    names,
+    overload,
+    pools,
+    scale,
+    simulation,
+    sql,
+    writes,
+)
 from .site import TINY, Size
 
 ROW_LIMIT_S = 300.0
@@ -25,6 +37,7 @@ GROUPS: dict[str, Callable[[], list[Row]]] = {
     "local": messages.local_rows,
     "failover": failover.rows,
     "sql": sql.rows,
+    "trips": first_calls.rows,
     "pools": pools.rows,
     "scale": scale.rows,
     "overload": overload.rows,

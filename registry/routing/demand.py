@@ -43,22 +43,24 @@ class Demand:
         """A proxy is new, or its route or the spec has changed. So many messages wait in it."""
         if not waiting:
             self._awaited.discard(name)
-        if (waiting and name in self._awaited and name in self._starting) or not self._directory.is_released(
-            name
-        ):
+            if self._directory.is_released(name):
+                self._unused.setdefault(name, self._clock.monotonic() + FREE_AFTER_S)
             return
-        if not waiting:
-            self._unused.setdefault(name, self._clock.monotonic() + FREE_AFTER_S)
+        if (name in self._awaited and name in self._starting) or not self._needs_start(name):
             return
         self._awaited.add(name)
         if name not in self._starting:
             self._starting.add(name)
             self._transport.task(self._keep_starting(name))
 
+    def _needs_start(self, name: bytes) -> bool:
+        """An orphan would start anyway, but perhaps after thousands of others."""
+        return self._directory.is_released(name) or self._directory.is_orphan(name)
+
     async def _keep_starting(self, name: bytes) -> None:
         reachable("partitions: a message starts one that was released")
         try:
-            while name in self._awaited and self._directory.is_released(name):
+            while name in self._awaited and self._needs_start(name):
                 await self._start(name)
                 await sleep(self._clock, RETRY_S)
         finally:

@@ -29,6 +29,7 @@ from quorate.registry.records.eras import Eras
 from quorate.registry.records.parking import Parking
 from quorate.registry.records.renames import Renames
 from quorate.registry.records.singleton_records import OwnerRecord
+from quorate.registry.routing.delivery_machine import Envelope
 from quorate.registry.routing.local_arguments import LocalArguments
 from quorate.registry.routing.router import Router
 from quorate.registry.routing.transport import REPLIES, SingletonTransport
@@ -38,6 +39,7 @@ from quorate.registry.states.owned import Owned
 from quorate.registry.states.port import StateStore
 from quorate.registry.states.sweeper import Sweeper
 
+from .appointments import Appointments
 from .dropped_jobs import DroppedJobs
 from .hint_search import HintSearch
 from .host import Host
@@ -82,11 +84,12 @@ class Parts:
             Parking(disk),
             self.wants.add_partition,
         )
+        self._appointments = Appointments(self.host.site, self.host.transactions, self.wants.add_partition)
         self.router = Router(
             node,
             directory,
             transport,
-            self.wants.add_partition,
+            self._appointments.add_partition,
             self.host.find_local,
             LocalArguments(node.kernel, detached),
         )
@@ -156,6 +159,8 @@ class Parts:
         if isinstance(item, REPLIES):
             self.router.message_arrived(name, item)
             return
+        if name not in self.host.shards and type(item) is Envelope:
+            self._appointments.expect(item.fence)
         try:
             self.host.message_arrived(name, item)
         except DecodeError as error:
