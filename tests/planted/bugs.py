@@ -11,6 +11,7 @@ from . import convoy_plants as convoy
 from . import outbox_plants as outbox
 from . import pool_plants as pools
 from . import process_plants as process
+from . import reminder_plants as reminders
 from . import store_plants as store
 from . import stream_plants as streams
 
@@ -299,6 +300,12 @@ _ALL = (
         convoy.read_before_its_commit,
         "bank",
         faults="crash",
+    ),
+    PlantedBug(
+        "reminder-without-a-hint",
+        "an entity whose reminder is due is not started until somebody calls it",
+        reminders.reminder_without_a_hint,
+        "bank",
     ),
     PlantedBug(
         "broken-stream-ends",

@@ -21,12 +21,13 @@ from quorate.core.distribution.remote import RemoteProcesses
 from quorate.core.processes.calls import PendingCall
 from quorate.registry import Claim, Durable
 from quorate.registry.custody.machine import Custody
+from quorate.registry.due.own_writes import OwnWrites
+from quorate.registry.due.reminder import Reminder
 from quorate.registry.groups.group_machine import Page
 from quorate.registry.groups.replicator import Replicator
 from quorate.registry.names.available import AvailableNames
 from quorate.registry.names.registration import RegistrationRequest
 from quorate.registry.names.strong import StrongNames
-from quorate.registry.objects.reminders import Reminder, Reminders
 from quorate.registry.objects.singleton import Singleton
 from quorate.registry.records.parking import ParkedState, Parking
 from quorate.registry.records.singleton_records import History, Missing
@@ -253,14 +254,14 @@ def reply_kept_in_memory() -> Planted:
 
 def due_reminder_displaced() -> Planted:
     """A reminder that is set again no longer counts, even if it has not been handled to its end."""
-    set_ = Reminders.set
+    set_ = OwnWrites.set
 
-    async def displacing(self: Reminders, reminder: Reminder, *, starts: bool, timed: bool) -> None:
+    async def displacing(self: OwnWrites, reminder: Reminder, *, starts: bool, timed: bool) -> None:
         if (earlier := (await self.of(reminder.key)).get(reminder.name)) is not None:
             earlier.runs = False
         await set_(self, reminder, starts=False, timed=timed)
 
-    return patch.object(Reminders, "set", displacing)
+    return patch.object(OwnWrites, "set", displacing)
 
 
 # -- signals between nodes -------------------------------------------------------------------------------------

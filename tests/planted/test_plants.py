@@ -63,7 +63,7 @@ from tests.registry.groups.support import Box, member, merge, on, owner
 from tests.registry.support import Ledger, Singles, next_write
 from tests.support import ManualClock, SeededEntropy, run
 
-from . import convoy_plants, outbox_plants, pool_plants, stream_plants
+from . import convoy_plants, outbox_plants, pool_plants, reminder_plants, stream_plants
 from .bugs import BUGS
 
 ABC = Configuration(frozenset("abc"))
@@ -596,6 +596,7 @@ RIGHT: dict[str, Callable[[], bool]] = {
     "receiver-forgets-at-a-start": outbox_plants.a_repeated_message_has_one_effect,
     "read-before-its-commit": convoy_plants.a_read_waits_for_the_commit_that_it_has_seen,
     "outbox-without-a-hint": outbox_plants.a_sender_is_started_for_its_message,
+    "reminder-without-a-hint": reminder_plants.an_entity_is_started_for_its_reminder,
     "broken-stream-ends": stream_plants.a_broken_stream_raises,
     "stream-resumed-too-early": stream_plants.a_resumed_stream_repeats_nothing,
     "item-before-its-save": stream_plants.an_item_is_saved,
