@@ -41,6 +41,7 @@ GROUPS: dict[str, Callable[[], list[Row]]] = {
     "pools": pools.rows,
     "scale": scale.rows,
     "overload": overload.rows,
+    "reminders": reminders.rows,
     "simulation": simulation.rows,
 }
 COUNTS = "calls"  # not rows: they have neither a peer nor rounds
