@@ -69,6 +69,11 @@ class Proxy(Cell):
     def begin_shutdown(self) -> None:
         self.finish()
 
+    def finish(self) -> None:
+        """The callbacks refer to what holds this proxy. Without them, neither has to wait for the garbage collector."""
+        super().finish()
+        self._accept, self._waiting, self._waiting_bytes = bool, int, int
+
     def status(self) -> str:
         return "idle"
 

@@ -382,6 +382,11 @@ class Shard:
         while self._on_end is not None:
             await asyncio.shield(self._next_change())
 
+    def dismantle(self) -> None:
+        """It has ended without any work, a while ago. Its parts refer to it, and a node rarely collects old cycles."""
+        del self.keys, self.states, self._holder
+        self._intake = None
+
     def _next_change(self) -> "asyncio.Future[None]":
         if self._change is None:
             self._change = self.site.kernel.loop.create_future()

@@ -82,6 +82,7 @@ from .transactions import Transactions
 from .vacancy import Vacancy, may_vacate
 
 LOOK_S = 0.1  # how often to look whether an earlier `hand_over` has ended
+DISMANTLE_S = 30.0  # after a release, when no task of its shard is left
 SAVE_S = 1.0  # for the checkpoint before `terminate`
 REMOVED, INTERRUPTED = "removed", "interrupted"  # exit reasons
 
@@ -718,9 +719,9 @@ class ShardOwner:
         self.inbox.vacated(MOVED)
         self._set_tenure(None)
         tenure.shard.end(MOVED)
-        return self._vacating(effect, vacancy)
+        return self._vacating(effect, vacancy, tenure.shard)
 
-    async def _vacating(self, effect: o.Vacate, vacancy: Vacancy) -> None:
+    async def _vacating(self, effect: o.Vacate, vacancy: Vacancy, shard: Shard) -> None:
         try:
             succeeded, own, revision = await vacancy.record()
         except StoreError as error:
@@ -728,6 +729,7 @@ class ShardOwner:
             self._tell(self.machine.release_failed, effect.op)
         else:
             if succeeded:
+                self._site.clock.call_later(DISMANTLE_S, shard.dismantle)
                 self._tell(self.machine.vacated, effect.op, revision)
             else:
                 self._tell(self.machine.released, effect.op, own, revision)

@@ -5,7 +5,7 @@ messages return to their routers, in order. Then one transaction ends the owners
 
     deleted   the owner, the assignment, the record for new fences, an empty checkpoint, and `HAS_HINTS` if nothing is due
     changed   the spec says `released`, and when to start the partition; `IN_USE` gets the last write to a database
-    kept      the history, `STORED`, and the states
+    kept      `STORED`, the states, and the history if anything depends on it
 
 A partition is released while its spec says so and it has no assignment. Earlier releases see an ordinary spec, so their listings are
 complete, and their controllers assign it. Writing the plain spec starts it: for a message (`routing/demand.py`), or for any other reason
@@ -21,16 +21,23 @@ from quorate.registry.records.keys import (
     ASSIGNMENTS,
     CHECKPOINTS,
     HAS_HINTS,
+    HISTORIES,
     NEW_FENCES,
     OWNERS,
+    PARTITIONS,
     STORED,
     WANTS,
+    PartitionName,
+    encode_name,
+    partition_named,
 )
 from quorate.registry.records.singleton_records import OwnerRecord, decode_owner, encode_released
 from quorate.registry.shards.lease import revision_of
+from quorate.registry.shards.site import Site
 from quorate.registry.states.hints import Hint
 
 NEAR_RESTS = 3  # a partition stays if it has work within so many times its rest. It is started one rest before its work
+KEEP_HISTORY = range(0, PARTITIONS, 32)  # by a history, all releases tell that a class has had entities
 
 
 def may_vacate(keeper: Keeper, tenure: Tenure) -> bool:
@@ -41,6 +48,13 @@ def may_vacate(keeper: Keeper, tenure: Tenure) -> bool:
         return False
     allowed = site.directory.allows_releases() and tenure.lease.valid()
     return allowed and tenure.is_settled() and tenure.shard.idle_s() > NEAR_RESTS * rest_s
+
+
+def _class_has_history(site: Site, name: bytes) -> bool:
+    """Whether the class of this partition has another history that is never deleted."""
+    part = partition_named(name)
+    keys = (HISTORIES + encode_name(PartitionName(part.kind, number)) for number in KEEP_HISTORY)
+    return part.number not in KEEP_HISTORY and any(site.store.peek(key).value for key in keys)
 
 
 class Vacancy:
@@ -55,6 +69,8 @@ class Vacancy:
         needless = [NEW_FENCES] if hint else [NEW_FENCES, HAS_HINTS]
         if not history.missing and tenure.last_save() == site.encode_state({}, "states"):
             needless.append(CHECKPOINTS)
+        ended = keeper.histories.put(name, history, lease.fence, None)
+        blank = not (history.missing or history.forgotten or tenure.may_park())
         self._guards = [
             unchanged(OWNERS + name, lease.fence),
             unchanged(WANTS + name, spec.revision),
@@ -68,7 +84,7 @@ class Vacancy:
             Put(WANTS + name, encode_released(site.codec, spec, hint)),
             Delete(ASSIGNMENTS + name),
             Delete(OWNERS + name),
-            keeper.histories.put(name, history, lease.fence, None),
+            Delete(HISTORIES + name) if blank and _class_has_history(site, name) else ended,
             *[Delete(one + name) for one in needless if site.store.peek(one + name).value is not None],
             *shard.last_marks(),
         ]

@@ -255,6 +255,9 @@ class Replay:
     def still_missing(self) -> object:
         return self.histories.of(NAME)
 
+    def may_park(self) -> bool:
+        return True
+
     def awaits_state(self) -> bool:
         return False
 

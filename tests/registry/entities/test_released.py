@@ -10,6 +10,7 @@ import quorate
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.routing.delivery_machine import Delivery
 from quorate.registry.singletons import host, old_clients
+from quorate.registry.singletons.vacancy import KEEP_HISTORY
 from tests.registry.states.support import Database
 
 RELEASED_S = 4  # an entity stops within two seconds, and its partition rests for one
@@ -263,19 +264,39 @@ def test_a_partition_waits_for_a_parked_state():
     run(steps, "raft")
 
 
-def snapshot(database):
-    return {key: dict(parts) for key, parts in database.parts.items()}, dict(database.fences)
+@pytest.mark.long
+def test_a_class_whose_partitions_are_all_released_can_be_renamed():
+    class Basket(Cart, name="basket"):
+        pass
+
+    async def steps(sim):
+        partition_of = sim.node("n1").singletons.partition_of
+        keys = ["x", next(key for key in range(1000) if partition_of(Cart, key).number in KEEP_HISTORY)]
+        for key in keys:
+            await call(sim, "n1", Cart.add, 1, key=key)
+        await sim.run_for(RELEASED_S)
+        assert owners(sim) == [] and len(sim.node("n1").store.peek_range(b"sh/").value) == 1
+        for name in sim.names:
+            await sim.stop(name)
+        sim.configure("n1", exports=[])
+        sim.restart("n1")
+        (await sim.up("n1")).export(Basket, formerly=["cart"])
+        for _ in range(2):
+            assert [await call(sim, "n1", Cart.read, kind=Basket, key=key) for key in keys] == [[1], [1]]
+            await sim.run_for(RELEASED_S + HINTED_S)
+
+    run(steps)
 
 
 def test_the_loss_of_the_last_write_before_a_release_is_noticed(caplog):
     async def steps(sim):
         await call(sim, "n1", Cart.add, 1)
         await sim.run_for(0.2)
-        earlier = snapshot(database)
+        go_back = database.snapshot()
         await call(sim, "n1", Cart.add, 2)
         await sim.run_for(RELEASED_S)
         assert owners(sim) == []
-        database.parts, database.fences = earlier
+        go_back()
         assert await call(sim, "n1", Cart.read) == [1]
 
     database = Database()
@@ -287,11 +308,11 @@ def test_the_loss_of_the_last_write_before_a_release_is_noticed(caplog):
 def test_an_accepted_database_may_have_an_earlier_hint_than_the_release_has_recorded():
     async def steps(sim):
         await call(sim, "n1", Cart.add_later, 1, 8)
-        earlier = snapshot(database)
+        go_back = database.snapshot()
         await call(sim, "n1", Cart.add_later, 2, 500)
         await sim.run_for(8 + HINTED_S)  # the first hint stays until its time
         assert owners(sim) == []
-        database.parts, database.fences = earlier
+        go_back()
         await sim.start("n1", sim.node("n1").singletons.accept_state_store())
         await sim.run_for(RELEASED_S)
         assert await stored(sim) == [1]
