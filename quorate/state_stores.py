@@ -52,7 +52,8 @@ class StateStores:
             if (tables := tables_of(setup.database)) is None:
                 raise ConfigError("only a cluster whose store is in PostgreSQL or SQLite has tables")
             return tables
-        return state_store(address, password=self._settings.database_password, beside=setup.database)
+        # It gets connections of its own, so that a target that hangs cannot hold up the log or the source.
+        return state_store(address, password=self._settings.database_password)
 
     def seal(self, address: str) -> str | bytes:
         if (path := sqlite_path(address)) is not None:  # other nodes have other working directories

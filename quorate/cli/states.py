@@ -100,7 +100,7 @@ class _Follower:
             self._replied_at = self._clock.monotonic()
             if self._first["phase"] == "settled":
                 return self._first
-            output.say("the move has begun. Ctrl-C ends only this command", err=True)
+            output.say("the move is under way. Ctrl-C ends only this command", err=True)
         while True:
             found = cast("Status", await client.request("move_states", None, timeout_s=ASK_S))
             if found["target"] != self._first["target"]:

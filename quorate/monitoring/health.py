@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from quorate.consensus import RaftStore, Store, Timing
 from quorate.consensus.engines.sql.store import SqlStore
 from quorate.registry import Singletons, StateStore
+from quorate.registry.states.layout import Layout
+from quorate.registry.states.records import LAYOUT
 from quorate.registry.states.voters import VoterStates
 
 
@@ -41,6 +43,12 @@ def health_of(
         return Health(live=False, ready=False, why=why)
     if singletons is not None and (why := singletons.why_restart()):
         return Health(live=False, ready=False, why=why)
+    if (
+        states is not None
+        and store is not None
+        and Layout.decode(store.peek(LAYOUT).value).has_left(states.name)
+    ):
+        states = None
     if isinstance(states, VoterStates) and states.why_restart:
         return Health(live=False, ready=False, why=states.why_restart)
     if store is None or store.status().role == "stopped":

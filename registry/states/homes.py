@@ -6,6 +6,7 @@ A node has the home that its `states` names, unless the layout says that the sta
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from contextlib import suppress
 from typing import Any, NoReturn, Protocol
 
 from quorate.consensus import Compare, KeyValue, Store, unchanged
@@ -172,8 +173,10 @@ class Homes:
         layout, present = self.layout(), self.present()
         needed = [present, self.at(layout.other)] if layout.moves else [present]
         if Place(VoterStates.name) in layout.outdated:  # their journal still counts on the replicas
-            needed.append(self.at(Location(VOTERS)))
-        for home in [one for one in self._used if one not in needed]:
+            with suppress(ConfigError):  # the store may have been copied to another engine
+                self.opener.open(VOTERS)
+        # Owners may still use a home that is only another address of the present one.
+        for home in [one for one in self._used if one not in needed and one.place in layout.outdated]:
             self._used.remove(home)
             home.leave()
             if home is self._own and self._given is not None:

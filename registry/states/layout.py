@@ -77,6 +77,10 @@ class Layout:
         """Whether both stores may be in use."""
         return self.phase in (Phase.COPYING, Phase.RETURNING)
 
+    def has_left(self, store: str) -> bool:
+        """Whether a move has emptied the store inside the cluster that has this name."""
+        return not self.moves and Place(store) in self.outdated
+
     def ends(self) -> tuple[Location, Location]:
         """The source and the target."""
         leaves = self.phase in (Phase.LISTING, Phase.COPYING)

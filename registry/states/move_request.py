@@ -11,8 +11,9 @@ The token shows that all members reach one database under that address, and that
 """
 
 import asyncio
-from collections.abc import Callable, Collection
-from contextlib import aclosing, suppress
+from collections.abc import Callable, Collection, Iterator
+from contextlib import aclosing, contextmanager, suppress
+from dataclasses import replace
 from typing import NamedTuple
 
 from quorate.consensus import Delete, KeyValue, Put, StoreError, unchanged
@@ -26,7 +27,7 @@ from quorate.registry.records.members import Member
 from .checked import Adapted
 from .hints import FRONT
 from .homes import Home
-from .layout import Layout, Location, Phase
+from .layout import TABLES, Layout, Location, Phase
 from .owned import Stores
 from .port import Fence
 from .records import ANSWERS, LAYOUT, PROGRESS, REQUEST, Place, Stored
@@ -127,13 +128,11 @@ class MoveRequests:
         if target.place == target.setting.recorded():
             return layout
         number = (await self._store.txn([], [Delete(REQUEST)])).revision
-        try:
+        with self._using(location):
             token, has_states = await self._inspect(target, number)
-        except Exception as error:  # noqa: BLE001 -- whatever the client of a database raises
-            raise _refusal(f"{self._node} cannot use {location}: {cause_of(error)}") from None
         number, answers = await self._ask(location, token)
-        if any(one.is_there for one in answers):
-            return layout
+        if any(one.is_there for one in answers):  # nodes without `states` have to learn of the tables
+            return replace(layout, present=location) if location.address == TABLES else layout
         if has_states:
             raise _refusal(f"{location} has states already. Name an empty database or schema")
         sources = [one.source for one in answers if one.source.places]
@@ -144,14 +143,22 @@ class MoveRequests:
                 f"some members do not know the address of {sources[0]}. Give all the same `states`"
             )
         if target.tenancy is not None:
-            async with timeout(self._clock, STEP_S):
-                await target.tenancy.take()
+            with self._using(location):
+                async with timeout(self._clock, STEP_S):
+                    await target.tenancy.take()
         places = dict.fromkeys(place for one in sources for place in one.places)
         source = Location(next((one.address for one in sources if one.address), ""), tuple(places))
         outdated = dict.fromkeys(
             [*layout.outdated, *(place for one in answers for place in one.given.places)]
         )
         return Layout(source, location, Phase.LISTING, number, tuple(outdated))
+
+    @contextmanager
+    def _using(self, target: Location) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:  # noqa: BLE001 -- whatever the client of a database raises
+            raise _refusal(f"{self._node} cannot use {target}: {cause_of(error)}") from None
 
     async def _inspect(self, target: Home, revision: int) -> tuple[str, bool]:
         """Step 1. Returns the token, and whether the target has states."""

@@ -31,6 +31,7 @@ log = logging.getLogger("quorate.registry")
 
 OWNERS_AT_ONCE = 4  # on one node. The calls to a partition wait while it is copied
 ROUND_S, MAX_ROUND_S = 0.25, 30.0  # between two rounds; after rounds with a problem, it grows
+LISTED_PER_S = 10_000  # records, by a member that waits for the others
 DELETIONS_AT_ONCE = 100  # owners between two reports
 
 
@@ -52,6 +53,7 @@ class Mover:
         self._problem = ""  # the first of this round
         self._logged = ""
         self._deleted = 0  # owners, in this round
+        self._listed = 0  # records, in the last round
 
     def look(self) -> None:
         """Call this periodically."""
@@ -71,7 +73,7 @@ class Mover:
                 await self._report(layout)
             if not self._problem:
                 backoff = Backoff(ROUND_S, MAX_ROUND_S)
-            until = self._clock.monotonic() + backoff.next_s()
+            until = self._clock.monotonic() + backoff.next_s() + self._listed / LISTED_PER_S
             while self._clock.monotonic() < until and self._homes.layout() == layout:
                 await sleep(self._clock, ROUND_S)
         with suppress(StoreError):  # it also ends with the session
@@ -128,9 +130,10 @@ class Mover:
     # COPYING and RETURNING
 
     async def _left(self, layout: Layout) -> list[bytes]:
+        self._listed = len(records := await self._store.range(STORED))
         return [
             item.key.removeprefix(STORED)
-            async for some in slices(await self._store.range(STORED), AT_ONCE)
+            async for some in slices(records, AT_ONCE)
             for item in some
             if layout.has_to_move(Stored.decode(item))
         ]
