@@ -25,6 +25,7 @@ from .checking import Checked, check_run, told
 from .driver import Body, Run, drive
 from .majority import MajorityProbe
 from .spec import RunSpec
+from .state_moves import StateMoves
 
 __all__ = ["LATE_S", "SERVED_MIN", "RunSpec", "run"]
 
@@ -58,6 +59,7 @@ class _WorkloadBody(Body):
         self.exports, self.goals = workload.exports, declared(type(workload), *workload.exports)
         self._context: RunContext | None = None
         self._majority: MajorityProbe | None = None
+        self._moves: StateMoves | None = None
 
     async def play(self, run: Run[Body]) -> None:
         spec, workload, sim = self.spec, self._workload, run.sim
@@ -73,6 +75,10 @@ class _WorkloadBody(Body):
         faults = run.inject()
         self._majority = MajorityProbe(sim, run.nemesis, times_of(Preset(spec.preset)).timing)
         probing = asyncio.create_task(self._majority.run(), name="majority")
+        moving = None
+        if workload.moves_states:
+            self._moves = StateMoves(sim)
+            moving = asyncio.create_task(self._moves.run(spec.time_s), name="state moves")
         await sim.run_for(spec.time_s)
         if probing.done():  # it ends only with an error
             await probing
@@ -82,6 +88,9 @@ class _WorkloadBody(Body):
         await faults
         await _within(sim, LATE_S, clients)
         await workload.settle(context)
+        if self._moves is not None and moving is not None:
+            await _within(sim, LATE_S, moving)
+            await self._moves.finish()
 
     def _happened(self, context: RunContext, event: SimEvent) -> None:
         if event.kind == "ready":
@@ -102,6 +111,8 @@ class _WorkloadBody(Body):
             verdicts.append(_turns({name: run.sim.longest_turn_s(name) for name in run.sim.names}))
             if self._majority is not None and (alone := self._majority.verdict()) is not None:
                 verdicts.append(alone)
+            if self._moves is not None:
+                verdicts += self._moves.verdicts()
             if self.spec.plan:
                 verdicts.append(check_evidence(run.history, run.faults, ok_in_faults_min=SERVED_MIN))
         return verdicts, windows

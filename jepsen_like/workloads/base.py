@@ -77,6 +77,8 @@ class Workload(ABC):
     """Names that code on the nodes passes to `reachable`. Simulated plans aim some faults at the node that does so."""
     request_s: float | None = None
     """`Timing.request_s` of simulated nodes, if not that of the preset. See `draw_request_s`."""
+    moves_states: ClassVar[bool] = False
+    """Whether simulated runs may move the states to another state store meanwhile."""
     simulated_only: ClassVar[bool] = False
     real_only: ClassVar[bool] = False
     needs_node: ClassVar[bool] = True
