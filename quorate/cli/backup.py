@@ -377,6 +377,9 @@ async def found_with_states(
     """
     from quorate.consensus.engines.raft.backup import contents_of
     from quorate.registry.states import journal, replica
+    from quorate.registry.states.layout import Layout
+    from quorate.registry.states.records import LAYOUT
+    from quorate.registry.states.voters import VoterStates
 
     machine = contents.machine
     floor, revision = journal.floor_in(machine.get(journal.FLOOR)), machine.revision
@@ -390,11 +393,12 @@ async def found_with_states(
     except OSError as error:
         if states_file is not None:
             raise CommandFailed(f"nothing was restored: {error}") from error
-        output.say(
-            f"quorate: the states on the voters are NOT restored, so their Durable classes will not start ({error}). To "
-            f"restore them, use `quorate restore --states-file` with the {replica.FILE} of a node that was ready",
-            err=True,
-        )
+        if not Layout.decode(machine.get(LAYOUT)).has_left(VoterStates.name):
+            output.say(
+                f"quorate: the states on the voters are NOT restored, so their Durable classes will not start ({error}). To "
+                f"restore them, use `quorate restore --states-file` with the {replica.FILE} of a node that was ready",
+                err=True,
+            )
         return await found_cluster(contents, data_dir, name, left)
     kept = [
         replace(item, value=b"%d" % revision) if item.key == journal.FLOOR else item

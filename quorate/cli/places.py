@@ -23,7 +23,10 @@ from quorate.core.runtime.real import RealClock, RealEntropy
 from quorate.core.runtime.real_disk import RealDisk
 from quorate.core.values.passwords import only_scheme, without_password
 from quorate.registry.states import journal, transplant
+from quorate.registry.states.layout import Layout
+from quorate.registry.states.records import LAYOUT
 from quorate.registry.states.tables import tables_of
+from quorate.registry.states.voters import VoterStates
 
 from .backup import (
     KEEP,
@@ -289,10 +292,11 @@ def _later(revision: int) -> int:
 
 
 def _warn_of_states_on_voters(contents: Contents) -> None:
-    if journal.floor_in(contents.machine.get(journal.FLOOR)):
+    moved = Layout.decode(contents.machine.get(LAYOUT)).has_left(VoterStates.name)
+    if journal.floor_in(contents.machine.get(journal.FLOOR)) and not moved:
         _warn(
             "the states of --states voters were NOT copied, so their Durable classes will not start. They remain in "
-            "the old data directories"
+            "the old data directories. To keep them, run `quorate states move` on the old cluster, and copy again"
         )
 
 
