@@ -13,9 +13,11 @@ import quorate
 from quorate.cli import main
 from quorate.cli.backup_file import FRAME, MARK
 from quorate.cli.failures import DONE, FAILED, USAGE
+from quorate.consensus import KeyValue
 from quorate.consensus.engines.sql.address import database_at
-from quorate.consensus.engines.sql.copying import reading
-from quorate.core.runtime.real import RealClock
+from quorate.consensus.engines.sql.copying import reading, write_keys
+from quorate.consensus.engines.sql.store import new_identity
+from quorate.core.runtime.real import RealClock, RealEntropy
 from quorate.registry.records.keys import PARTS, STORED, sized
 from quorate.registry.states import buckets
 from quorate.registry.states.layout import Layout, Location, Phase
@@ -196,6 +198,31 @@ def test_a_damaged_backup_founds_nothing(change, why, tmp_path, capsys):
     assert run(command("store", "copy", FORMAT_1, target)) == DONE
 
 
+def test_a_copy_has_the_tables_also_if_a_node_has_named_their_address(tmp_path):
+    source = f"sqlite://{tmp_path}/q.db"
+    assert [run(posted(source, 5, states=states)) for states in (None, source)] == [{5}, {10}]
+    assert run(command("store", "copy", source, f"{source}_2")) == DONE
+    assert run(posted(f"{source}_2", 5)) == {15}
+
+
+@pytest.mark.long
+def test_a_copy_has_the_states_after_each_move(url):
+    async def scene():
+        log = database_at(url)
+        await log.open(new_identity(RealEntropy()))  # without tables
+        await log.close()
+        source = url
+        for balance, target in ((5, "tables"), (10, "coordination")):
+            async with worker(store=source) as node:
+                assert await post(node, 5) == {balance}
+                assert await command("states", "move", target, "--store", source) == DONE
+            assert await command("store", "copy", source, f"{source}_2") == DONE
+            source += "_2"
+        assert await posted(source, 5, in_tables=False) == {15}
+
+    run(scene())
+
+
 def test_a_copy_leaves_the_tables_of_another_cluster_alone(tmp_path, capsys):
     other, states = f"sqlite://{tmp_path}/other.db", f"sqlite://{tmp_path}/states.db"
     run(posted(other, 100, states=states))
@@ -216,8 +243,10 @@ def test_a_state_that_needs_a_database_is_not_dropped(tmp_path, capsys):
 def test_no_backup_is_made_of_half_the_states(tmp_path, capsys):
     async def scene():
         source, tables = f"sqlite://{tmp_path}/q.db", Location("tables", (Place("sqlite", TABLES),))
-        async with worker(store=source, exports=()) as node:
-            await node.store.txn([], [Layout(tables, Location("coordination"), Phase.COPYING, 1).put()])
+        layout = Layout(tables, Location("coordination"), Phase.COPYING, 1).put()
+        log = database_at(source)
+        await write_keys(log, RealClock(), RealEntropy(), [KeyValue(layout.key, layout.value, 1, 1, 1)], 1)
+        await log.close()
         assert await command("backup", "--store", source, "--out", tmp_path / "backup") == USAGE
 
     run(scene())

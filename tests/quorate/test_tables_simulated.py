@@ -4,16 +4,23 @@ from copy import deepcopy
 
 import pytest
 
-from quorate import DoesNotStart
+from quorate import DoesNotStart, Name, Singleton
+from quorate.consensus import Delete
 from quorate.jepsen_like import Simulation, simulate
 from quorate.jepsen_like.simulation.database import WHERE, DatabaseServer
+from quorate.registry.states.records import SETTING
 
 from .test_admission import Account, post, start
 
 
-def play(scene, **more):
+class Clock(Singleton):
+    def tick(self):
+        return 1
+
+
+def play(scene, exports=(Account,), **more):
     async def main():
-        async with Simulation(store="sql", exports=[Account], **more) as sim:
+        async with Simulation(store="sql", exports=exports, **more) as sim:
             await scene(sim)
 
     simulate(main)
@@ -62,6 +69,32 @@ def test_the_states_outlast_a_failover_as_far_as_the_log_does(lost_s, balance):
         assert all(sim.node(name).health().ready for name in sim.names)
 
     play(scene)
+
+
+def test_a_cluster_without_states_never_uses_the_tables():
+    async def scene(sim):
+        with sim.database.trouble("slow", calls=["load", "save"]) as trouble:
+            node = await start(sim, "n1")
+            assert await (await node.singleton(Name(Clock, "clock"))).call(Clock.tick) == 1
+            assert await node.entity(Clock, 1).call(Clock.tick) == 1
+            await sim.run_for(40)
+        assert not trouble.hits
+
+    play(scene, [Clock], start=False)
+
+
+def test_first_states_that_an_earlier_release_has_stored_stay_where_they_are(caplog):
+    async def scene(sim):
+        client = await start(sim, "n1", weight=0)
+        sim.database.tables.has_state_tables = False  # such a node knows neither of them, nor the record
+        await post(await start(sim, "n2"), 100)
+        await sim.stop("n2")
+        await client.store.txn([], [Delete(SETTING)])
+        sim.database.tables.has_state_tables = True
+        assert await post(await start(sim, "n2"), 1) == {101}
+
+    play(scene, start=False)
+    assert "does not fit" not in caplog.text
 
 
 def test_a_clone_has_its_own_states():
