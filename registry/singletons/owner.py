@@ -368,7 +368,10 @@ class ShardOwner:
             site.later(STEADY_S, self._started_well, tenure)  # `run` may fail again
         else:
             self._started_well(tenure)
-        if self.machine.phase is Phase.RUNNING:
+        # A caller may appoint a node that closes, which might not be there long enough to save what a message changes.
+        own = self.machine.own
+        too_late = self.machine.closing and not shard.policy.alone and own is not None and not own.after
+        if self.machine.phase is Phase.RUNNING and not too_late:
             shard.open()
         self._perform(self.machine.process_started(tenure.lease.fence, site.now()))
         self.expire()
