@@ -7,7 +7,7 @@ import pytest
 
 from quorate import Durable, Ref, TooLarge
 from quorate.consensus import Delete
-from quorate.jepsen_like import simulate
+from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.due.rows import PREFIX
 from quorate.registry.records.keys import PARTS, encode_name
 from quorate.registry.states import reminder_place
@@ -137,6 +137,22 @@ def test_a_new_owner_reads_no_far_reminder_and_the_operator_sees_them(keys):
         assert sorted(seen.rang) == sorted(keys[1:]) and await entities.count() == 0
 
     run(story)
+
+
+@pytest.mark.parametrize(("store", "states"), [("sql", None), ("raft", "voters")])
+def test_a_new_cluster_on_a_database_keeps_no_reminder_in_its_coordination_store(store, states):
+    async def main():
+        async with Simulation(seed=1, nodes=1, store=store, exports=[Plain], start=False) as sim:
+            sim.configure("n1", states=states)
+            sim.restart("n1")
+            await sim.up("n1")
+            await sim.node("n1").entity(Plain, "x").within(30).call(Plain.set, "ring", "a", after_s=8)
+            assert not in_coordination_store(sim)
+            await kill(sim)
+            await sim.run_for(10)
+            assert seen.rang == ["a"]
+
+    simulate(main)
 
 
 def test_a_crash_undoes_the_state_but_no_reminder():
