@@ -21,6 +21,7 @@ from .rows import (
     names,
     overload,
     pools,
+    reminders,
     scale,
     simulation,
     sql,
