@@ -55,6 +55,7 @@ class BankWorkload(Workload):
     name = "bank"
     doc = "transfers between typed wallets by after_save, with refusals, retirements and deploys"
     moments = (DEBITED, CREDITED, CREDITED, CLOSING, RUSHED)
+    moves_states = True
 
     def __init__(self) -> None:
         from . import turnstiles, wallets  # their models import pydantic, which no other workload needs

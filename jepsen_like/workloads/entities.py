@@ -41,6 +41,7 @@ class EntitiesWorkload(SingletonsWorkload):
 
     name = "entities"
     doc = "as singletons, but with entities, which start with a message and stop when they are idle"
+    moves_states = True
     ledger: ClassVar[type[Ledger]] = EntityLedger
     keys: ClassVar[tuple[str, ...]] = (*KEYS, SLEEPER)
     others: ClassVar[Mapping[str, type[Ledger]]] = {

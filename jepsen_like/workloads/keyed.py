@@ -58,6 +58,7 @@ class KeyedWorkload(SingletonsWorkload):
 
     name = "keyed"
     doc = "calls with a key to Durable objects; each key has one effect and one reply"
+    moves_states = True
     excuses_losses = False
     ledger: ClassVar[type[Ledger]] = KeyedLedger
     keys: ClassVar[tuple[str, ...]] = ("ledger/0", *KEYS[:3], SLEEPER)
