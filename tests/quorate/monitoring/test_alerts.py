@@ -101,6 +101,8 @@ CASES: list[tuple[dict[str, str], list[str]]] = [
     ({"quorate_loop_delay_seconds": "0 0.4 " * 31}, ["LoopSlow"]),
     ({"quorate_log_fsync_p99_seconds": "0.3x60"}, ["DiskSlow"]),
     ({"quorate_mailboxes_over_limit": "1x60"}, ["MailboxOverLimit"]),
+    ({"quorate_calls_refused_total": "0+50x60"}, ["CallsRefused"]),
+    ({"quorate_calls_refused_total": "0x30 900x29"}, []),  # one burst
     ({"quorate_snapshot_bytes": "3e8x60"}, ["DiskAlmostFull"]),
     ({"quorate_ready": "0x60", "quorate_draining": "1x60"}, ["StillDraining"]),
     ({"quorate_clock_skew_seconds": "-3x60"}, ["ClockSkew"]),
