@@ -18,7 +18,7 @@ TESTS = $(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal --ignore tests
 # Tests start many processes. Without bytecode files, each of them would compile the library again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo test long fast lint lowest pins docs bench evidence sim explore jepsen jepsen-ci fuzz etcd planted mutants format clean
+.PHONY: help demo test long fast lint lowest pins docs bench large evidence sim explore jepsen jepsen-ci fuzz etcd planted mutants format clean
 help:            ## what there is
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 12
 
@@ -76,8 +76,11 @@ docs: $(READY)   ## the documentation site, in build/site
 	@$(BIN)/$(INSTALL) --constraint $(PINS) --group docs
 	@$(BIN)/python -m website
 
-bench: $(READY)  ## all figures beside their peers and targets, in about ten minutes; ROWS="durable call" for some
+bench: $(READY)  ## most figures beside their peers and targets, in about ten minutes; ROWS="durable call" for some
 	@$(BIN)/python -m benchmarks $(ROWS)
+
+large: $(READY)  ## the figures on size and load: a million entities, 30 classes, overload, reminders; run it on an idle machine
+	@$(BIN)/python -m benchmarks million classes overload reminders trips postgres-one-key postgres-writes postgres-writes-one
 
 evidence: $(READY) ## measures the rows of docs/evidence.md, and writes them there and in the README; run it on an idle machine
 	@$(BIN)/python -m benchmarks --evidence

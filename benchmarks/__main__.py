@@ -14,9 +14,11 @@ import typer
 from . import calls, evidence, report
 from .harness import TURN_LIMIT_MS, Result, Row, measure
 from .rows import (
+    classes,
     failover,
     first_calls,
     messages,
+    million,
     models,
     names,
     overload,
@@ -29,7 +31,7 @@ from .rows import (
 )
 from .site import TINY, Size
 
-ROW_LIMIT_S = 300.0
+ROW_LIMIT_S = 900.0
 GROUPS: dict[str, Callable[[], list[Row]]] = {
     "writes": writes.rows,
     "models": models.rows,
@@ -44,7 +46,10 @@ GROUPS: dict[str, Callable[[], list[Row]]] = {
     "overload": overload.rows,
     "reminders": reminders.rows,
     "simulation": simulation.rows,
+    "million": million.rows,
+    "classes": classes.rows,
 }
+LARGE = ("reminders", "million", "classes")  # groups that take minutes, and run only if they are named
 COUNTS = "calls"  # not rows: they have neither a peer nor rounds
 
 
@@ -90,7 +95,8 @@ async def run(rows: Sequence[Row], size: Size, against: Path | None, absent: set
 
 def main(
     wanted: Annotated[
-        list[str] | None, typer.Argument(metavar="[ROW|GROUP]...", help="all by default")
+        list[str] | None,
+        typer.Argument(metavar="[ROW|GROUP]...", help="by default, all but the large groups"),
     ] = None,
     show: Annotated[bool, typer.Option("--list", help="list the rows and their methods")] = False,
     tiny: Annotated[bool, typer.Option("--tiny", help="only show that the rows run")] = False,
@@ -118,7 +124,7 @@ def main(
     if against is not None and not (against / "quorate" / "__init__.py").exists():
         raise typer.BadParameter(f"{against} is not a checkout of Quorate")
     load, absent = os.getloadavg()[0], set[str]()
-    wanted = evidence.ROWS if publish else wanted or [COUNTS, *GROUPS]
+    wanted = evidence.ROWS if publish else wanted or [COUNTS, *(one for one in GROUPS if one not in LARGE)]
     rows = chosen([name for name in wanted if name != COUNTS])
     if COUNTS in wanted:
         calls.show(files)

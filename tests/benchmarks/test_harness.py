@@ -14,6 +14,9 @@ from benchmarks.harness import OURS, Figure, Result, Row, Target, measure
 from benchmarks.site import CHECKOUT, TINY, Size, need
 from benchmarks.worker import TurnMeter
 
+# One row stands for a group whose rows each start a dozen processes.
+SAMPLES = {"million": "million-sqlite", "classes": "classes-running"}
+
 
 def returning(*values, log=None):
     async def setup(site):
@@ -128,7 +131,7 @@ def test_names_are_unique_and_methods_refer_to_rows_that_exist():
 @pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks need Linux")
-@pytest.mark.parametrize("group", GROUPS)
+@pytest.mark.parametrize("group", [SAMPLES.get(group, group) for group in GROUPS])
 def test_every_row_runs_at_its_tiny_size(group):
     command = [sys.executable, "-m", "benchmarks", "--tiny", group]
 
