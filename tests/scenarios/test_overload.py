@@ -1,0 +1,137 @@
+"""Overload in a simulated cluster, through each kind of reference."""
+
+import asyncio
+import itertools
+
+import pytest
+
+import quorate
+from quorate.core.errors import CallRefused
+from quorate.core.servers.repeats import IDEMPOTENT, KEYED
+from quorate.jepsen_like import Simulation, simulate
+
+CAPACITY = 10
+
+
+class Desk(quorate.GenServer):
+    seen = ()
+
+    async def work(self, number):
+        self.seen = (*self.seen, number)
+        await asyncio.sleep(1 / CAPACITY)
+
+    @quorate.idempotent
+    async def rework(self, number):
+        await self.work(number)
+
+    def read(self):
+        return self.seen
+
+
+class Room(Desk, quorate.Durable, name="room"):
+    pass
+
+
+class Strict(Room, name="strict"):
+    drop_late_calls = True
+
+
+def in_cluster(scenario):
+    async def main():
+        async with Simulation(seed=1, nodes=2, store="sql", exports=[Desk, Room, Strict]) as sim:
+            await scenario(sim)
+
+    simulate(main)
+
+
+async def placed(sim, kind, where):
+    async def start():
+        there = sim.node(where)
+        if kind in ("pid", "name"):
+            await there.registry.register("desk", ref := await there.start(Desk))
+            return here.ref(ref.pid, Desk) if kind == "pid" else here.named(quorate.Name(Desk, "desk"))
+        room = Strict if kind == "strict" else Room
+        await there.entity(room, 1).call(room.read)
+        await there.singletons.move(there.singletons.partition_of(room, 1), there.name)
+        await asyncio.sleep(1)
+        return here.entity(room, 1)
+
+    here = sim.node("n1")
+    return await sim.start(where, start())
+
+
+async def offer(call, *phases):
+    """Each phase is a multiple of the capacity, and its seconds. Returns the errors of the calls, or None."""
+    numbers, calls = itertools.count(), []
+    for times, seconds in phases:
+        for _ in range(round(times * CAPACITY * seconds)):
+            calls.append(asyncio.create_task(call(next(numbers))))
+            await asyncio.sleep(1 / (times * CAPACITY))
+    return await asyncio.gather(*calls, return_exceptions=True)
+
+
+@pytest.mark.parametrize("where", [pytest.param("n1", marks=pytest.mark.long), "n2"])
+@pytest.mark.parametrize("kind", ["pid", "name", "entity", "keyed", "idempotent", "strict"])
+def test_the_excess_is_refused_without_an_effect_and_the_rest_is_served(kind, where, caplog):
+    async def scenario(sim):
+        ref = await placed(sim, kind, where)
+        method = {"idempotent": Desk.rework, "strict": Strict.work}.get(kind, Desk.work)
+
+        def call(number):
+            return (ref.once(number) if kind == "keyed" else ref).call(method, number)
+
+        ends = await sim.start("n1", offer(call, (3, 15), (0.5, 4)))
+
+        refused = {number for number, end in enumerate(ends) if isinstance(end, CallRefused)}
+        assert len(refused) == sim.node("n1").kernel.overload.refused > 200
+        assert not refused & set(await sim.start("n1", ref.call(Desk.read)))
+        assert ends[:-20].count(None) >= 0.6 * 15 * CAPACITY
+        assert ends[-10:] == [None] * 10
+        assert "is overloaded" in caplog.text
+
+    in_cluster(scenario)
+
+
+@pytest.mark.parametrize("kind", ["pid", "entity"])
+def test_late_replies_show_an_overload_and_then_nothing_is_kept(kind):
+    async def scenario(sim):
+        ref, kernel = await placed(sim, kind, "n2"), sim.node("n1").kernel
+
+        ends = await sim.start("n1", offer(lambda n: ref.within(1).call(Desk.work, n), (3, 20)))
+        await sim.run_for(3)
+
+        assert ends[-150:].count(None) >= 4 * CAPACITY
+        assert not kernel.overload.watching
+        assert not kernel.remote.calls
+
+    in_cluster(scenario)
+
+
+def test_a_gather_and_calls_through_a_failover_are_not_refused():
+    async def scenario(sim):
+        ref = await placed(sim, "entity", "n2")
+
+        async def gather():
+            await asyncio.gather(*(ref.call(Desk.work, number) for number in range(48)))
+
+        await sim.start("n1", gather())
+        calls = sim.start("n1", offer(lambda n: ref.call(Desk.rework, n), (0.8, 15)))
+        await sim.run_for(2)
+        sim.kill("n2")
+
+        assert set(await calls) == {None}
+
+    in_cluster(scenario)
+
+
+def test_a_refusal_is_a_timeout_with_a_known_outcome_and_is_repeated_only_to_end_a_doubt():
+    error = CallRefused("overloaded")
+
+    assert isinstance(error, quorate.CallTimeout)
+    assert not isinstance(error, quorate.OutcomeUnknown)
+    assert error.outcome == "no"
+    assert [IDEMPOTENT.allows(error, 1), KEYED.allows(error, 1), KEYED.allows(error, 2)] == [
+        False,
+        False,
+        True,
+    ]
