@@ -173,3 +173,52 @@ class Queue:
         usual_s = min(timeout_s, self._patience_s)
         short_s = max(SHORT * usual_s, min(2 * self._bare_s, usual_s / 4), self._needed_s)
         return timeout_s - usual_s + min(LONG * usual_s, short_s if self._pressed else math.inf)
+
+
+class Unsent:
+    """The policy for calls that wait on their own node, in order.
+
+    They can be refused at any time, so no doubt has to be settled in advance. The queue sheds when it has grown for `PERIODS` and
+    its newest call could not begin in time, or when more than a `FEW` calls of one period have not.
+    """
+
+    def __init__(self, now: float) -> None:
+        self._sheds_until = -math.inf
+        self._began = now  # the period
+        self._before = self._growing = self._expired = self._served = 0
+        self._rates: tuple[float, ...] = ()
+
+    def sheds(self, now: float) -> bool:
+        return now < self._sheds_until
+
+    def served(self, count: int) -> None:
+        """What the queue waits for has room for so many more calls."""
+        self._served += count
+
+    def refuses(self, now: float, waiting: int, timeout_s: float) -> bool:
+        """Decide about a new call."""
+        if now - self._began >= PERIOD_S:
+            self._growing = self._growing + 1 if waiting > self._before else 0
+            self._rates = (*self._rates[1 - PERIODS :], self._served / (now - self._began))
+            self._began, self._before, self._served, self._expired = now, waiting, 0, 0
+        if now < self._sheds_until:
+            timeout_s *= SHORT / 2
+        elif self._growing < PERIODS:
+            return False
+        if timeout_s == math.inf or waiting <= FEW + max(self._rates, default=0.0) * timeout_s:
+            return False
+        if now >= self._sheds_until and not self._is_general():
+            return False
+        self._sheds_until = now + CALM_S
+        return True
+
+    def drops(self, now: float, used: float) -> bool:
+        """Decide about the oldest call, which has `used` this part of its timeout."""
+        if used >= 1 and self._is_general():
+            self._sheds_until = now + CALM_S
+        return used >= (2 * SHORT if now < self._sheds_until else 1)
+
+    def _is_general(self) -> bool:
+        """Count a call that cannot begin in time. A lone one proves no overload."""
+        self._expired += 1
+        return self._expired > FEW

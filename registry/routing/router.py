@@ -160,16 +160,21 @@ class SingletonRef(Ref[S_co]):
         kernel, proxy, name = self._kernel, self._proxy, getattr(method, "__name__", None)
         if type(name) is not str:
             name = method_name(method)
+        timeout_s = self._timeout_s
+        watched = kernel.overload.watching and not hasattr(method, "_quorate_never_refused")
+        if watched:
+            timeout_s = await kernel.overload.hold((self.name, self.key), timeout_s, self)
+            proxy = self._proxy
         owner, passage = proxy.route.direct_to, None
         # A wait for an owner is no overload.
-        if kernel.overload.watching and owner is not None and not hasattr(method, "_quorate_never_refused"):
-            callee, way = (proxy, owner.fence, self.key), (owner.host.node, proxy.kind, name)
+        if watched and owner is not None:
+            callee, way = (self.name, self.key), (owner.host.node, proxy.kind, name)
             passage = await kernel.overload.admit(callee, way, self._timeout_s, self)
         if owner is not None and kernel.tracer is None and not proxy.router.transport.acting:
             directly = proxy.call_here if owner.host.node == kernel.name else proxy.call_there
             answer = directly(owner, self.key, name, args, kwargs)
             if type(answer) is PendingCall:
-                return await kernel.deadlines.wait_for(answer, self._timeout_s, None, passage)
+                return await kernel.deadlines.wait_for(answer, timeout_s, None, passage)
             if answer is not NOT_INLINE:
                 scheduler = kernel.scheduler
                 if scheduler.inline_limit - scheduler.inline_budget > UNBROKEN_CALLS:
@@ -178,9 +183,9 @@ class SingletonRef(Ref[S_co]):
                 return answer
         content = (ENTITY, (self.key, name, args, kwargs), {}) if self.key else (name, args, kwargs)
         if kernel.tracer is None:
-            return await kernel.ask(self.pid, *content, self._timeout_s, None, passage)
+            return await kernel.ask(self.pid, *content, timeout_s, None, passage)
         with kernel.tracer.call(name, self) as trace:  # it has a span wherever the owner is
-            return await kernel.ask(self.pid, *content, self._timeout_s, trace, passage)
+            return await kernel.ask(self.pid, *content, timeout_s, trace, passage)
 
     def _attempt(
         self, method: object, args: tuple[Any, ...], kwargs: dict[str, Any], left_s: float | None, again: bool

@@ -24,6 +24,10 @@ class Desk(quorate.GenServer):
     async def rework(self, number):
         await self.work(number)
 
+    async def hurry(self, number):
+        self.seen = (*self.seen, number)
+        await asyncio.sleep(0.005)
+
     def read(self):
         return self.seen
 
@@ -103,6 +107,36 @@ def test_late_replies_show_an_overload_and_then_nothing_is_kept(kind):
         assert ends[-150:].count(None) >= 4 * CAPACITY
         assert not kernel.overload.watching
         assert not kernel.remote.calls
+
+    in_cluster(scenario)
+
+
+@pytest.mark.long
+def test_held_calls_keep_their_order_and_finish_if_there_is_time():
+    async def scenario(sim):
+        ref = await placed(sim, "entity", "n2")
+
+        ends = await sim.start("n1", offer(lambda n: ref.call(Desk.hurry, n), (60, 1.7)))
+
+        assert set(ends) == {None}
+        assert list(await sim.start("n1", ref.call(Desk.read))) == list(range(len(ends)))
+
+    in_cluster(scenario)
+
+
+@pytest.mark.long
+def test_a_steep_burst_waits_on_its_own_node_so_no_late_work_remains():
+    async def scenario(sim):
+        ref = await placed(sim, "entity", "n2")
+
+        ends = await sim.start("n1", offer(lambda n: ref.call(Desk.hurry, n), (120, 4), (1, 4)))
+        await sim.run_for(5)
+
+        served = [number for number, end in enumerate(ends) if end is None]
+        assert list(await sim.start("n1", ref.call(Desk.read))) == served
+        assert len(served) > 800
+        assert ends[-20:] == [None] * 20
+        assert not sim.node("n1").kernel.overload.watching
 
     in_cluster(scenario)
 

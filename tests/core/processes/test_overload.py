@@ -1,5 +1,6 @@
 """The policy for overload, against models of callees. Each model gets a call's time and key, and returns the time of its reply."""
 
+import asyncio
 import heapq
 import itertools
 import random
@@ -62,6 +63,9 @@ class World:
         return self
 
     def run(self):
+        return asyncio.run(self._run())
+
+    async def _run(self):
         while self.events:
             self.now, _, act, args = heapq.heappop(self.events)
             act(*args)
