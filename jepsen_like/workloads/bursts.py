@@ -1,0 +1,101 @@
+"""Bursts: during a simulated run, a node offers an entity three times the calls that it can serve, without waiting for replies.
+
+What must hold: a refused call has no effect, an acknowledged one has exactly one, and the entity answers after the heal.
+"""
+
+import asyncio
+from contextlib import suppress
+from itertools import count
+
+from quorate.core import CallRefused, QuorateError, sleep
+from quorate.jepsen_like.history import History
+from quorate.jepsen_like.losses import lost_ends
+from quorate.jepsen_like.simulation import NodeDied, NodeIsDown, Simulation
+from quorate.jepsen_like.verdict import Verdict, judge
+from quorate.node import Node
+from quorate.registry import Durable
+
+WORK_S, TIMES = 0.15, 3
+BURST_S, PAUSE_S = 7.0, 12.0  # the longest pause before a burst
+TIMEOUTS_S = (1.0, 3.0, 5.0)
+READS, READ_S = 10, 10.0
+
+
+class Bottleneck(Durable, name="bottleneck"):
+    """Counts how often each call has had its effect."""
+
+    async def enter(self, id_: int) -> None:
+        await sleep(self.node.runtime.clock, WORK_S)
+        self.state["times"][id_] = self.state["times"].get(id_, 0) + 1
+
+    def read(self) -> dict[int, int]:
+        return dict(self.state["times"])
+
+
+class Bursts:
+    """The bursts of one run, whose nodes export `Bottleneck`."""
+
+    def __init__(self, sim: Simulation) -> None:
+        self._sim = sim
+        self._stream = sim.tape.stream("bursts")
+        self._ids = count(1)
+        self._served: list[int] = []
+        self._refused: list[int] = []
+        self._times: dict[int, int] | None = None
+
+    async def run(self, time_s: float) -> None:
+        sim, stream = self._sim, self._stream
+        until = sim.now + time_s - BURST_S
+        while sim.now + (pause_s := stream.uniform(0.0, PAUSE_S)) < until:
+            await sim.run_for(pause_s)
+            if sim.ready(name := stream.choice(sim.names)):
+                with suppress(NodeIsDown, NodeDied):
+                    await sim.start(name, self._burst(sim.node(name), stream.choice(TIMEOUTS_S)))
+
+    async def finish(self) -> None:
+        """Read the effects, after the heal."""
+        sim = self._sim
+        for _ in range(READS if self._served or self._refused else 0):
+            name = next(filter(sim.ready, sim.names))
+            with suppress(QuorateError):
+                self._times = await sim.start(name, self._read(sim.node(name)))
+                return
+            await sim.run_for(1.0)
+
+    def verdicts(self, history: History) -> list[Verdict]:
+        served, refused, times = self._served, self._refused, self._times
+        if not served and not refused:
+            return []
+        if times is None:
+            problems = ["the overloaded entity was not read after the heal"]
+        else:
+            kept = () if lost_ends(history) else served
+            problems = [
+                *(f"the call {id_} was refused, but has an effect" for id_ in refused if id_ in times),
+                *(f"the call {id_} was acknowledged, but has no effect" for id_ in kept if id_ not in times),
+                *(f"the call {id_} has {number} effects" for id_, number in times.items() if number > 1),
+            ]
+        summary = f"{len(served):,} calls were served, and {len(refused):,} refused"
+        return [judge("bursts", problems, len(served) + len(refused), summary)]
+
+    async def _burst(self, node: Node, timeout_s: float) -> None:
+        async with asyncio.TaskGroup() as calls:
+            for _ in range(round(BURST_S * TIMES / WORK_S)):
+                calls.create_task(self._call(node, timeout_s, next(self._ids)))
+                await sleep(node.runtime.clock, WORK_S / TIMES)
+
+    async def _call(self, node: Node, timeout_s: float, id_: int) -> None:
+        try:
+            ref = node.entity(Bottleneck, 0).within(timeout_s)
+        except RuntimeError:  # the node is stopping
+            return
+        try:
+            await (ref.once(id_) if id_ % 2 else ref).call(Bottleneck.enter, id_)
+        except QuorateError as error:
+            if isinstance(error, CallRefused):
+                self._refused.append(id_)
+        else:
+            self._served.append(id_)
+
+    async def _read(self, node: Node) -> dict[int, int]:
+        return await node.entity(Bottleneck, 0).within(READ_S).call(Bottleneck.read)
