@@ -29,8 +29,13 @@ class HintedClasses:
             return await self._database.fence(OWNER + kind.encode()) is not None
 
     async def add(self, kind: str) -> None:
+        if self._is_added(kind):  # a queue at the lock would pass only one partition in each turn of the loop
+            return
         async with self._lock:
-            setting = self._store.peek(SETTING).value
-            if kind not in self._added or self._added[kind] != setting:
+            if not self._is_added(kind):
+                setting = self._store.peek(SETTING).value
                 await self._database.save(OWNER + kind.encode(), b"", RECORD, {})
                 self._added[kind] = setting
+
+    def _is_added(self, kind: str) -> bool:
+        return kind in self._added and self._added[kind] == self._store.peek(SETTING).value
