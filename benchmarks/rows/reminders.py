@@ -10,7 +10,7 @@ from typing import ClassVar
 import quorate
 from benchmarks.harness import Figure, Round, Row, Target
 from benchmarks.peers import postgres
-from benchmarks.site import Site, Worker
+from benchmarks.site import TINY, Site, Worker
 from benchmarks.worker import LIMIT_S, Host, for_each, resident_bytes
 
 from . import writes
@@ -18,14 +18,13 @@ from . import writes
 REMINDERS = 100_000
 CLIENTS = 64  # of each worker, which set them
 CALLS_PER_S = 50  # of each worker
-IDLE_S = 1.0
+IDLE_S = 10.0  # with less, partitions would be started later before their work than by default
 TRIAL_S = 500.0  # for which they are set first, to learn how long that takes
 MARGIN = 1.2  # on that time
 LOOK_S = 0.2
 
 
 class Alarm(quorate.Durable, name="alarm"):
-    idle_after_s = IDLE_S
     rung: ClassVar[set[object]] = set()
 
     async def arm(self, at: float) -> None:
@@ -34,6 +33,10 @@ class Alarm(quorate.Durable, name="alarm"):
     def ring(self) -> None:
         self.state["rung"] = True
         self.rung.add(self.name)
+
+
+async def set_idle_time(host: Host, idle_s: float) -> None:
+    Alarm.idle_after_s = idle_s
 
 
 async def arm(host: Host, first: int, end: int, step: int, at: float) -> None:
@@ -84,7 +87,7 @@ async def forget_rung(host: Host) -> None:
     Alarm.rung.clear()
 
 
-async def _set_all(nodes: list[Worker], count: int) -> float:
+async def _set_all(nodes: list[Worker], count: int, idle_s: float) -> float:
     """Returns the time of the reminders, at which their entities have stopped."""
 
     async def set_for(at: float) -> float:
@@ -94,14 +97,14 @@ async def _set_all(nodes: list[Worker], count: int) -> float:
 
     took_s = await set_for(time.time() + TRIAL_S)
     while True:
-        at = time.time() + MARGIN * took_s + 3 * IDLE_S
+        at = time.time() + MARGIN * took_s + 2 * idle_s
         took_s = await set_for(at)
-        if time.time() < at - 2 * IDLE_S:
+        if time.time() < at - 2 * idle_s:
             return at
 
 
-async def _burst(nodes: list[Worker], count: int) -> list[float]:
-    at = await _set_all(nodes, count)
+async def _burst(nodes: list[Worker], count: int, idle_s: float) -> list[float]:
+    at = await _set_all(nodes, count, idle_s)
     for node in nodes:
         await node.run(forget_rung)
     await asyncio.sleep(at - time.time())
@@ -120,7 +123,10 @@ async def _burst(nodes: list[Worker], count: int) -> list[float]:
 
 async def _due_together(site: Site) -> Round:
     nodes = await writes.without_voters(site, postgres.start, [writes.Account, Alarm])
-    return partial(_burst, nodes, site.size.of(REMINDERS))
+    idle_s = LOOK_S if site.size is TINY else IDLE_S
+    for node in nodes:
+        await node.run(set_idle_time, idle_s)
+    return partial(_burst, nodes, site.size.of(REMINDERS), idle_s)
 
 
 def rows() -> list[Row]:
