@@ -228,6 +228,8 @@ class Tenancy:
                 return refusal
             with suppress(StaleFence):  # another cluster was faster
                 return await self._refusal_of_copy(await self._follow(last))
+        if (now := await self.database.fence(TENANT)) is not None and now.ownership == own:
+            return await self._refusal_of_copy(now)  # another node of this cluster was faster
         return self._refusal()
 
     async def _refusal_of_empty(self) -> str:

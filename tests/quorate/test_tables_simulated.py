@@ -8,7 +8,10 @@ from quorate import DoesNotStart, Name, Singleton
 from quorate.consensus import Delete
 from quorate.jepsen_like import Simulation, simulate
 from quorate.jepsen_like.simulation.database import WHERE, DatabaseServer
+from quorate.jepsen_like.simulation.state_tables import SimStates
+from quorate.registry.states.port import Fence
 from quorate.registry.states.records import SETTING
+from quorate.registry.states.tenancy import ID_BYTES, LASTING, TENANT
 
 from .test_admission import Account, post, start
 
@@ -44,6 +47,22 @@ def test_workers_that_start_together_use_the_tables():
         assert not await sim.node("n1").store.range(b"sp/")
 
     play(scene)
+
+
+def test_the_first_claim_of_another_worker_is_not_that_of_another_cluster(monkeypatch, caplog):
+    async def scene(sim):
+        node, fences = await start(sim, "n1"), SimStates.fences
+        tenant = Fence(0, int.from_bytes(node.store.cluster_id[:ID_BYTES], "big"), LASTING)
+
+        async def overtaken(states):
+            sim.database.tables.fences.update({TENANT: tenant, b"sother": Fence(0, 1, 1)})
+            return await fences(states)
+
+        monkeypatch.setattr(SimStates, "fences", overtaken)
+        assert await post(node, 1) == {1}
+
+    play(scene, start=False)
+    assert "another cluster" not in caplog.text
 
 
 def test_a_cluster_at_rest_does_not_use_the_tables():
