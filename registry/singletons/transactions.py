@@ -107,7 +107,7 @@ class Transactions:
             then: list[Op] = [histories.put(name, tenure.still_missing(), fence, None), Delete(OWNERS + name)]
             if not tenure.awaits_state():
                 then.append(histories.put_checkpoint(name, fence, data))
-            else_ = [Get(OWNERS + name), Get(HISTORIES + name)]
+            else_: list[Op] = [Get(OWNERS + name), Get(HISTORIES + name)]
             result = await self._txn(name, [unchanged(OWNERS + name, fence)], then, else_)
         if result.succeeded:
             return True, None, result.revision
