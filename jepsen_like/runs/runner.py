@@ -19,6 +19,7 @@ from quorate.jepsen_like.record import RunRecord
 from quorate.jepsen_like.simulation import SimEvent, Simulation, Stream
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.jepsen_like.workloads import WITNESS_S, RunContext, SimContext, carry_out, find_workload
+from quorate.jepsen_like.workloads.bursts import Bottleneck, Bursts
 from quorate.presets import Preset, times_of
 
 from .checking import Checked, check_run, told
@@ -57,6 +58,9 @@ class _WorkloadBody(Body):
         if workload.request_s is not None:
             self.timing = replace(times_of(Preset(spec.preset)).timing, request_s=workload.request_s)
         self.exports, self.goals = workload.exports, declared(type(workload), *workload.exports)
+        if workload.has_bursts:
+            self.exports = (*self.exports, Bottleneck)
+        self._bursts: Bursts | None = None
         self._context: RunContext | None = None
         self._majority: MajorityProbe | None = None
         self._moves: StateMoves | None = None
@@ -79,6 +83,10 @@ class _WorkloadBody(Body):
         if workload.moves_states:
             self._moves = StateMoves(sim)
             moving = asyncio.create_task(self._moves.run(spec.time_s), name="state moves")
+        bursting = None
+        if workload.has_bursts:
+            self._bursts = Bursts(sim)
+            bursting = asyncio.create_task(self._bursts.run(spec.time_s), name="bursts")
         await sim.run_for(spec.time_s)
         if probing.done():  # it ends only with an error
             await probing
@@ -91,6 +99,9 @@ class _WorkloadBody(Body):
         if self._moves is not None and moving is not None:
             await _within(sim, LATE_S, moving)
             await self._moves.finish()
+        if self._bursts is not None and bursting is not None:
+            await _within(sim, LATE_S, bursting)
+            await self._bursts.finish()
 
     def _happened(self, context: RunContext, event: SimEvent) -> None:
         if event.kind == "ready":
@@ -113,6 +124,8 @@ class _WorkloadBody(Body):
                 verdicts.append(alone)
             if self._moves is not None:
                 verdicts += self._moves.verdicts()
+            if self._bursts is not None and run.error is None:
+                verdicts += self._bursts.verdicts(run.history)
             if self.spec.plan:
                 verdicts.append(check_evidence(run.history, run.faults, ok_in_faults_min=SERVED_MIN))
         return verdicts, windows

@@ -26,6 +26,7 @@ from quorate.node import Node
 from quorate.registry import Name, SingletonError, factory
 
 from .base import CLIENTS_PER_NODE, PlannedOp, Workload, draw_request_s, no_surprises, on_all, planned, probe
+from .bursts import Bottleneck
 from .context import Outcome, RunContext
 from .stores import Database, FullDatabase, restart_with
 from .wallet_moments import CLOSING, CREDITED, DEBITED, RUSHED
@@ -54,6 +55,7 @@ class BankWorkload(Workload):
 
     name = "bank"
     doc = "transfers between typed wallets by after_save, with refusals, retirements and deploys"
+    has_bursts = True
     moments = (DEBITED, CREDITED, CREDITED, CLOSING, RUSHED)
     moves_states = True
 
@@ -115,7 +117,7 @@ class BankWorkload(Workload):
 
     def _prepare_start(self, context: RunContext, node: str) -> None:
         self._starts[node] += 1
-        context.sim.configure(node, exports=self.exports_at(context, node, self._starts[node]))
+        context.sim.configure(node, exports=(*self.exports_at(context, node, self._starts[node]), Bottleneck))
 
     def _kind(self, node: Node) -> "type[Wallet[Any]]":
         return next(kind for kind in node.exports.servers().values() if issubclass(kind, self._app.Wallet))

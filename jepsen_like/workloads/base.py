@@ -79,6 +79,8 @@ class Workload(ABC):
     """`Timing.request_s` of simulated nodes, if not that of the preset. See `draw_request_s`."""
     moves_states: ClassVar[bool] = False
     """Whether simulated runs may move the states to another state store meanwhile."""
+    has_bursts: ClassVar[bool] = False
+    """Whether simulated runs may overload an entity meanwhile. A workload that changes a node's exports keeps `Bottleneck` among them."""
     simulated_only: ClassVar[bool] = False
     real_only: ClassVar[bool] = False
     needs_node: ClassVar[bool] = True

@@ -98,6 +98,7 @@ class DurableWorkload(SingletonsWorkload):
     name = "durable"
     doc = "as singletons and entities, but with stored states and reminders"
     moves_states = True
+    has_bursts = True
     ledger: ClassVar[type[Ledger]] = DurableLedger
     keys: ClassVar[tuple[str, ...]] = ("ledger/0", *KEYS[:3], SLEEPER)
     others: ClassVar[Mapping[str, type[Ledger]]] = {"ledger/1": LedgerThatRuns, "ledger/3": LedgerWithAJob}

@@ -42,6 +42,7 @@ class EntitiesWorkload(SingletonsWorkload):
     name = "entities"
     doc = "as singletons, but with entities, which start with a message and stop when they are idle"
     moves_states = True
+    has_bursts = True
     ledger: ClassVar[type[Ledger]] = EntityLedger
     keys: ClassVar[tuple[str, ...]] = (*KEYS, SLEEPER)
     others: ClassVar[Mapping[str, type[Ledger]]] = {

@@ -59,6 +59,7 @@ class KeyedWorkload(SingletonsWorkload):
     name = "keyed"
     doc = "calls with a key to Durable objects; each key has one effect and one reply"
     moves_states = True
+    has_bursts = True
     excuses_losses = False
     ledger: ClassVar[type[Ledger]] = KeyedLedger
     keys: ClassVar[tuple[str, ...]] = ("ledger/0", *KEYS[:3], SLEEPER)

@@ -134,7 +134,7 @@ class StoresWorkload(KeyedWorkload):
 
     name = "stores"
     doc = "as keyed, but with the states on the voters, or in a user's database that has faults"
-    moves_states = False
+    moves_states = has_bursts = False
     simulated_only = True
     others: ClassVar[Mapping[str, type[Ledger]]] = {**KeyedWorkload.others, FORGETFUL: KeyedLedger}
     singletons: ClassVar[tuple[str, ...]] = (*KeyedWorkload.singletons, FORGETFUL)
