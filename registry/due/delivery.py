@@ -188,7 +188,7 @@ class Deliveries:
 
     def stop(self) -> None:
         self._stopped = True
-        self._timetable.clear()
+        self._timetable.close()
 
     def is_current(self, reminder: Reminder) -> bool:
         return reminder in self._places

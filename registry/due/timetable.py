@@ -81,6 +81,11 @@ class Timetable(Generic[T]):
         self._disarm()
         self._heap, self._items, self._numbers, self._under_way = [], {}, {}, {}
 
+    def close(self) -> None:
+        """`clear` for good. `begin` refers to its holder, which must not have to wait for the garbage collector."""
+        self.clear()
+        self._begin = self._budget.release
+
     # For the budget
 
     def take(self, most: int) -> list[T]:
