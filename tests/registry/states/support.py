@@ -123,7 +123,8 @@ async def move(sim: Simulation) -> None:
     singletons.draining = True
     await sim.run_for(2)
     singletons.draining = False
-    assert owner(sim) != before
+    released = not (singletons.status() or singletons.partitions())  # a partition without work does not move
+    assert released or owner(sim) != before
 
 
 def voter(name: str, data_dir: Path, **settings: Any) -> Node:

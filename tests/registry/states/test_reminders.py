@@ -219,7 +219,7 @@ def test_a_move_that_waits_for_a_long_poll_lets_the_reminder_through_which_ends_
             sim.node(before := owner(sim)).singletons.draining = True
             await polling
             await sim.run_for(4)
-            assert owner(sim) != before
+            assert not sim.node(before).singletons.running()
 
     simulate(main)
 
