@@ -96,12 +96,12 @@ def _renamed(machine: StoreMachine, name: str, where: str, fences: Mapping[bytes
 def _records_of(owner: bytes, fence: Fence, states: Mapping[bytes, Mapping[bytes, bytes]]) -> list[Put]:
     head = PARTS + sized(owner)
     ops: list[Op] = [Put(head, fence.text().encode())]
-    for key, parts in ({b"": {}} | dict(states)).items():
+    for key in states or [b""]:  # the name of the owner has to fit too
         state = head + sized(key)
         if len(state) >= KEY_LIMIT_BYTES:
             raise _does_not_fit(owner, key, "its name is too long")
         try:
-            ops += _buckets_of(state, parts)
+            ops += _buckets_of(state, states.get(key, {}))
         except TooLarge:
             raise _does_not_fit(owner, key, "it is too large") from None
     return [op for op in ops if isinstance(op, Put)]
