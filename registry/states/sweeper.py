@@ -22,10 +22,12 @@ from quorate.registry.records.keys import IN_USE, MEMBERS, OWNERS, STORED, WANTS
 
 from . import buckets
 from .checked import FENCES_AT_ONCE
-from .layout import Phase
+from .homes import States
+from .layout import TABLES, Location, Phase
 from .owned import ATTEMPT_S, Stores
 from .port import Fence
-from .records import LAYOUT, MOVED_OUT, Stored
+from .records import LAYOUT, MOVED_OUT, SETTING, Stored
+from .tables import names_tables
 
 log = logging.getLogger("quorate.registry")
 
@@ -35,7 +37,7 @@ AT_ONCE = 100  # names in one round
 
 
 class Hidden(NamedTuple):
-    """What a node's state store lacks: `states` in the coordination store, and `owners` whose states only another store can count."""
+    """What a node's state store lacks: `states` in the coordination store or its tables, and `owners` whose states only another store can count."""
 
     states: int
     owners: int
@@ -82,14 +84,20 @@ class Sweeper:
                 if stored.store and self._store.peek(IN_USE + name).value is not None:
                     kept_in[name] = stored
 
+        inside: States = stores.reminders
+        if names_tables(self._store.peek(SETTING).value):
+            inside = stores.homes.at(Location(TABLES)).states
+
         async def count(name: bytes) -> Hidden:
             states = stores.homes.of(kept_in[name]).states
             known = (last := await states.fence(name)) is not None and last.ownership != MOVED_OUT
-            if kept_in[name].store != stores.reminders.name or states is stores.reminders:
+            if kept_in[name].store != inside.name or states is inside:
                 return Hidden(0, not known)
-            keys = {key async for page in stores.reminders.key_pages(name) for key in page}
+            keys = {key async for page in inside.key_pages(name) for key in page}
             if is_partition(name):
                 keys = {key for key in keys if key and key[0]}  # the others have hints
+            elif await inside.load(name, b""):  # not every store lists that key
+                keys = {b""}
             return Hidden(sum([not (known and await states.load(name, key)) for key in sorted(keys)]), 0)
 
         found: list[Hidden] = []
