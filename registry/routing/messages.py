@@ -225,6 +225,20 @@ class BulkReceived:
     number: int
 
 
+@dataclass(frozen=True, slots=True)
+class Probe:
+    """`host` asks for a `ProbeReply` (see `probes.py`). If it `leaves`, it takes no further messages."""
+
+    host: Pid
+    number: int
+    leaves: bool
+
+
+@dataclass(frozen=True, slots=True)
+class ProbeReply:
+    number: int
+
+
 NAMES_ON_THE_WIRE: dict[type, str] = {
     StateTransfer: "Prepare",
     StateReceived: "Prepared",
@@ -240,6 +254,8 @@ NAMES_ON_THE_WIRE: dict[type, str] = {
     Flush: "Flush",
     Flushed: "Flushed",
     Lost: "Lost",
+    Probe: "Probe",
+    ProbeReply: "ProbeReply",
 }
 """Nodes of other versions know these names, and those of the fields. Neither may change."""
 

@@ -35,6 +35,7 @@ from .route_machine import RoutedMessage
 log = logging.getLogger("quorate.registry")
 
 LINK_S = 5.0  # for a caller's node to make the link for which its replies wait
+AVOID_S = 60.0  # by then, a host that leaves has gone
 REPLIES = (CallAnswer, Bounce, Flushed, Lost)  # what hosts send to routers
 
 Message = SingletonMessage | DirectCall | DirectAnswer
@@ -69,6 +70,7 @@ class SingletonTransport:
         self.handlers: dict[type, Callable[[Any], object]] = {}
         """By type: what handles the messages of the direct way, outside `submit`."""
         self._watched: dict[Pid, MonitorRef] = {}
+        self._avoided: set[Pid] = set()
         # By node: messages that wait for space in the link's send queue. They may be large states of thousands of
         # singletons. The link itself would be closed if it had to keep so much.
         self._waiting: dict[str, deque[tuple[Pid, Message]]] = {}
@@ -103,8 +105,17 @@ class SingletonTransport:
         return host == self.pid or self._node.lowlevel.reaches(host.node, host.creation)
 
     def linked(self, host: Pid) -> bool:
-        """Whether there is a link to this host's node now."""
-        return host == self.pid or self._node.is_linked(host.node)
+        """Whether there is a link to this host's node now, and the host does not leave."""
+        return host == self.pid or (self._node.is_linked(host.node) and host not in self._avoided)
+
+    def avoid(self, host: Pid) -> None:
+        """This host leaves. From now on, the router's messages to it are returned without being sent."""
+        self._avoided.add(host)
+        self._node.runtime.clock.call_later(AVOID_S, self._avoided.discard, host)
+
+    def peers(self) -> list[Pid]:
+        """The hosts to which this one has sent anything over the present links."""
+        return list(self._watched)
 
     def never_links(self, node: str) -> bool:
         """Whether that is another node, and one of the two opens no port."""
@@ -161,6 +172,8 @@ class SingletonTransport:
 
         The sender is this transport, whichever process has caused the message, so that all messages keep their order.
         """
+        if self._avoided and to in self._avoided and self._returns(message):
+            return
         queue = self._waiting.get(to.node)
         if queue is not None:
             self._kernel.codec.encode_attached([message], [])  # raise `EncodeError` now, not later
@@ -171,6 +184,14 @@ class SingletonTransport:
         except Busy:
             self._waiting[to.node] = queue = deque([(to, message)])
             self.task(self._empty(to.node, queue))
+
+    def _returns(self, message: Message) -> bool:
+        match message.as_usual() if isinstance(message, DirectCall) else message:
+            case SingletonMessage(name=name, item=Envelope(router=self.pid) as envelope):
+                self.submit(self._reader.message_arrived, name, Bounce(envelope))
+                return True
+            case _:
+                return False
 
     def watch(self, host: Pid) -> None:
         """Have `host_down` called when this host becomes unreachable."""

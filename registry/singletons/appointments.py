@@ -5,6 +5,7 @@ the host its ownership. After a failover, the last two also have thousands of ot
 
 The transaction has the guards of all three, so it does only what they could have done. The host learns of its ownership from the
 store, as after a move. Whatever is unusual is left to the three: a pin, a failed start, a renamed class, a host of an earlier release.
+So is a host that does not reply to a probe. It may have died, and a call that was sent there would fail instead of waiting.
 """
 
 from collections.abc import Awaitable, Callable
@@ -31,6 +32,7 @@ from quorate.registry.records.singleton_records import (
     encode_spec,
 )
 from quorate.registry.records.txn_groups import TxnGroups
+from quorate.registry.routing.probes import Probes
 from quorate.registry.shards.lease import revision_of
 from quorate.registry.shards.site import Site
 
@@ -43,10 +45,15 @@ class Appointments:
     """Those of one node. `add_want` is `Wants.add_partition`."""
 
     def __init__(
-        self, site: Site, transactions: Transactions, add_want: Callable[[bytes], Awaitable[bytes]]
+        self,
+        site: Site,
+        transactions: Transactions,
+        probes: Probes,
+        add_want: Callable[[bytes], Awaitable[bytes]],
     ) -> None:
         self._site = site
         self._transactions = transactions
+        self._probes = probes
         self._add_want = add_want
         self._groups = TxnGroups(site.store, site.clock, site.task)  # those of the site may have a long queue
         self._chooser = Chooser(site.directory)
@@ -56,8 +63,10 @@ class Appointments:
         """`Wants.add_partition`, for a partition that is needed now."""
         with suppress(StoreError, DecodeError):
             for _ in range(0 if holds_singletons(name) else ATTEMPTS):
-                if await self._appoint(name):
+                if appointed := await self._appoint(name):
                     return name
+                if appointed is None:
+                    break
         return await self._add_want(name)
 
     def expect(self, fence: int) -> None:
@@ -75,8 +84,8 @@ class Appointments:
                 await store.get(OWNERS)
         self._expected = 0
 
-    async def _appoint(self, name: bytes) -> bool:
-        """Returns whether it has given the partition an owner."""
+    async def _appoint(self, name: bytes) -> bool | None:
+        """Returns whether the transaction has given the partition an owner, or None if there was none."""
         site, part = self._site, partition_named(name)
         want, place, owner, failure = (
             site.store.peek(records + name).value for records in (WANTS, ASSIGNMENTS, OWNERS, FAILURES)
@@ -87,14 +96,14 @@ class Appointments:
             or not site.directory.current
             or (want and decode_spec(site.codec, want).is_placed)
         ):
-            return False
+            return None
         assigned = None if place is None else decode_assignment(site.codec, place)
         with self._chooser.node_for(name, assigned) as node:
             if node is None or (record := site.store.peek(member_key(node)).value) is None:
-                return False
+                return None
             member = decode_member(site.codec, record)
-            if not (member.library and member.takes(part.kind)):
-                return False
+            if not (member.library and member.takes(part.kind) and await self._probes.is_alive(member.host)):
+                return None
             guards, then = self._transactions.acquisition(
                 name, member.host, member.session, revision_of(place)
             )

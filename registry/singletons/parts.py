@@ -31,6 +31,8 @@ from quorate.registry.records.renames import Renames
 from quorate.registry.records.singleton_records import OwnerRecord
 from quorate.registry.routing.delivery_machine import Envelope
 from quorate.registry.routing.local_arguments import LocalArguments
+from quorate.registry.routing.messages import Probe, ProbeReply
+from quorate.registry.routing.probes import Probes
 from quorate.registry.routing.router import Router
 from quorate.registry.routing.transport import REPLIES, SingletonTransport
 from quorate.registry.shards.site import HostConfig, Site
@@ -84,7 +86,10 @@ class Parts:
             Parking(disk),
             self.wants.add_partition,
         )
-        self._appointments = Appointments(self.host.site, self.host.transactions, self.wants.add_partition)
+        self._probes = Probes(self._clock, transport)
+        self._appointments = Appointments(
+            self.host.site, self.host.transactions, self._probes, self.wants.add_partition
+        )
         self.router = Router(
             node,
             directory,
@@ -161,12 +166,16 @@ class Parts:
             return
         if name not in self.host.shards and type(item) is Envelope:
             self._appointments.expect(item.fence)
+        elif type(item) is Probe or type(item) is ProbeReply:
+            self._probes.arrived(item)
+            return
         try:
             self.host.message_arrived(name, item)
         except DecodeError as error:
             log.warning("dropped an invalid message for a singleton: %s", error)
 
     def host_down(self, host: Pid) -> None:
+        self._probes.host_down(host)
         self.host.host_down(host)
         self.router.lost_links.add(host)
 

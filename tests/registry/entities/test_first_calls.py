@@ -144,6 +144,17 @@ def test_callers_on_all_nodes_agree_on_one_owner():
     simulate(main)
 
 
+@pytest.mark.parametrize("fault", ["crash", "pause"])
+def test_first_calls_wait_for_an_owner_if_a_node_has_just_gone(fault):
+    async def main():
+        async with cluster(2) as sim:
+            await add(sim, apart(4), InMemory)  # the nodes have a link
+            getattr(sim, fault)("n2")
+            assert await add(sim, apart(6)) == [1] * 6
+
+    simulate(main)
+
+
 def test_a_node_that_is_appointed_while_it_closes_handles_no_message():
     async def main():
         async with cluster(2) as sim:

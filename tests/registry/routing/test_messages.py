@@ -41,6 +41,8 @@ def envelope(content: object, *, call: bool) -> Envelope:
         m.ParkedStateRequest(ROUTER, 5),
         m.ParkedStateOffer(ROUTER, "a", 5, b"state", 1, None, b"", (1, 2), None),
         m.NoParkedState(5),
+        m.Probe(ROUTER, 1, True),
+        m.ProbeReply(1),
         m.ParkedStateRefused(5, "why"),
     ],
     ids=lambda item: type(item).__name__,
