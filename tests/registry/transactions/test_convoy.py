@@ -81,6 +81,18 @@ async def test_queued_calls_share_a_commit(bench, kind, keyed):
 
 @both
 @on_bench()
+async def test_a_backlog_that_has_waited_long_shares_a_larger_commit(bench, kind):
+    bench.database.down = True
+    calls = await queued(bench, *[add] * 300)
+    await asyncio.sleep(0.5)
+    bench.database.down = False
+    assert await outcomes(calls) == list(range(1, 301))
+    assert await bench.stored() == {"cents": 300}
+    assert len(bench.database.written) == 2
+
+
+@both
+@on_bench()
 async def test_deliveries_of_outboxes_share_a_commit(bench, kind):
     opened, credit = asyncio.Event(), numbered(add)
     busy = bench.do(lambda _: opened.wait())
