@@ -4,6 +4,7 @@ What must hold: a refused call has no effect, an acknowledged one has exactly on
 """
 
 import asyncio
+import math
 from contextlib import suppress
 from itertools import count
 
@@ -18,6 +19,7 @@ from quorate.registry import Durable
 WORK_S, TIMES = 0.15, 3
 BURST_S, PAUSE_S = 7.0, 12.0  # the longest pause before a burst
 TIMEOUTS_S = (1.0, 3.0, 5.0)
+ENOUGH = 4  # refusals, which end a burst after the heal
 READS, READ_S = 10, 10.0
 
 
@@ -38,6 +40,7 @@ class Bursts:
     def __init__(self, sim: Simulation) -> None:
         self._sim = sim
         self._stream = sim.tape.stream("bursts")
+        self._planned = False
         self._ids = count(1)
         self._served: list[int] = []
         self._refused: list[int] = []
@@ -47,14 +50,18 @@ class Bursts:
         sim, stream = self._sim, self._stream
         until = sim.now + time_s - BURST_S
         while sim.now + (pause_s := stream.uniform(0.0, PAUSE_S)) < until:
+            self._planned = True
             await sim.run_for(pause_s)
             if sim.ready(name := stream.choice(sim.names)):
                 with suppress(NodeIsDown, NodeDied):
                     await sim.start(name, self._burst(sim.node(name), stream.choice(TIMEOUTS_S)))
 
     async def finish(self) -> None:
-        """Read the effects, after the heal."""
+        """Read the effects, after the heal. If faults have kept the bursts from any refusal, a short one comes first."""
         sim = self._sim
+        if self._planned and not self._refused and (ready := next(filter(sim.ready, sim.names), None)):
+            with suppress(NodeIsDown, NodeDied):
+                await sim.start(ready, self._burst(sim.node(ready), min(TIMEOUTS_S), ENOUGH))
         for _ in range(READS if self._served or self._refused else 0):
             name = next(filter(sim.ready, sim.names))
             with suppress(QuorateError):
@@ -78,9 +85,11 @@ class Bursts:
         summary = f"{len(served):,} calls were served, and {len(refused):,} refused"
         return [judge("bursts", problems, len(served) + len(refused), summary)]
 
-    async def _burst(self, node: Node, timeout_s: float) -> None:
+    async def _burst(self, node: Node, timeout_s: float, enough: float = math.inf) -> None:
         async with asyncio.TaskGroup() as calls:
             for _ in range(round(BURST_S * TIMES / WORK_S)):
+                if len(self._refused) >= enough:
+                    break
                 calls.create_task(self._call(node, timeout_s, next(self._ids)))
                 await sleep(node.runtime.clock, WORK_S / TIMES)
 

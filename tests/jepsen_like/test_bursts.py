@@ -11,16 +11,22 @@ from quorate.jepsen_like.workloads.bursts import BURST_S, PAUSE_S, Bottleneck, B
 pytestmark = pytest.mark.long
 
 
-async def verdicts():
+async def verdicts(down=False):
     async with Simulation(seed=1, nodes=1, store="sql", exports=[Bottleneck]) as sim:
         bursts = Bursts(sim)
+        if down:
+            sim.kill("n1")
         await bursts.run(BURST_S + PAUSE_S)
+        if down:
+            sim.restart("n1")
+            await sim.run_for(10)
         await bursts.finish()
         return bursts.verdicts(History())
 
 
-def test_a_burst_is_partly_refused():
-    (verdict,) = simulate(verdicts)
+@pytest.mark.parametrize("down", [False, True])
+def test_a_burst_is_partly_refused_at_the_latest_after_the_heal(down):
+    (verdict,) = simulate(lambda: verdicts(down))
 
     assert verdict.valid
     assert " 0 refused" not in verdict.summary
