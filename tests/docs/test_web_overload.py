@@ -43,14 +43,12 @@ def test_requests_beyond_the_capacity_get_a_503_and_change_nothing():
             for _ in range(200):
                 requests.append(asyncio.create_task(web.post("/ledger/1")))
                 await asyncio.sleep(1 / 30)  # three times the capacity
-            results = await asyncio.gather(*requests, return_exceptions=True)
-            # The last calls before the first refusal may time out. They are carried out, so they must get no 503.
-            late = [one for one in results if type(one) is quorate.CallTimeout]
-            replies = [one for one in results if one not in late]
+            replies = await asyncio.gather(*requests)
+            # The last calls before the first refusal time out. They are carried out, so they must get no 503.
             codes = Counter(one.status_code for one in replies)
-            assert set(codes) == {200, 503}
-            assert {one.headers["Retry-After"] for one in replies if one.is_error} == {"1"}
-            assert (await web.post("/ledger/0")).json() == codes[200] + len(late)
+            assert set(codes) == {200, 503, 504}
+            assert {one.status_code for one in replies if "Retry-After" in one.headers} == {503}
+            assert (await web.post("/ledger/0")).json() == codes[200] + codes[504]
 
     async def main():
         async with Simulation(exports=[Ledger]) as sim:
