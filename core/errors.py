@@ -190,7 +190,7 @@ class CallTimeout(CallError, metaclass=_CaughtByOutcome):
 class CallRefused(CallTimeout, Busy):
     """The callee gets more calls than it can serve, so this one was not sent. Nothing happened: call again later, or less often.
 
-    Refusals begin when a queue has grown for about two seconds, and calls would no longer finish within their timeouts. From then on,
+    Refusals begin when a method's queue has grown for 1 to 2 s, and calls would no longer finish within their timeouts. From then on,
     the queue is kept short until the overload ends. A call without a timeout is never refused. This is no `OutcomeUnknown`.
     """
 

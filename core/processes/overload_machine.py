@@ -10,7 +10,11 @@ each of the last `PERIODS` shows one of these:
 So a batch or a fixed number of clients causes no refusal while its calls finish in time, because it does not grow. Nor does a
 stall, which has no replies, or a slow service that works concurrently, whose delay does not rise.
 
-While a queue sheds, it admits enough calls to keep the callee busy, and few enough to be empty soon after the overload.
+A `FLOOD` takes the processor from replies and sessions. So half of the periods are enough for it, if its calls would wait for several
+timeouts.
+
+While a queue sheds, it admits enough calls to keep the callee busy, and few enough to be empty soon after the overload. That limit is only
+for timeouts that have proved too short. A call with a clearly longer one may use all of it.
 """
 
 import math
@@ -21,7 +25,8 @@ PERIODS = 4
 FEW = 4  # calls that may always wait, so that replies keep coming, and each caller's node gets a share
 SHORT, LONG = 0.1, 0.8  # the wait that is admitted, as a part of the timeout: at least, and at most
 RISE_S = 0.5  # of the delay, below which there is no growth
-STARVED, STEP = 0.8, 1.25  # below this part of its capacity, a callee gets this many times more calls
+STEP = 1.25  # a value is clearly greater than another if it is this many times as great
+FLOOD = 1000  # waiting calls
 CALM_S = 2.0  # without a refusal, after which a queue sheds no more
 
 
@@ -51,18 +56,19 @@ class Queue:
     """`waiting` counts the calls without a reply, also those whose callers have given up."""
 
     __slots__ = (
+        "_admitted_s",
         "_bare_s",
         "_capacity",
         "_hopeless",
         "_level_s",
+        "_margin",
         "_needed_s",
         "_pace_s",
         "_past",
         "_patience_s",
         "_period",
-        "_pressed",
         "_shed_since",
-        "_suspect",
+        "front",
         "replied_at",
         "sheds_until",
         "waiting",
@@ -71,40 +77,39 @@ class Queue:
     def __init__(self, now: float) -> None:
         self.waiting = 0
         self.replied_at = now
+        self.front = now  # when the call with the latest reply was sent
         self.sheds_until = -math.inf
         self._period = Period(now)
         self._past: tuple[Period, ...] = ()
-        self._shed_since = now
         self._level_s = 0.0  # the delay before the queue began to grow
-        self._suspect = False  # the periods show growth or lateness
-        self._hopeless = 0  # calls since then that could not finish in their time
+        self._margin = math.inf  # a call is hopeless if it would wait for so many timeouts
+        self._hopeless = 0  # such calls, of which a few prove nothing
         self._pace_s = 0.0  # by which each waiting call delays a new one
         self._bare_s = math.inf  # the least delay so far
         self._capacity = 0.0  # replies a second
-        self._pressed = False  # more calls than that are offered
+        self._admitted_s = 0.0  # the wait of a new call, between `SHORT` and `LONG`
         self._needed_s = 0.0  # the wait that keeps the callee busy
-        self._patience_s = 0.0  # the longest timeout of a refused call
+        self._shed_since = now
+        self._patience_s = 0.0  # the longest timeout that has proved too short
 
     def refuses(self, now: float, timeout_s: float) -> bool:
         """Decide about a new call."""
-        sheds = now < self.sheds_until
-        if not (sheds or self._suspect) or self.waiting < FEW:
-            return False
-        if now - self.replied_at > max(self._patience_s if sheds else 0.0, CALM_S, FEW * self._pace_s):
-            return False  # a stall, which may end at any moment
-        wait_s = (self.waiting - FEW + 1) * self._pace_s
-        if sheds:
-            if wait_s <= self._admitted_s(timeout_s):
+        wait_s, calm_s = (self.waiting - FEW + 1) * self._pace_s, max(CALM_S, FEW * self._pace_s)
+        silent_s = now - self.replied_at  # a long silence is a stall, which may end at any moment
+        if now < self.sheds_until and timeout_s <= STEP * self._patience_s:
+            is_short = wait_s <= SHORT * timeout_s or (
+                wait_s <= self._admitted_s and wait_s <= LONG * timeout_s
+            )
+            if is_short or (silent_s > calm_s and silent_s > self._patience_s):
                 return False
         else:
-            margin = 1 + FEW / sum(one.replies for one in self._past)  # few replies give a rough pace
-            hopeless = wait_s > margin * timeout_s
-            self._hopeless += hopeless
-            if not hopeless or self._hopeless < FEW:
+            if wait_s <= self._margin * timeout_s or silent_s > calm_s:
                 return False
-            self._patience_s, self._shed_since = 0.0, now
-        self._patience_s = max(self._patience_s, timeout_s)
-        self.sheds_until = now + max(CALM_S, FEW * self._pace_s)
+            self._hopeless += 1
+            if self._hopeless < FEW:
+                return False
+            self._patience_s, self._shed_since = timeout_s, now
+        self.sheds_until = now + calm_s
         self._period.offered += 1
         return True
 
@@ -121,7 +126,7 @@ class Queue:
     def replied(self, now: float, place: int, delay_s: float, timeout_s: float) -> None:
         """The callee has handled a call."""
         self.waiting -= 1
-        self.replied_at = now
+        self.replied_at, self.front = now, now - delay_s
         period = self._period
         period.replies += 1
         period.delays_s += delay_s
@@ -133,7 +138,7 @@ class Queue:
             self._level_s = self._level_s if self._past else period.delay_s
             self._bare_s = min(self._bare_s, period.least_s)
             self._past, self._period = (*self._past[1 - PERIODS :], period), Period(now)
-            if len(self._past) == PERIODS:
+            if len(self._past) > 1:
                 self._judge()
                 self._measure(now)
 
@@ -142,83 +147,34 @@ class Queue:
         return bool(self._past) and self._past[-1].least_s > SHORT * timeout_s / 4
 
     def _judge(self) -> None:
-        past, last = self._past, self._past[-1]
+        past, recent = self._past, self._past[-2:]
         if sum(one.offered - one.replies for one in past) <= FEW:
             self._level_s = max(one.delay_s for one in past)
-        grows = (
-            all(one.offered > one.replies for one in past)
-            and last.delay_s > max(past[1].delay_s, STEP * self._level_s + RISE_S)
-            and _rate(past[2:]) < STEP * _rate(past[:2])
-        )
-        self._suspect = grows or all(2 * one.late > one.replies for one in past)
-        if not self._suspect:
-            self._hopeless = 0
+        if len(past) == PERIODS and (self._grows(past) or all(2 * one.late > one.replies for one in past)):
+            self._margin = 1 + FEW / sum(one.replies for one in past)  # few replies give a rough pace
+        elif self.waiting > FLOOD and self._grows(recent):
+            self._margin = FEW
+        else:
+            self._margin, self._hopeless = math.inf, 0
 
     def _measure(self, now: float) -> None:
-        past, recent, last = self._past, self._past[-2:], self._past[-1]
-        rate = _rate(past)
+        recent, last, rate = self._past[-2:], self._past[-1], _rate(self._past)
         # The time between replies is too long if the callee was idle at times, and the delays are too long after a stall.
         self._pace_s = min(1 / rate, last.length_s / last.replies, last.delays_s / last.places)
         if now >= self.sheds_until or self._needed_s > self._patience_s / 2:  # more calls have not helped
             self._capacity, self._needed_s = rate, 0.0
-        elif rate < STARVED * self._capacity and now - last.delay_s > self._shed_since:
+        elif STEP * rate < self._capacity and now - last.delay_s > self._shed_since:
             self._needed_s = STEP * max(self._needed_s, last.delay_s)
         else:
             self._needed_s /= STEP
         offered = sum(one.offered for one in recent) / sum(one.length_s for one in recent)
-        self._pressed = offered > max(rate, self._capacity)
+        short_s = max(min(2 * self._bare_s, self._patience_s / 4), self._needed_s)
+        self._admitted_s = short_s if offered > max(rate, self._capacity) else math.inf
 
-    def _admitted_s(self, timeout_s: float) -> float:
-        """The longest wait of a new call. One with a longer timeout than those that cause the overload may use the difference."""
-        usual_s = min(timeout_s, self._patience_s)
-        short_s = max(SHORT * usual_s, min(2 * self._bare_s, usual_s / 4), self._needed_s)
-        return timeout_s - usual_s + min(LONG * usual_s, short_s if self._pressed else math.inf)
-
-
-class Unsent:
-    """The policy for calls that wait on their own node, in order.
-
-    They can be refused at any time, so no doubt has to be settled in advance. The queue sheds when it has grown for `PERIODS` and
-    its newest call could not begin in time, or when more than a `FEW` calls of one period have not.
-    """
-
-    def __init__(self, now: float) -> None:
-        self._sheds_until = -math.inf
-        self._began = now  # the period
-        self._before = self._growing = self._expired = self._served = 0
-        self._rates: tuple[float, ...] = ()
-
-    def sheds(self, now: float) -> bool:
-        return now < self._sheds_until
-
-    def served(self, count: int) -> None:
-        """What the queue waits for has room for so many more calls."""
-        self._served += count
-
-    def refuses(self, now: float, waiting: int, timeout_s: float) -> bool:
-        """Decide about a new call."""
-        if now - self._began >= PERIOD_S:
-            self._growing = self._growing + 1 if waiting > self._before else 0
-            self._rates = (*self._rates[1 - PERIODS :], self._served / (now - self._began))
-            self._began, self._before, self._served, self._expired = now, waiting, 0, 0
-        if now < self._sheds_until:
-            timeout_s *= SHORT / 2
-        elif self._growing < PERIODS:
-            return False
-        if timeout_s == math.inf or waiting <= FEW + max(self._rates, default=0.0) * timeout_s:
-            return False
-        if now >= self._sheds_until and not self._is_general():
-            return False
-        self._sheds_until = now + CALM_S
-        return True
-
-    def drops(self, now: float, used: float) -> bool:
-        """Decide about the oldest call, which has `used` this part of its timeout."""
-        if used >= 1 and self._is_general():
-            self._sheds_until = now + CALM_S
-        return used >= (2 * SHORT if now < self._sheds_until else 1)
-
-    def _is_general(self) -> bool:
-        """Count a call that cannot begin in time. A lone one proves no overload."""
-        self._expired += 1
-        return self._expired > FEW
+    def _grows(self, periods: tuple[Period, ...]) -> bool:
+        early, late = periods[: len(periods) // 2], periods[len(periods) // 2 :]
+        return (
+            all(one.offered > one.replies for one in periods)
+            and late[-1].delay_s > max(early[-1].delay_s, STEP * self._level_s + RISE_S)
+            and _rate(late) < STEP * _rate(early)
+        )

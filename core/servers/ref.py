@@ -81,9 +81,6 @@ class Ref(Generic[S_co]):
             name = method.__name__
         except AttributeError:
             raise _not_a_method(method) from None
-        timeout_s = self._timeout_s
-        if kernel.overload.pacer.active and not getattr(method, "_quorate_drops_late", False):
-            timeout_s = await kernel.overload.hold(None, timeout_s, self)
         if (
             (type(method) is not FunctionType or method not in kernel.call_types.settled)
             and kernel.call_types.calling(method, pid, args, kwargs)
@@ -91,7 +88,7 @@ class Ref(Generic[S_co]):
         ):
             passage = await self._admit(name) if kernel.overload.watching else None
             return kernel.call_types.returned(
-                method, await kernel.call(pid, name, args, kwargs, timeout_s, passage)
+                method, await kernel.call(pid, name, args, kwargs, self._timeout_s, passage)
             )
         cell = kernel.cells.get(pid.serial)
         scheduler = kernel.scheduler
@@ -101,19 +98,19 @@ class Ref(Generic[S_co]):
             scheduler.inline_budget -= 1
             answer = cell.call_inline(name, args, kwargs)
             if type(answer) is PendingCall:
-                return await kernel.deadlines.wait_for(answer, timeout_s)
+                return await kernel.deadlines.wait_for(answer, self._timeout_s)
             if answer is not NOT_INLINE:
                 return answer
         if getattr(method, "_quorate_drops_late", False):
             return await call_until(self, method, args, kwargs)
         passage = await self._admit(name) if kernel.overload.watching else None
         if pid.node == kernel.name or kernel.tracer is not None:
-            return await kernel.ask(pid, name, args, kwargs, timeout_s, None, passage)
+            return await kernel.ask(pid, name, args, kwargs, self._timeout_s, None, passage)
         if chain := current_call_chain():
             check_cycle(chain, pid)
         send = partial(kernel.remote.send_call, pid, name, args, kwargs, chain, None)
         return await kernel.deadlines.wait_for(
-            PendingCall(kernel.loop.create_future(), name, pid), timeout_s, send, passage
+            PendingCall(kernel.loop.create_future(), name, pid), self._timeout_s, send, passage
         )
 
     def _admit(self, method: str) -> Coroutine[Any, Any, Passage | None]:

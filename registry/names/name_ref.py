@@ -216,8 +216,6 @@ class NameRouter:
         self, address: Address, request: Request, timeout_s: float | None, lost: list[Pid] | None = None
     ) -> Any:
         """Look for the owner until one takes the call. `lost` collects the owners that the attempts of one call have lost."""
-        if self.kernel.overload.pacer.active:
-            timeout_s = await self.kernel.overload.hold(None, timeout_s, address)
         left_s, began, tried = timeout_s, self._clock.monotonic(), lost[-1] if lost else None
         owner = None if lost or address in self._held else self.scopes[address[0]].peek_owner(address[1])
         refusal: QuorateError | None = None

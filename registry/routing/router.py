@@ -160,16 +160,11 @@ class SingletonRef(Ref[S_co]):
         kernel, proxy, name = self._kernel, self._proxy, getattr(method, "__name__", None)
         if type(name) is not str:
             name = method_name(method)
-        timeout_s = self._timeout_s
-        watched = kernel.overload.watching and not hasattr(method, "_quorate_never_refused")
-        if watched:
-            timeout_s = await kernel.overload.hold((self.name, self.key), timeout_s, self)
-            proxy = self._proxy
-        owner, passage = proxy.route.direct_to, None
+        owner, timeout_s, passage = proxy.route.direct_to, self._timeout_s, None
         # A wait for an owner is no overload.
-        if watched and owner is not None:
+        if kernel.overload.watching and owner is not None and not hasattr(method, "_quorate_never_refused"):
             callee, way = (self.name, self.key), (owner.host.node, proxy.kind, name)
-            passage = await kernel.overload.admit(callee, way, self._timeout_s, self)
+            passage = await kernel.overload.admit(callee, way, timeout_s, self)
         if owner is not None and kernel.tracer is None and not proxy.router.transport.acting:
             directly = proxy.call_here if owner.host.node == kernel.name else proxy.call_there
             answer = directly(owner, self.key, name, args, kwargs)

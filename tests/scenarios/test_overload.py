@@ -14,7 +14,7 @@ CAPACITY = 10
 
 
 class Desk(quorate.GenServer):
-    seen = ()
+    seen, lock = (), None
 
     async def work(self, number):
         self.seen = (*self.seen, number)
@@ -27,6 +27,14 @@ class Desk(quorate.GenServer):
     async def hurry(self, number):
         self.seen = (*self.seen, number)
         await asyncio.sleep(0.005)
+
+    @quorate.reentrant
+    async def acquire(self):
+        self.lock = self.lock or asyncio.Lock()
+        await self.lock.acquire()
+
+    def release(self):
+        self.lock.release()
 
     def read(self):
         return self.seen
@@ -112,11 +120,14 @@ def test_late_replies_show_an_overload_and_then_nothing_is_kept(kind):
 
 
 @pytest.mark.long
-def test_held_calls_keep_their_order_and_finish_if_there_is_time():
+def test_a_cast_keeps_its_place_behind_a_backlog_of_calls():
     async def scenario(sim):
         ref = await placed(sim, "entity", "n2")
 
-        ends = await sim.start("n1", offer(lambda n: ref.call(Desk.hurry, n), (60, 1.7)))
+        async def send(number):
+            return ref.cast(Desk.hurry, number) if number % 100 == 0 else await ref.call(Desk.hurry, number)
+
+        ends = await sim.start("n1", offer(send, (60, 1.7)))
 
         assert set(ends) == {None}
         assert list(await sim.start("n1", ref.call(Desk.read))) == list(range(len(ends)))
@@ -125,16 +136,46 @@ def test_held_calls_keep_their_order_and_finish_if_there_is_time():
 
 
 @pytest.mark.long
-def test_a_steep_burst_waits_on_its_own_node_so_no_late_work_remains():
+def test_impatient_calls_take_no_time_from_a_patient_batch():
+    async def scenario(sim):
+        ref = await placed(sim, "entity", "n1")
+
+        polls = sim.start("n1", offer(lambda n: ref.within(0.5).call(Desk.hurry, n), (2, 8)))
+        ends = await sim.start("n1", offer(lambda n: ref.within(15).call(Desk.hurry, n), (60, 3)))
+
+        assert set(ends) == {None}
+        assert CallRefused in map(type, await polls)
+
+    in_cluster(scenario)
+
+
+@pytest.mark.parametrize("kind", ["pid", "name", "entity"])
+def test_the_method_that_ends_the_backlog_of_another_is_not_refused(kind):
+    async def scenario(sim):
+        ref = await placed(sim, kind, "n2")
+
+        async def use(_):
+            await ref.within(60).call(Desk.acquire)
+            await asyncio.sleep(1 / CAPACITY)
+            await ref.call(Desk.release)
+
+        assert set(await sim.start("n1", offer(use, (3, 6)))) == {None}
+
+    in_cluster(scenario)
+
+
+@pytest.mark.long
+def test_the_backlog_of_a_steep_burst_is_bounded_and_worked_off():
     async def scenario(sim):
         ref = await placed(sim, "entity", "n2")
 
-        ends = await sim.start("n1", offer(lambda n: ref.call(Desk.hurry, n), (120, 4), (1, 4)))
+        ends = await sim.start("n1", offer(lambda n: ref.call(Desk.hurry, n), (120, 4), (1, 14)))
         await sim.run_for(5)
 
-        served = [number for number, end in enumerate(ends) if end is None]
-        assert list(await sim.start("n1", ref.call(Desk.read))) == served
-        assert len(served) > 800
+        sent = [number for number, end in enumerate(ends) if not isinstance(end, CallRefused)]
+        assert list(await sim.start("n1", ref.call(Desk.read))) == sent
+        assert len(sent) < 3 * 120 * CAPACITY
+        assert ends.count(None) > 800
         assert ends[-20:] == [None] * 20
         assert not sim.node("n1").kernel.overload.watching
 

@@ -137,6 +137,26 @@ def test_a_patient_call_is_admitted_during_an_overload(timeout_s):
     assert not set(refused) & set(range(10))
 
 
+def test_a_patient_batch_may_use_all_of_its_time_during_an_overload():
+    world = World(mailboxes(0.01)).offer(300, 0, 20)
+    for _ in range(900):
+        world.call_later(15, world.call, 0, 10)
+
+    assert all(call.delay_s and call.delay_s < 10 for call in world.run() if call.at == 15)
+
+
+def test_a_rare_call_to_an_idle_callee_is_admitted_among_many_overloaded_ones():
+    world = World(mailboxes(0.05)).offer(1200, 0, 10, range(20)).offer(0.7, 0, 10, ["idle"])
+
+    assert {call.key for call in world.run() if call.delay_s is None} == set(range(20))
+
+
+def test_a_flood_is_refused_sooner():
+    calls = World(mailboxes(0.01)).offer(3000, 0, 3).run()
+
+    assert 1 < next(call.at for call in calls if call.delay_s is None) < 2
+
+
 def test_batches_that_finish_in_time_are_not_refused_also_after_an_overload():
     world = World(mailboxes(0.01)).offer(300, 0, 10).offer(5, 10, 40)
     for second in range(13, 40, 5):
