@@ -19,6 +19,7 @@ from quorate.core.values.saved_text import setting
 from quorate.hashing import WEIGHT_LIMIT
 from quorate.registry import Labels, StateStore, state_store
 from quorate.registry.states.checked import CheckedStore
+from quorate.registry.states.layout import TABLES
 from quorate.registry.states.tables import tables_of
 
 from .cluster_store import REPLICATED, Role, StoreSetup, features_of, listed_nodes, store_setup
@@ -79,7 +80,17 @@ class NodeConfig:
             return self.states
         if self.on_voters:
             return None
+        if setting(self.states) == TABLES:
+            return self.tables()
         return state_store(self.states, password=self.database_password, beside=self.setup.database)
+
+    def tables(self) -> StateStore:
+        """Make the state store in the database of the `store`. Raises `ConfigError`."""
+        if (tables := tables_of(self.setup.database)) is None:
+            raise ConfigError(
+                "only a cluster whose store is in PostgreSQL or SQLite has tables for its states"
+            )
+        return tables
 
     @classmethod
     def checked(

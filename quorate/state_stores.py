@@ -4,20 +4,25 @@ An address that may have a password is encrypted with each key of the cookie. It
 SHAKE-256 of a second key and that tag, so equal addresses are all that a record gives away (the SIV construction).
 """
 
+import asyncio
 import hmac
 from collections.abc import Callable
+from contextlib import suppress
 from hashlib import shake_256
+from importlib import import_module
 
 from quorate.cluster_store import REPLICATED
 from quorate.consensus import Store
+from quorate.consensus.engines.sql.postgres_url import is_postgres_url
 from quorate.consensus.engines.sql.sqlite_url import sqlite_path
-from quorate.core import ConfigError, pack, unpack
+from quorate.core import Clock, ConfigError, RealClock, pack, unpack
 from quorate.core.authentication.cookie import Keys
 from quorate.core.values.saved_text import setting
 from quorate.node_config import NodeConfig
 from quorate.registry import StateStore, state_store
 from quorate.registry.states.layout import COORDINATION, TABLES, VOTERS
-from quorate.registry.states.tables import begins_with_tables, tables_of
+from quorate.registry.states.redis_url import is_redis_url
+from quorate.registry.states.tables import begins_with_tables
 from quorate.registry.states.voters import VoterStates
 
 TAG_BYTES = 32
@@ -42,6 +47,23 @@ class StateStores:
             return TABLES if begins_with_tables(self._store) else COORDINATION
         return setting(states) if isinstance(states, str) else ""
 
+    def is_client(self) -> bool:
+        return not self._settings.weight
+
+    def names_store(self, address: str) -> bool:
+        store = self._settings.store
+        return (
+            isinstance(store, str)
+            and self._settings.setup.database is not None
+            and _absolute(address) == _absolute(setting(store))
+        )
+
+    async def load_driver(self, address: str, clock: Clock) -> None:
+        module = "redis" if is_redis_url(address) else "postgres" if is_postgres_url(address) else ""
+        if module and isinstance(clock, RealClock):  # a simulation has no threads
+            with suppress(ImportError):  # `open` names the cure
+                await asyncio.to_thread(import_module, f"quorate.registry.states.{module}")
+
     def open(self, address: str) -> StateStore:
         setup = self._settings.setup
         if address == VOTERS:
@@ -49,15 +71,13 @@ class StateStores:
                 raise ConfigError("only a cluster with the store raft or pysyncobj has voters")
             return self._on_voters()
         if address == TABLES:
-            if (tables := tables_of(setup.database)) is None:
-                raise ConfigError("only a cluster whose store is in PostgreSQL or SQLite has tables")
-            return tables
+            return self._settings.tables()
         # It gets connections of its own, so that a target that hangs cannot hold up the log or the source.
         return state_store(address, password=self._settings.database_password)
 
     def seal(self, address: str) -> str | bytes:
-        if (path := sqlite_path(address)) is not None:  # other nodes have other working directories
-            return f"sqlite://{path.resolve()}"
+        if sqlite_path(address) is not None:  # other nodes have other working directories
+            return _absolute(address)
         if set(address).isdisjoint("@?="):
             return address
         if (keys := self._cookie()) is None:
@@ -77,6 +97,10 @@ class StateStores:
                 if hmac.compare_digest(tag, _tag(key, text := _masked(key, tag, sealed[TAG_BYTES:]))):
                     return text.decode()
         raise ConfigError("its address was encrypted with another cookie")
+
+
+def _absolute(address: str) -> str:
+    return address if (path := sqlite_path(address)) is None else f"sqlite://{path.resolve()}"
 
 
 def _tag(key: bytes, text: bytes) -> bytes:

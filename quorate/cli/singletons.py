@@ -166,7 +166,9 @@ def _hidden_states(at: At, access: Access) -> tuple[object, str]:
         "owners": "all states of {:,} singleton(s) or partition(s) that the state store lacks",
     }
     what = ", and ".join(text.format(hidden[key]) for key, text in parts.items() if hidden[key])
-    return hidden, f"This hides {what}" if what else "The state store lacks no singleton or partition"
+    lacks = f"This hides {what}" if what else "The state store lacks no singleton or partition"
+    store = hidden.pop("store", "")
+    return hidden, f"The node's states are in {store}. {lacks}" if store else lacks
 
 
 def cordon(at: At = None, access: Access = ACCESS, json: Json = False) -> None:

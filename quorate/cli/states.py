@@ -39,6 +39,9 @@ def move(
             help="tables (of a SQL store), voters, coordination, postgresql://..., redis://... or sqlite://PATH."
         ),
     ],
+    force: Annotated[
+        bool, typer.Option("--force", help="Also move to a Redis that may lose states.")
+    ] = False,
     at: At = None,
     access: Access = ACCESS,
     json: Json = False,
@@ -48,7 +51,8 @@ def move(
     The nodes copy and compare one partition after another, whose calls wait meanwhile. They delete the old states when all have
     arrived, and go on without this command. Repeat it to follow them, or name the old store to go back.
     """
-    status = run_command(_Follower(connect.chosen_node(at, access), access).move(address := _address(to)))
+    follower = _Follower(connect.chosen_node(at, access), access, force=force)
+    status = run_command(follower.move(address := _address(to)))
     if json:
         output.print_json(status)
     elif "://" in address or address == "voters":
@@ -73,8 +77,8 @@ def status(at: At = None, access: Access = ACCESS, json: Json = False) -> None:
 class _Follower:
     """Begins a move, and prints its progress on stderr."""
 
-    def __init__(self, node: str | None, access: Access) -> None:
-        self._node, self._access = node, access
+    def __init__(self, node: str | None, access: Access, *, force: bool) -> None:
+        self._node, self._access, self._force = node, access, force
         self._clock = real_runtime().clock
         self._first: Status | None = None
         self._last: Status = {}
@@ -96,7 +100,9 @@ class _Follower:
 
     async def _follow(self, client: Client, address: str) -> Status:
         if self._first is None:
-            self._first = cast("Status", await client.request("move_states", address, timeout_s=BEGIN_S))
+            self._first = cast(
+                "Status", await client.request("move_states", [address, self._force], timeout_s=BEGIN_S)
+            )
             self._replied_at = self._clock.monotonic()
             if self._first["phase"] == "settled":
                 return self._first

@@ -217,17 +217,19 @@ class Operations:
         return None
 
     async def _hidden_states(self, _: Any) -> object:
-        return (await self._parts.singletons.hidden_states())._asdict()
+        singletons = self._parts.singletons
+        return {**(await singletons.hidden_states())._asdict()}
 
     async def _accept_states(self, _: Any) -> object:
         await self._parts.singletons.accept_state_store()
         return self._node.name
 
-    async def _move_states(self, address: Any) -> object:
-        """Without an address, this only says how far a move is."""
+    async def _move_states(self, args: Any) -> object:
+        """Without arguments, this only says how far a move is."""
         move = self._parts.singletons.states_move
-        if address is not None:
-            await move.begin(str(address))
+        if args is not None:
+            address, force = args
+            await move.begin(str(address), force=bool(force))
         return (await move.status())._asdict()
 
     async def _cordon(self, cordoned: Any) -> object:

@@ -41,8 +41,8 @@ def state_store(
         extra = "redis" if is_redis_url(url) else "postgres"
         raise ConfigError(f"states in {extra} need {error.name}: pip install 'quorate[{extra}]'") from None
     raise ConfigError(
-        "states must be voters, postgresql://HOST/DATABASE, redis://HOST:PORT or sqlite://PATH; leave it out for the "
-        "coordination store"
+        "states must be tables, voters, postgresql://HOST/DATABASE, redis://HOST:PORT or sqlite://PATH; leave it out to keep "
+        "the states with the cluster's `store`"
     )
 
 

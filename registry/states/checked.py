@@ -55,6 +55,10 @@ class CheckedStore(ABC):
         """From now on, states that were lost one by one are empty. Only a store that can lose single states overrides this."""
         return
 
+    async def needs_for_durability(self) -> str:
+        """The settings without which the server may lose states, unless it is known to have them; or ""."""
+        return ""
+
     def count_with(self, log: LogDatabase | None) -> None:
         """Keep within one limit of connections together with a node's log, if that is in the same kind of database."""
         return

@@ -10,13 +10,15 @@ from contextlib import suppress
 from typing import Any, NoReturn, Protocol
 
 from quorate.consensus import Compare, KeyValue, Store, unchanged
+from quorate.consensus.capabilities import capabilities_of
 from quorate.core import Clock, ConfigError
 from quorate.registry.errors import StateUnavailable
 
 from .availability import Availability
 from .checked import CheckedStore, checked, save_all_of
 from .coordination import CoordinationStates
-from .layout import COORDINATION, VOTERS, Layout, Location
+from .layout import COORDINATION, TABLES, VOTERS, Layout, Location
+from .lineage import without_user
 from .port import Changes, Fence, StateStore
 from .records import LAYOUT, Place, Stored
 from .setting import StatesSetting
@@ -34,6 +36,18 @@ class Opener(Protocol):
 
     def address(self) -> str:
         """That of the node's `states`, or of the default. "" for an object."""
+        ...
+
+    def is_client(self) -> bool:
+        """Whether the node runs no singletons or entities."""
+        ...
+
+    def names_store(self, address: str) -> bool:
+        """Whether this is the URL of the node's `store`."""
+        ...
+
+    async def load_driver(self, address: str, clock: Clock) -> None:
+        """Import what `open` needs, without holding up the event loop."""
         ...
 
     def open(self, address: str) -> StateStore: ...
@@ -65,6 +79,9 @@ class Home:
         self.setting = StatesSetting(store, self.place) if self.tenancy is None else self.tenancy.setting
         self._task = task
         self._watchers: list[asyncio.Task[Any]] = []
+
+    def is_at(self, location: Location) -> bool:
+        return self.place in location.places or (self.address != "" and self.address == location.address)
 
     def open(self) -> None:
         if self.tenancy is not None and self.availability is not None:
@@ -116,6 +133,15 @@ class Homes:
             raise ConfigError("only a `Node` can open another state store")
         return self._opener
 
+    @property
+    def own(self) -> Home | None:
+        """The home that the node's `states` names."""
+        return self._own
+
+    def log_address(self) -> str:
+        """See `Layout.logs`. "" unless the store is in a database."""
+        return without_user(getattr(capabilities_of(self._store).database, "where", ""))
+
     def given_place(self) -> Place | None:
         return None if self._own is None else self._own.place
 
@@ -151,13 +177,18 @@ class Homes:
     def at(self, location: Location) -> Home:
         """The node's own setting comes first, because its password may be newer than the recorded one."""
         for home in filter(None, (self._own, *self._used)):
-            if home.place in location.places or (home.address and home.address == location.address):
+            if home.is_at(location):
                 return self._use(home)
         try:
+            if location.address not in (COORDINATION, TABLES, VOTERS) and self._may_be_copy():
+                raise ConfigError("its `store` has another address than at the move, and may be a copy")
             return self._use(self.visit(location.address))
         except ConfigError as error:
             address = location.address if isinstance(location.address, str) else ""
-            return self._use(self._home(_Unopened(location, error), address))
+            home = self._home(_Unopened(location, error), address)
+            if self._opener is not None and self._opener.is_client():
+                home.availability = None  # it is ready without, and `connect` takes no `states`
+            return self._use(home)
 
     def visit(self, recorded: str | bytes) -> Home:
         """A new home, which the caller closes. Raises `ConfigError`."""
@@ -171,24 +202,36 @@ class Homes:
     def look(self) -> None:
         """Follow the layout. Call this periodically."""
         layout, present = self.layout(), self.present()
-        needed = [present, self.at(layout.other)] if layout.moves else [present]
+        if layout.moves:
+            self.at(layout.other)
         if Place(VoterStates.name) in layout.outdated:  # their journal still counts on the replicas
             with suppress(ConfigError):  # the store may have been copied to another engine
                 self.opener.open(VOTERS)
-        # Owners may still use a home that is only another address of the present one.
-        for home in [one for one in self._used if one not in needed and one.place in layout.outdated]:
-            self._used.remove(home)
-            home.leave()
-            if home is self._own and self._given is not None:
-                self._own = self._home(self._given, home.address)
-            else:
-                self._task(home.aclose())
+        self.leave_outdated()
         if self._own not in (None, present) and not layout.moves and self._warned_of != present.place:
             self._warned_of = present.place
             log.warning(
                 "the cluster's states have moved to %s, which this node uses. Its `states` still names %s: change or remove that",
                 *(present.place, self.given_place()),
             )
+
+    def leave_outdated(self) -> None:
+        """Call this when the layout changes, or a home that was opened during a replay of the log reports that it is the wrong one."""
+        layout = self.layout()
+        # Owners may still use a home that is only another address of the present one.
+        for home in [one for one in self._used if one.place in layout.outdated]:
+            if not any(map(home.is_at, layout.ends())):
+                self._used.remove(home)
+                home.leave()
+                if home is self._own and self._given is not None:
+                    self._own = self._home(self._given, home.address)
+                else:
+                    self._task(home.aclose())
+
+    def _may_be_copy(self) -> bool:
+        """`states` cannot name both ends of a move, so until it has ended, only `Tenancy` keeps a copy out."""
+        layout = self.layout()
+        return bool(layout.logs) and not layout.moves and self.log_address() not in layout.logs
 
     def _home(self, states: StateStore, address: str) -> Home:
         return Home(states, address, self._store, self._clock, self._task)
@@ -205,7 +248,7 @@ class _Unopened(CheckedStore):
 
     def __init__(self, location: Location, cause: ConfigError) -> None:
         self.name, self.where = location.places[0] if location.places else Place(str(location))
-        self._why = f"give this node `states` for {location}, which it cannot open: {cause}"
+        self._why = f"this node needs `states`. It cannot open {location}: {cause}"
 
     def _refuse(self) -> NoReturn:
         raise StateUnavailable(self._why)

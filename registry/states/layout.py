@@ -7,7 +7,8 @@
 
 LISTING    Each owner that only the database knows gets its record `Stored`.
 COPYING    Owners go from `present` to `other`. An owner is in `other` if its record has the move's `number`.
-RETURNING  The operator has turned the move around, so they go from `other` to `present`.
+RETURNING  The operator has turned the move around, so they go from `other` to `present`. A move that only fetches strays from
+           the coordination store begins here.
 DELETING   All owners are in `present`, and their copies in `other` are deleted.
 
 Invariant: a transaction that gives an owner a state store, or another one, is guarded by the layout. So once all owners have arrived,
@@ -46,6 +47,9 @@ class Location(NamedTuple):
     def __str__(self) -> str:
         return str(self.places[0] if self.places else self.address)
 
+    def is_of_kind(self, store: str) -> bool:
+        return any(one.name == store for one in self.places)
+
     def plain(self) -> list[object]:
         return [self.address, [list(one) for one in self.places]]
 
@@ -59,13 +63,17 @@ NOWHERE = Location()
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """A node follows it if it has no `states`, or one of `outdated`. During a move, all nodes do."""
+    """A node follows it if it has no `states`, or one of `outdated`. During a move, all nodes do.
+
+    `logs` are the addresses under which the members knew their SQL store when the move began. A clone has another.
+    """
 
     present: Location = NOWHERE
     other: Location = NOWHERE
     phase: Phase = Phase.SETTLED
     number: int = 0
     outdated: tuple[Place, ...] = ()
+    logs: tuple[str, ...] = ()
     revision: int = 0  # of the record; 0 if there is none
 
     @property
@@ -91,7 +99,11 @@ class Layout:
         return self.number if self.phase is Phase.COPYING else 0
 
     def is_in_other(self, stored: Stored) -> bool:
-        return self.is_split and (stored.move if stored.store else self.arrival()) == self.number
+        if not self.is_split:
+            return False
+        if self.other.address == COORDINATION and self.other.is_of_kind(stored.store):
+            return True  # earlier releases store there without a number
+        return (stored.move if stored.store else self.arrival()) == self.number
 
     def has_to_move(self, stored: Stored) -> bool:
         return self.is_split and self.is_in_other(stored) != (self.phase is Phase.COPYING)
@@ -104,7 +116,7 @@ class Layout:
             return replace(self, phase=Phase.SETTLED, other=NOWHERE)
         source, target = self.ends()
         outdated = dict.fromkeys(one for one in (*self.outdated, *source.places) if one not in target.places)
-        return Layout(target, source, Phase.DELETING, self.number, tuple(outdated))
+        return Layout(target, source, Phase.DELETING, self.number, tuple(outdated), self.logs)
 
     def turned(self) -> "Layout":
         """The layout that takes the states back to the source. It is too late for that in `DELETING`."""
@@ -115,14 +127,13 @@ class Layout:
     def put(self) -> Put:
         outdated = [list(one) for one in self.outdated]
         fields = [self.present.plain(), self.other.plain(), int(self.phase), self.number, outdated]
-        return Put(LAYOUT, pack(fields))
+        return Put(LAYOUT, pack([*fields, list(self.logs)]))
 
     @staticmethod
     def decode(item: KeyValue | None) -> "Layout":
         if item is None:
             return Layout()
-        present, other, phase, number, outdated, *_ = unpack(item.value)
+        present, other, phase, number, outdated, *more = unpack(item.value)
         places = tuple(Place(*one) for one in outdated)
-        return Layout(
-            Location.parse(present), Location.parse(other), Phase(phase), number, places, item.mod_revision
-        )
+        ends, logs = (Location.parse(present), Location.parse(other)), tuple(more[0]) if more else ()
+        return Layout(*ends, Phase(phase), number, places, logs, item.mod_revision)

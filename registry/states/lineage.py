@@ -201,6 +201,10 @@ async def _names(database: object, where: str) -> list[bytes]:
     return [_digest(name) for name in (where, *identities)]
 
 
-def _digest(where: str) -> bytes:
+def without_user(where: str) -> str:
     """Another user does not make another address."""
-    return b" %016x" % hash64(re.sub(r"//[^/]*@", "//", where).encode())
+    return re.sub(r"//[^/]*@", "//", where)
+
+
+def _digest(where: str) -> bytes:
+    return b" %016x" % hash64(without_user(where).encode())

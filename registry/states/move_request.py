@@ -16,7 +16,7 @@ from contextlib import aclosing, contextmanager, suppress
 from dataclasses import replace
 from typing import NamedTuple
 
-from quorate.consensus import Delete, KeyValue, Put, StoreError, unchanged
+from quorate.consensus import Delete, KeyValue, Op, Put, StoreError, unchanged
 from quorate.consensus.capabilities import capabilities_of
 from quorate.core import Clock, ConfigError, QuorateError, pack, sleep, slices, timeout, unpack
 from quorate.core.values.passwords import without_quoted_passwords
@@ -25,13 +25,15 @@ from quorate.registry.records.keys import STORED
 from quorate.registry.records.members import Member
 
 from .checked import Adapted
+from .coordination import CoordinationStates
 from .hints import FRONT
 from .homes import Home
-from .layout import TABLES, Layout, Location, Phase
+from .layout import COORDINATION, TABLES, Layout, Location, Phase
 from .owned import Stores
 from .port import Fence
-from .records import ANSWERS, LAYOUT, PROGRESS, REQUEST, Place, Stored
+from .records import ANSWERS, LAYOUT, PROGRESS, REQUEST, SETTING, Place, Stored
 from .setting import AT_ONCE
+from .tables import names_tables
 from .tenancy import LASTING, TENANT
 from .transfer import STEP_S
 
@@ -59,15 +61,16 @@ class Answer(NamedTuple):
     is_there: bool = False  # the source is the target
     source: Location = Location()
     given: Location = Location()
+    log: str = ""  # see `Layout.logs`
 
     def encode(self, request: int) -> bytes:
-        return pack([request, self.problem, self.is_there, self.source.plain(), self.given.plain()])
+        return pack([request, self.problem, self.is_there, self.source.plain(), self.given.plain(), self.log])
 
     @staticmethod
     def decode(item: KeyValue | None, request: int) -> "Answer | None":
         if item is None or (fields := unpack(item.value))[0] != request:
             return None
-        return Answer(fields[1], fields[2], Location.parse(fields[3]), Location.parse(fields[4]))
+        return Answer(fields[1], fields[2], Location.parse(fields[3]), Location.parse(fields[4]), fields[5])
 
 
 class MoveRequests:
@@ -81,25 +84,33 @@ class MoveRequests:
 
     # The node that was asked
 
-    async def begin(self, address: str) -> None:
+    async def begin(self, address: str, *, force: bool = False) -> None:
         """Have the cluster move its states to this address, unless they are there, or on their way. The source turns a move around.
 
+        With `force`, the target may be one that can lose states.
         Raises `ConfigError` and `StateUnavailable` if nothing was changed, and `StoreError`.
         """
         if not capabilities_of(self._store).lasting:
             raise ConfigError(
                 "this node keeps its store in memory, which would forget a move. Give it a `store` or a `data_dir`"
             )
-        recorded = self._homes.opener.seal(address)
+        opener, layout = self._homes.opener, self._homes.layout()
+        if opener.names_store(address) and (
+            not layout.moves or TABLES in (one.address for one in layout.ends())
+        ):
+            address = TABLES  # which backups include
+        await opener.load_driver(address, self._clock)
+        recorded = opener.seal(address)
         async with self._lock, aclosing(self._homes.visit(recorded)) as target:
             while True:
                 layout = Layout.decode(await self._store.get(LAYOUT))
                 if layout.moves:
-                    following = _turned(layout, target.place)
+                    turned = _turned(layout, target.place)
+                    then: list[Op] = [] if turned is layout else [turned.put()]
                 else:
-                    following = await self._plan(layout, target, Location(recorded, (target.place,)))
+                    then = await self._plan(layout, target, Location(recorded, (target.place,)), force=force)
                 guard = unchanged(LAYOUT, layout.revision)
-                if following is layout or (await self._store.txn([guard], [following.put()])).succeeded:
+                if not then or (await self._store.txn([guard], then)).succeeded:
                     return
 
     async def status(self) -> MoveStatus:
@@ -122,17 +133,40 @@ class MoveRequests:
         phase = "copying" if layout.is_split else layout.phase.name.lower()
         return MoveStatus(phase, source, target, done if layout.is_split else deleted, total, problems)
 
-    async def _plan(self, layout: Layout, target: Home, location: Location) -> Layout:
+    async def _plan(self, layout: Layout, target: Home, location: Location, *, force: bool) -> list[Op]:
         if why := old_members(self._members()):
             raise _refusal(why)
-        if target.place == target.setting.recorded():
-            return layout
+        recorded = target.setting.recorded()
+        has_strays = target.address != COORDINATION and await self._has_strays(layout, recorded)
+        if target.place == recorded and not has_strays:
+            return []
         number = (await self._store.txn([], [Delete(REQUEST)])).revision
+        if has_strays:
+            if target.place != recorded:
+                raise _refusal(
+                    f"an earlier release has stored states in the coordination store. Move to {recorded} first, which fetches them"
+                )
+            present = layout.present if target.is_at(layout.present) else location
+            inside = Location(COORDINATION, (Place(CoordinationStates.name),))
+            return [
+                replace(layout, present=present, other=inside, phase=Phase.RETURNING, number=number).put()
+            ]
         with self._using(location):
             token, has_states = await self._inspect(target, number)
         number, answers = await self._ask(location, token)
-        if any(one.is_there for one in answers):  # nodes without `states` have to learn of the tables
-            return replace(layout, present=location) if location.address == TABLES else layout
+        if any(one.is_there for one in answers):
+            if location.address != TABLES:
+                return []
+            # Backups and nodes without `states` have to learn of the tables.
+            return [
+                target.setting.record(),
+                *([replace(layout, present=location).put()] if layout.revision else []),
+            ]
+        if has_states and location.address == TABLES:
+            raise _refusal(
+                "the tables have states that the cluster does not use, as after the restore of a dump from before a move. They "
+                "may be newer than the cluster's. To give them up, run `DELETE FROM quorate_parts` in the store's database"
+            )
         if has_states:
             raise _refusal(f"{location} has states already. Name an empty database or schema")
         sources = [one.source for one in answers if one.source.places]
@@ -145,13 +179,28 @@ class MoveRequests:
         if target.tenancy is not None:
             with self._using(location):
                 async with timeout(self._clock, STEP_S):
+                    if not force and (cure := await target.tenancy.database.needs_for_durability()):
+                        raise StateUnavailable(
+                            f"it may lose states, and the move deletes the originals. Set {cure}, or use --force"
+                        )
                     await target.tenancy.take()
         places = dict.fromkeys(place for one in sources for place in one.places)
         source = Location(next((one.address for one in sources if one.address), ""), tuple(places))
         outdated = dict.fromkeys(
             [*layout.outdated, *(place for one in answers for place in one.given.places)]
         )
-        return Layout(source, location, Phase.LISTING, number, tuple(outdated))
+        logs = sorted({self._homes.log_address(), *(one.log for one in answers)})
+        return [Layout(source, location, Phase.LISTING, number, tuple(outdated), tuple(logs)).put()]
+
+    async def _has_strays(self, layout: Layout, recorded: Place | None) -> bool:
+        """Whether owners are in the coordination store, because an earlier release knows neither the layout nor the tables."""
+        if recorded is None or recorded.name == CoordinationStates.name:
+            return False
+        if recorded in layout.present.places or names_tables(self._store.peek(SETTING).value):
+            async for some in slices(await self._store.range(STORED), AT_ONCE):
+                if any(Stored.decode(item).store == CoordinationStates.name for item in some):
+                    return True
+        return False
 
     @contextmanager
     def _using(self, target: Location) -> Iterator[None]:
@@ -230,12 +279,14 @@ class MoveRequests:
         """Step 3."""
         home, given, asked = self._homes.present(), self._homes.given_place(), str(location)
         try:
+            await self._homes.opener.load_driver(self._homes.opener.unseal(location.address), self._clock)
             async with aclosing(self._homes.visit(location.address)) as target, timeout(self._clock, STEP_S):
                 if token and await target.states.fence(TOKEN) != Fence.parse(token):
                     return Answer(
                         f"finds another database at {location}. Use an address that means the same on all nodes"
                     )
-                answer, asked = Answer(given=Location("", (given,) if given else ())), str(home.place)
+                answer = Answer(given=Location("", (given,) if given else ()), log=self._homes.log_address())
+                asked = str(home.place)
                 if await home.setting.difference():
                     return answer
                 if isinstance(home.states, Adapted):

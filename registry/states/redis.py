@@ -188,6 +188,21 @@ class RedisStates(CheckedStore):
                 return [f"{run} {client.connection_pool.connection_kwargs.get('db', 0)}"]
         return ()
 
+    async def needs_for_durability(self) -> str:
+        info: dict[str, Any] = {}
+        async with self._server() as client:
+            with suppress(
+                ResponseError
+            ):  # the user may lack the permissions; for CONFIG, most hosted servers do
+                info |= await client.info()
+                info |= await client.config_get("appendfsync")
+        has = {
+            "appendonly yes": info.get("aof_enabled"),
+            "appendfsync always": info.get("appendfsync") == "always",
+            "maxmemory-policy noeviction": not info.get("maxmemory_policy", "").startswith("allkeys"),
+        }
+        return " and ".join(f"`{one}`" for one in has if not has[one])
+
     async def accept_losses(self) -> None:
         async with self._server() as client:
             async for owner, key in self._scan(client, "parts:*"):

@@ -21,9 +21,10 @@ from quorate.registry.errors import StaleFence
 from quorate.registry.records.keys import IN_USE, MEMBERS, OWNERS, STORED, WANTS, decode_name, is_partition
 
 from . import buckets
+from .acceptance import home_to_accept
 from .checked import FENCES_AT_ONCE
-from .homes import States
-from .layout import TABLES, Location, Phase
+from .homes import Home, States
+from .layout import TABLES, Layout, Location, Phase
 from .owned import ATTEMPT_S, Stores
 from .port import Fence
 from .records import LAYOUT, MOVED_OUT, SETTING, Stored
@@ -59,13 +60,14 @@ class Sweeper:
 
     def open(self) -> None:
         self._stores.homes.look()
-        self._layout = self._store.watch(LAYOUT, self._consider_all)
+        self._layout = self._store.watch(LAYOUT, self._layout_changed)
         self._watch = self._store.watch(IN_USE, self._changed)
         self._members = self._store.watch(MEMBERS, self._members_changed)
         self._members_changed(())
-        self._consider_all(())
+        self._layout_changed(())
 
-    def _consider_all(self, _: Sequence[Event]) -> None:
+    def _layout_changed(self, _: Sequence[Event]) -> None:
+        self._stores.homes.leave_outdated()
         found = self._store.peek_range(STORED).value
         Backlog(self._stores.clock).add(lambda item: self._consider(item.key.removeprefix(STORED)), found)
 
@@ -75,9 +77,14 @@ class Sweeper:
                 watch.cancel()
         self._watch = self._members = self._layout = None
 
+    async def store_to_accept(self) -> str:
+        """What `accept_state_store` would take over, without a password."""
+        return str((await home_to_accept(self._stores.homes, self._stores.clock)).place)
+
     async def hidden_states(self) -> Hidden:
         """See `Singletons.hidden_states`."""
         stores, kept_in = self._stores, dict[bytes, Stored]()
+        layout, accepted = stores.homes.layout(), await home_to_accept(stores.homes, stores.clock)
         async for items in slices(await self._store.range(STORED), AT_ONCE):
             for item in items:
                 name, stored = item.key.removeprefix(STORED), Stored.decode(item)
@@ -89,7 +96,7 @@ class Sweeper:
             inside = stores.homes.at(Location(TABLES)).states
 
         async def count(name: bytes) -> Hidden:
-            states = stores.homes.of(kept_in[name]).states
+            states = self._states_of(kept_in[name], accepted, layout)
             known = (last := await states.fence(name)) is not None and last.ownership != MOVED_OUT
             if kept_in[name].store != inside.name or states is inside:
                 return Hidden(0, not known)
@@ -108,12 +115,14 @@ class Sweeper:
     async def accept_state_store(self) -> None:
         """See `Singletons.accept_state_store`."""
         homes = self._stores.homes
-        present, layout, guard = homes.present(), homes.layout(), homes.guard()
-        tenancies = [home.tenancy for home in homes.in_use() if home.tenancy is not None]
+        layout, guard = homes.layout(), homes.guard()
+        present = await home_to_accept(homes, self._stores.clock)
+        taken = homes.in_use() if layout.moves else [present]
+        tenancies = [home.tenancy for home in taken if home.tenancy is not None]
         for tenancy in tenancies:
             await tenancy.take()
         for item in await self._store.range(STORED):
-            await self._accept(item)
+            await self._accept(item, present, layout)
         then: list[Op] = [present.setting.record()]
         if layout.phase is Phase.DELETING:  # the source may be gone for good
             then.append(layout.following().put())
@@ -123,9 +132,14 @@ class Sweeper:
         for tenancy in tenancies:  # only now, because no running owner can add to a lost state any more
             await tenancy.database.accept_losses()
 
-    async def _accept(self, item: KeyValue | None) -> None:
+    def _states_of(self, stored: Stored, accepted: Home, layout: Layout) -> States:
+        """`accepted` was chosen under `layout`. A move overrides it."""
+        homes = self._stores.homes
+        return (homes.of(stored) if layout.moves or layout != homes.layout() else accepted).states
+
+    async def _accept(self, item: KeyValue | None, accepted: Home, layout: Layout) -> None:
         while item is not None and (stored := Stored.decode(item)).store:
-            name, states = item.key.removeprefix(STORED), self._stores.homes.of(stored).states
+            name, states = item.key.removeprefix(STORED), self._states_of(stored, accepted, layout)
             last = await states.fence(name)
             # In a new era, the store refuses what running owners would add to states that it does not have.
             era = 1 + max(stored.era, last.era if last is not None else 0)

@@ -168,6 +168,14 @@ class Tenancy:
             if self._lineage is not None:
                 await self._lineage.enter(tenant, by_force=True)
 
+    async def is_foreign(self) -> bool:
+        """Whether `take` would lock out another cluster, or another copy of this one. Raises what the stores raise."""
+        if (last := await self.database.fence(TENANT)) is None:
+            return False
+        if last.ownership != await self._cluster_id():
+            return True
+        return self._lineage is not None and not await self._lineage.enter(last)
+
     async def knows_cluster(self, stored: bool) -> bool:
         """See `Evidence`."""
         if stored:

@@ -7,6 +7,8 @@ import logging
 import pytest
 
 from quorate.cli import main
+from quorate.registry.states.records import SETTING
+from quorate.registry.states.tables import names_tables
 from tests import servers
 from tests.core.links.support import free_port
 from tests.support import run
@@ -16,6 +18,7 @@ from .ledger import Ledger, ledgers
 from .test_databases import COOKIE, running, sql, start
 
 folder, stack = test_databases.folder, test_databases.stack
+DURABLE = ("--appendonly", "yes", "--appendfsync", "always")
 
 
 @pytest.fixture
@@ -33,7 +36,7 @@ async def states(*arguments):
 def test_the_command_takes_the_states_through_all_databases(name, folder, stack, capsys, caplog):
     caplog.set_level(logging.INFO)
     postgres, sqlite = start("postgres", folder, stack), start("sqlite", folder, stack)
-    redis = stack.enter_context(servers.redis(folder, free_port(), "--requirepass", "s3cret"))
+    redis = stack.enter_context(servers.redis(folder, free_port(), "--requirepass", "s3cret", *DURABLE))
     targets, expected = ["voters", postgres, sqlite, redis.replace("//", "//:s3cret@")], {}
 
     async def check(node):
@@ -84,13 +87,33 @@ def test_a_target_that_cannot_work_is_refused(name, tmp_path, capsys, target, la
 
 
 @pytest.mark.long
-def test_states_in_the_database_of_the_store_become_its_tables(name, tmp_path):
+def test_a_move_to_a_redis_that_forgets_has_to_be_forced(name, folder, stack, capsys):
+    redis = stack.enter_context(servers.redis(folder, free_port(), "--maxmemory-policy", "allkeys-lru"))
+
+    async def body():
+        async with running(None, name, data_dir=folder / "a") as node:
+            await node.entity(Ledger, 1).within(60).call(Ledger.put, a=1)
+            assert await states("move", redis) == 1
+            assert await states("move", redis, "--force") == 0
+            assert await asyncio.to_thread(main, ["accept-states", "--yes"]) == 0
+
+    run(body())
+    out, err = capsys.readouterr()
+    assert "`appendonly yes` and `appendfsync always` and `maxmemory-policy noeviction`" in err
+    assert redis in out
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("by_url", [False, True])
+def test_states_in_the_database_of_the_store_become_its_tables(name, tmp_path, by_url):
     url = f"sqlite://{tmp_path}/store.db"
 
     async def body():
         async with running(url, name, store=url) as node:
             await node.entity(Ledger, 1).within(60).call(Ledger.put, a=1)
-            assert await states("move", "tables") == 0
+            assert await states("move", url if by_url else "tables") == 0
+            await node.entity(Ledger, 2).within(60).call(Ledger.put, a=1)
+            assert names_tables(await node.store.get(SETTING))  # so backups have them
         async with running(None, name, store=url) as node:
             assert await node.entity(Ledger, 1).within(60).call(Ledger.read) == {"a": 1}
 
