@@ -28,6 +28,7 @@ from .buckets import APART, BUCKETS, LARGE_BYTES, REPLY, ROW, ROWS_LIMIT, Touche
 from .guarded import Guarded, commit_all
 from .port import KEYS_AT_ONCE, PARTS_AT_ONCE, Changes, Fence, StateWrite, stale
 from .records import fence_in
+from .sizes import Sizes
 
 REWRITTEN_BYTES = 1024 * 1024  # by one batch; its further writes are made alone
 SLICE_BYTES = 64 * 1024  # of buckets that are decoded in one turn of the loop
@@ -49,6 +50,7 @@ class CoordinationStates:
         self.readable = readable
         self._store = store
         self._groups = groups
+        self._sizes = Sizes(store)
         self._in_doubt: set[bytes] = set()  # owners in a batch that may yet take effect
 
     def knows(self, owner: bytes) -> bool:
@@ -107,6 +109,8 @@ class CoordinationStates:
                 own, only_replaces = self._changed(touched, rows=True)
             except QuorateError:
                 return None
+            if not only_replaces:
+                self._sizes.changing(write.owner, key, head + sized(key), changes)
             ops += own + apart
             keeps_head &= only_replaces and not apart
         if not keeps_head:
@@ -118,6 +122,8 @@ class CoordinationStates:
             await self._write(owner, key, fence, None)
             return
         state = _head(owner) + sized(key)
+        if not owner.startswith(REMINDERS):
+            self._sizes.changing(owner, key, state, changes)
         plain, replies = await _split(state, changes)
         step = partial(self._next_step, state, plain, replies, rows=not owner.startswith(REMINDERS))
         try:
