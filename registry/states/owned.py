@@ -27,7 +27,6 @@ from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass, replace
 from functools import partial
-from itertools import islice
 from math import inf
 from typing import Any, Generic, Literal, Protocol, TypeVar
 
@@ -403,25 +402,34 @@ class Owned:
         """For a batch: the saves at the head of the queue as one write, and its size. None if the first has to go alone."""
         since, states, size_bytes = self._confirmed, dict[bytes, Changes](), 0
         if since is not None and self.lasts() and not self._is_accepted_after(since):
-            for save in self._queue:
-                if not isinstance(save, Save) or save.alone:
-                    break
-                token, changes = save.token, save.changes
-                if token.claim != self._claims or token.parts is not None or token.refusal is not None:
-                    break
-                if self.front is None and DUE in changes and self.keeps_hints:
-                    break
-                size_bytes += save.size_bytes()
-                if size_bytes > BATCH_BYTES or len(states) >= OWNER_STATES:
-                    break
-                states[save.key] = {**states[save.key], **changes} if save.key in states else changes
-                self._in_batch += (save,)
+            self._in_batch, states, size_bytes = self._merge(self._suits_batch)
         if since is None or not states:
             self._begin_alone()
             return None, 0
         if self.front is not None and (hints := self.front.before(states)):
             states[FRONT] = hints
         return StateWrite(self.name, self._fence(since.era), since, states), size_bytes
+
+    def _suits_batch(self, save: Save) -> bool:
+        token = save.token
+        if token.claim != self._claims or token.parts is not None or token.refusal is not None or save.alone:
+            return False
+        return not (self.front is None and DUE in save.changes and self.keeps_hints)
+
+    def _merge(self, suits: Callable[[Save], bool]) -> tuple[tuple[Save, ...], dict[bytes, Changes], int]:
+        """The saves at the head of the queue that fit into one write, their changes by key, and about their size."""
+        saves: tuple[Save, ...] = ()
+        states: dict[bytes, Changes] = {}
+        size_bytes = 0
+        for save in self._queue:
+            if not (isinstance(save, Save) and suits(save)):
+                break
+            size_bytes += save.size_bytes()
+            if size_bytes > BATCH_BYTES or len(states) >= OWNER_STATES:
+                break
+            states[save.key] = {**states[save.key], **save.changes} if save.key in states else save.changes
+            saves += (save,)
+        return saves, states, size_bytes
 
     def batch_ended(self, write: StateWrite, *, stored: bool) -> None:
         saves, self._in_batch = self._in_batch, ()
@@ -448,24 +456,15 @@ class Owned:
         self._begin_alone()
 
     async def _save_alone(self, first: Save) -> None:
-        saves, size_bytes = [first], first.size_bytes()
-        for save in islice(self._queue, 1, None) if first.joins else ():
-            if not isinstance(save, Save) or save.token is not first.token:
-                break
-            if (size_bytes := size_bytes + save.size_bytes()) > BATCH_BYTES:
-                break
-            saves.append(save)
-        joined = first
-        if len(saves) > 1:
-            joined = replace(
-                first, changes={part: data for one in saves for part, data in one.changes.items()}
-            )
+        saves, states, _ = self._merge(lambda save: first.joins and save.token is first.token)
+        saves = saves or (first,)
+        joined = replace(first, changes=states[first.key]) if len(saves) > 1 else first
         error = await self._run(partial(self._attempt_alone, joined), inf, in_doubt=first.in_doubt)
         if joined is not first and isinstance(error, TooLarge) and error.outcome == "no":
             first.token.refusal = None
             for save in saves:
                 save.alone, save.joins = True, False
-            saves = []
+            saves = ()
         self._end(len(saves))
         for save in saves:
             save.ended(save, error)
