@@ -3,7 +3,7 @@
 Senders and receivers refuse or fail after they have made their changes (`wallets.py`). A refused credit is refunded. Wallets set
 reminders, stop when idle, move and retire. One is a singleton. A guest pays once and is never called again, so only the library can
 start it. Neighbouring nodes begin with different versions, and a node changes its version at each start. In the simulation, the seed
-chooses the state store. Beside the payments, there are rushes on two other entities (`turnstiles.py`).
+chooses the state store. Beside the payments, there are rushes on two other entities (`turnstiles.py`), and `alarms.py`.
 
 What must hold is in `checkers/transfers.py`. It is checked twice after the heal: on the stored states before anyone has called an
 entity, and again after all have been started.
@@ -44,6 +44,7 @@ REMINDERS_S = (None, None, None, 0.0, 0.2, 3.0)
 CROSSED = FOLLOWED = 0.3  # the chances that a payment meets one the other way, and that another takes its way
 VISITS = 0.4  # of the rate: those are added, and a payment costs several commits
 RUSHES, VISITORS = 0.1, 3  # the chance that all nodes rush after an operation, and the visitors of each
+ALARM_S = 2  # between two alarms
 CALL_S, LOOK_S = 3.0, 2.0
 READY_S = 40.0  # after the heal, until a wallet can be read
 DELIVERED_S = 90.0  # after the heal; a failure is repeated after up to 60 s
@@ -60,9 +61,10 @@ class BankWorkload(Workload):
     moves_states = True
 
     def __init__(self) -> None:
-        from . import turnstiles, wallets  # their models import pydantic, which no other workload needs
+        from . import alarms, turnstiles, wallets  # only their models need pydantic
 
         self._app = wallets
+        self._alarms = alarms
         self._turnstiles = turnstiles
         self._starts: Counter[str] = Counter()  # of simulated nodes
         self._database: Database | None = None
@@ -103,13 +105,16 @@ class BankWorkload(Workload):
                     PlannedOp(op.at_s, client, "rush", key, [next(ids) for _ in range(VISITORS)])
                     for client in rushers
                 ]
-        return tuple(ops)
+        for number, at_s in enumerate(range(0, int(time_s), ALARM_S), 1):
+            ops.append(PlannedOp(at_s, rushers[number % len(nodes)], "wind", "alarms", number))
+        return tuple(sorted(ops, key=lambda op: op.at_s))
 
     # -- deploys -------------------------------------------------------------------------------------------
 
     def exports_at(self, context: RunContext, node: str, start: int) -> Sequence[Any]:
         kind = self._app.StampedWallet if (context.nodes.index(node) + start) % 2 else self._app.PlainWallet
-        return factory(kind, context), self._app.Archive, *self._turnstiles.KINDS.values()
+        witnesses = [factory(one, context) for one in (kind, *self._alarms.KINDS)]
+        return *witnesses, self._app.Archive, *self._turnstiles.KINDS.values()
 
     def happened(self, context: RunContext, event: SimEvent) -> None:
         if event.kind == "started" and not context.real:
@@ -146,6 +151,7 @@ class BankWorkload(Workload):
             )
 
         await context.on(here, self._probe, WALLETS, "at first ")
+        await do("wind", "alarms", 0)
         for node in (*context.nodes[:2], here):
             await do("move", a, node)
             await context.on(here, self._await_owner, a, node)
@@ -212,6 +218,9 @@ class BankWorkload(Workload):
     async def _rush(self, context: RunContext, node: Node, op: PlannedOp) -> None:
         await self._turnstiles.rush(context, node, op.key, op.value)
 
+    async def _wind(self, context: RunContext, node: Node, op: PlannedOp) -> None:
+        await self._alarms.wind(context, node, op.value)
+
     async def _move(self, context: RunContext, node: Node, op: PlannedOp) -> None:
         name = op.key if op.key == TILL else node.singletons.partition_of(self._kind(node), op.key)
         await node.singletons.move(name, None if op.value is None else context.full(op.value))
@@ -224,6 +233,7 @@ class BankWorkload(Workload):
     async def settle(self, context: RunContext) -> None:
         if self._database is not None:
             self._database.troubled = False
+        healed_s = context.now
         asked = [op for op in context.history if op.type == "invoke"]
         keys = sorted({*WALLETS, *(str(op.key) for op in asked if op.f == "pay")})
         closings = [op.value["id"] for op in asked if op.f == "close"]
@@ -235,6 +245,7 @@ class BankWorkload(Workload):
         await context.sleep(LOOK_S)
         await _note_settled(context, "transfers", look, READY_S)
         await context.on(reader, self._note_visitors)
+        await self._alarms.await_rings(context, healed_s + DELIVERED_S)
 
     async def _note_visitors(self, context: RunContext, node: str) -> None:
         await self._turnstiles.note_visitors(context, node, READY_S)
@@ -286,6 +297,7 @@ class BankWorkload(Workload):
             *verdicts,
             check_variety(history, ends.get("transfers") or ()),
             self._turnstiles.check_rushes(history),
+            self._alarms.check_alarms(history),
             check_liveness(history, limit_s=READY_S),
             no_surprises(context, len(history)),
         ], []

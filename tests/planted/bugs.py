@@ -308,6 +308,18 @@ _ALL = (
         "bank",
     ),
     PlantedBug(
+        "release-without-a-hint",
+        "a released partition is not started for its next reminder",
+        reminders.release_without_a_hint,
+        "bank",
+    ),
+    PlantedBug(
+        "front-without-reminders",
+        "a partition stores the hints of outboxes, but not those of reminders",
+        reminders.front_without_reminders,
+        "bank",
+    ),
+    PlantedBug(
         "broken-stream-ends",
         "a stream whose producer is lost ends as if it were complete",
         streams.broken_stream_ends,

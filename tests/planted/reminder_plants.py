@@ -4,6 +4,8 @@ from unittest.mock import patch
 
 from quorate.registry import Durable
 from quorate.registry.due.times import Times
+from quorate.registry.singletons import vacancy
+from quorate.registry.states.hints import DUE, IMMEDIATELY, Front, Hint
 
 
 def reminder_without_a_hint():
@@ -11,13 +13,38 @@ def reminder_without_a_hint():
     return patch.object(Times, "earliest", lambda _: None)
 
 
-def an_entity_is_started_for_its_reminder():
+def release_without_a_hint():
+    """The spec of a released partition does not say when to start it."""
+    encode = vacancy.encode_released
+    return patch.object(vacancy, "encode_released", lambda codec, spec, _: encode(codec, spec, b""))
+
+
+def front_without_reminders():
+    """The front gets only the hints of outboxes. The states still have their times."""
+    before = Front.before
+
+    def is_later(changes):
+        return changes.get(DUE) and Hint.decode(changes[DUE]).at != IMMEDIATELY
+
+    def without(self, states):
+        return before(self, {key: changes for key, changes in states.items() if not is_later(changes)})
+
+    return patch.object(Front, "before", without)
+
+
+def a_released_partition_is_started_for_its_reminder():
+    return an_entity_is_started_for_its_reminder(released=True)
+
+
+def an_entity_is_started_for_its_reminder(released=False):
     from quorate.jepsen_like import simulate
     from tests.registry.states.support import Database, cluster, find, kill_owner
 
     class Alarm(Durable):
+        idle_after_s = 1
+
         async def set(self):
-            await self.set_reminder(self.ring, after_s=2)
+            await self.set_reminder(self.ring, after_s=12 if released else 2)
 
         def ring(self):
             rung.append(self.name)
@@ -25,7 +52,7 @@ def an_entity_is_started_for_its_reminder():
     async def main():
         async with cluster(Alarm, states=Database()) as sim:
             await (await find(sim, Alarm, entity=True)).call(Alarm.set)
-            await kill_owner(sim)
+            await (sim.run_for(13) if released else kill_owner(sim))
 
     rung = []
     simulate(main)

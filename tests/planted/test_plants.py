@@ -597,6 +597,8 @@ RIGHT: dict[str, Callable[[], bool]] = {
     "read-before-its-commit": convoy_plants.a_read_waits_for_the_commit_that_it_has_seen,
     "outbox-without-a-hint": outbox_plants.a_sender_is_started_for_its_message,
     "reminder-without-a-hint": reminder_plants.an_entity_is_started_for_its_reminder,
+    "release-without-a-hint": reminder_plants.a_released_partition_is_started_for_its_reminder,
+    "front-without-reminders": reminder_plants.a_released_partition_is_started_for_its_reminder,
     "broken-stream-ends": stream_plants.a_broken_stream_raises,
     "stream-resumed-too-early": stream_plants.a_resumed_stream_repeats_nothing,
     "item-before-its-save": stream_plants.an_item_is_saved,
