@@ -19,6 +19,7 @@ from .keys import (
     MEMBERS,
     OLD_CLIENTS,
     OWNERS,
+    RELEASES,
     WANTS,
     holds_singletons,
     is_partition,
@@ -41,9 +42,6 @@ log = logging.getLogger("quorate.registry")
 
 T = TypeVar("T")
 FORGET_S = 3600.0  # after a node has left: long after its states have expired. Random names never come back
-UPGRADED_S = (
-    15.0  # after the last member of an earlier release: it may restart, and its clients have to be found
-)
 FAILED_S = 600.0  # of failed starts, before a singleton has failed: longer than the restart of a database
 
 
@@ -96,7 +94,6 @@ class Directory:
         self._clock = clock
         self._listener: DirectoryListener | None = None
         self._old_members: set[str] = set()  # of a release before 0.4.0
-        self._upgraded_at = float("-inf")
         self._next_known = 0
         self._next_as_of = float("-inf")
         self._backlog = Backlog(clock)
@@ -199,7 +196,7 @@ class Directory:
         return bool(self._old_members) or self._store.peek(OLD_CLIENTS).value is not None
 
     def allows_releases(self) -> bool:
-        return not self.has_old_nodes() and self._clock.monotonic() >= self._upgraded_at + UPGRADED_S
+        return self._store.peek(RELEASES).value is not None and not self.has_old_nodes()
 
     def is_orphan(self, name: bytes) -> bool:
         """Whether this is a partition of entities without an owner, and the node to which it is assigned has left."""
@@ -367,9 +364,8 @@ class Directory:
         _set(self.members, node, now)
         if now is not None and not now.library:
             self._old_members.add(node)
-        elif node in self._old_members:
-            self._old_members.remove(node)
-            self._upgraded_at = self._clock.monotonic()
+        else:
+            self._old_members.discard(node)
         if now is not None:
             self.hosts[node] = now.host
         else:

@@ -7,6 +7,7 @@
     mw/<node>  empty; its objects still work in a drain   in the session of that node; see `singletons/drain.py`
     mu/<node>  empty; it has no member record, but is new  in the session of that node; see `singletons/old_clients.py`
     mo/        empty; a client before 0.4.0 is connected   durable, written by the leader
+    mr/        empty; idle partitions may be released      durable; see `singletons/old_clients.py`
     pr/<pool>/<id>  [pid] of a runner                     in the session of the runner; see `quorate/pools/runner.py`
     sw/<name>  which singleton is wanted                  durable
     sa/<name>  the node it is assigned to                 durable, written by controllers and `Keeper._fetch`
@@ -52,6 +53,7 @@ MEMBERS = b"m/"
 WORKING = b"mw/"
 UNLISTED = b"mu/"
 OLD_CLIENTS = b"mo/"
+RELEASES = b"mr/"
 RUNNERS = b"pr/"
 WANTS = b"sw/"
 ASSIGNMENTS = b"sa/"

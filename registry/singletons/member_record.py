@@ -13,6 +13,7 @@ from quorate.registry.states import buckets
 
 from .admission import Admission
 from .host import Host
+from .old_clients import releases_if_new
 
 log = logging.getLogger("quorate.registry")
 
@@ -151,12 +152,13 @@ class MemberRecord:
             while unwritten := self._unwritten():
                 session, member = unwritten
                 put = Put(self._key, encode_member(self._site.codec, member), session)
+                also = releases_if_new(self._site) if member.exports else []
                 last = self._site.store.peek(self._key).value
                 guard = unchanged(self._key, last.mod_revision if last else 0)
                 self._admission.sessions.add(session)
                 self._written = None
                 try:
-                    if (await self._site.store.txn([guard], [put], urgent=True)).succeeded:
+                    if (await self._site.store.txn([guard], [put, *also], urgent=True)).succeeded:
                         self._written = unwritten
                         self.changed()
                     else:

@@ -1,7 +1,10 @@
-"""Finds the clients and hidden nodes of a release before 0.4.0, which cannot start a released partition.
+"""Keeps all partitions running for the clients and hidden nodes of a release before 0.4.0, which cannot start a released one.
 
-They have a session, but no member record. So in a cluster with partitions, a present node without that record writes `UNLISTED`.
-While a session stays without either, the leader keeps the record `OLD_CLIENTS`, and all partitions run.
+Such a client may connect at any time, and only for a moment. So partitions are released only in a cluster with the record `RELEASES`:
+one whose entities no earlier release has run, or whose operator has run `quorate states move`.
+
+If an old client joins that cluster, it has a session, but no member record. So a present node without that record writes `UNLISTED`.
+While a session stays without either, the leader warns, keeps the record `OLD_CLIENTS`, and all partitions run.
 """
 
 import logging
@@ -9,7 +12,7 @@ from contextlib import suppress
 
 from quorate.consensus import Delete, Put, SessionInfo, StoreError
 from quorate.core import sleep
-from quorate.registry.records.keys import OLD_CLIENTS, UNLISTED
+from quorate.registry.records.keys import HISTORIES, OLD_CLIENTS, PARTITION, RELEASES, UNLISTED
 from quorate.registry.records.members import member_key
 from quorate.registry.shards.site import Site
 
@@ -17,6 +20,13 @@ log = logging.getLogger("quorate.registry")
 
 BRIEF_S = 1.0  # most nodes have their member record by then, and most commands have ended
 LOOK_S = 2.0
+
+
+def releases_if_new(site: Site) -> list[Put]:
+    """What a member writes with its record, and so before it owns a partition."""
+    if site.store.peek(RELEASES).value is not None or site.directory.has_old_members():
+        return []
+    return [] if site.store.peek_range(HISTORIES + PARTITION).value else [Put(RELEASES, b"")]
 
 
 class OldClients:
@@ -29,7 +39,8 @@ class OldClients:
     def look(self) -> None:
         """Call this periodically."""
         site, session = self._site, self._store.session
-        if not session.valid() or not (site.directory.partitions or site.directory.released_kinds):
+        has_partitions = site.directory.partitions or site.directory.released_kinds
+        if not (session.valid() and has_partitions and self._store.peek(RELEASES).value):
             self._unknown = {}
             return
         if not self._announces and session.age_s() >= BRIEF_S and not self._is_known(site.node.name):
