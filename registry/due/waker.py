@@ -37,6 +37,7 @@ class Wake:
     certain: bool
     deferred: bool = False  # its time has come while its object ran
     tries: int = 0
+    in_vain: bool = False  # its class is no `Durable` any more, and has taken what it can handle
 
     @property
     def is_for_a_time(self) -> bool:
@@ -50,6 +51,7 @@ class Wake:
         return self.waker.is_current(self)
 
     def reply(self, value: object) -> None:
+        self.in_vain = value is True
         self.waker.again(self, REVIEW_S)
 
     def fail(self, error: Exception) -> None:
