@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
 from quorate.consensus import Event, KeyValue, Watch
-from quorate.core import Backlog
-from quorate.registry.due.timetable import Timetable
+from quorate.core import Backlog, sleep
+from quorate.registry.due.timetable import UNDER_WAY_S, Timetable
 from quorate.registry.records.keys import PARTITION, WANTS
 from quorate.registry.shards.site import Site
 from quorate.registry.states.hints import IMMEDIATELY, Hint
@@ -17,6 +17,7 @@ from .old_clients import OldClients
 
 UNDER_WAY = 64
 AGAIN_S = 1.0
+LOOK_S = 0.05
 
 
 @dataclass(eq=False, slots=True)
@@ -88,4 +89,7 @@ class Released:
                 again = _Start(name, Hint(IMMEDIATELY), False)
                 self._starts[name] = [again]
                 self._timetable.add(again, AGAIN_S)
+            until = site.now() + UNDER_WAY_S
+            while name not in site.directory.owners and site.now() < until:  # most of the work is its host's
+                await sleep(site.clock, LOOK_S)
         self._timetable.done(one)
