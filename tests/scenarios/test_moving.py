@@ -106,6 +106,9 @@ def test_no_write_is_lost_although_one_directory_is_behind_and_one_is_lost(lost,
             assert [voters_at(sim, name) for name in (*NEW, "member")] == [NEW] * 4
             assert all(sim.node(name).health().ready for name in NEW)
             sim.kill("y" if lost == "x" else "x")  # so the new directory has to vote
+            await sim.run_for(
+                0.5
+            )  # it may be the owner, and a call on its link would have an unknown outcome
             assert await at(sim, "member", deposit, 1) == 121
 
     simulate(main)
