@@ -23,7 +23,7 @@ from quorate.registry.routing.transport import SingletonTransport
 from .choice import PlacementInput
 from .exclusions import Exclusions
 from .placement import Assign, Planner
-from .takeovers import MANY, Takeovers, is_on_demand
+from .takeovers import Takeovers, is_on_demand
 
 log = logging.getLogger("quorate.registry")
 
@@ -189,7 +189,7 @@ class Controller:
         ):
             return self.look(name)
         stays = directory.places.get(name, (None, 0))[0] == holder.node
-        return None if stays and len(directory.tally.owned_by(holder.node)) > MANY else self.look(name)
+        return None if stays else self.look(name)
 
     def _applies(self, action: Assign) -> bool:
         want, place = self._directory.wants.get(action.name), self._directory.places.get(action.name)

@@ -3,7 +3,7 @@
 There may be tens of thousands. If all were assigned together, every queue of the other nodes would be seconds long. So each node
 gets only `AT_ONCE` at a time. A caller does not wait here, because it appoints an owner itself (`singletons/appointments.py`).
 
-A node that stops with many of them releases or assigns them itself (`singletons/exodus.py`).
+A node that stops releases or assigns them itself (`singletons/exodus.py`).
 """
 
 from collections import Counter, OrderedDict
@@ -15,9 +15,6 @@ from quorate.registry.records.singleton_records import SingletonSpec
 from .placement import Assign
 
 AT_ONCE = 120
-MANY = (
-    2 * AT_ONCE
-)  # shards of a node that stops. It acts from `AT_ONCE` on, because its count may differ from the leader's
 LOOKED_AT = 500  # assignments in one call
 PATIENCE_S = 1.0  # after which a partition that still has no new owner no longer counts
 

@@ -1,18 +1,16 @@
 """Starts a released partition when a message of this node waits for it, and otherwise has its proxy freed."""
 
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable
-from itertools import islice, takewhile
 
-from quorate.core import Backlog, Clock, sleep
+from quorate.core import Clock, sleep
 from quorate.core.goals import reachable
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import partition_named
 
+from .expiries import Expiries
 from .transport import SingletonTransport
 
 FREE_AFTER_S = 5.0
-AT_A_TICK = 1000
 RETRY_S = 0.2
 LOOK_S = 0.02
 SEND_S = 3.0  # for which a node that stops waits until its messages have an owner to go to
@@ -36,16 +34,18 @@ class Demand:
         self._free = free
         self._awaited: set[bytes] = set()  # partitions that were released, until their messages are sent
         self._starting: set[bytes] = set()
-        self._unused: OrderedDict[bytes, float] = OrderedDict()  # when to free their proxies, in order
-        self._backlog = Backlog(clock)
+        self._unused = Expiries(clock, transport.submit, FREE_AFTER_S, self._free_unused)
+        self.unsent: set[bytes] = set()  # all names whose messages wait on this node
 
     def changed(self, name: bytes, waiting: int) -> None:
         """A proxy is new, or its route or the spec has changed. So many messages wait in it."""
         if not waiting:
             self._awaited.discard(name)
+            self.unsent.discard(name)
             if self._directory.is_released(name):
-                self._unused.setdefault(name, self._clock.monotonic() + FREE_AFTER_S)
+                self._unused.add(name)
             return
+        self.unsent.add(name)
         if (name in self._awaited and name in self._starting) or not self._needs_start(name):
             return
         self._awaited.add(name)
@@ -67,15 +67,11 @@ class Demand:
             self._starting.remove(name)
 
     def tick(self) -> None:
-        now, unused = self._clock.monotonic(), self._unused
-        due = list(takewhile(lambda name: unused[name] <= now, islice(unused, AT_A_TICK)))
-        for name in due:
-            del unused[name]
-        self._backlog.add(lambda name: self._transport.submit(self._free_unused, name), due)
+        self._unused.tick()
 
     def _free_unused(self, name: bytes) -> None:
         if self._directory.is_released(name) and not self._free(name):
-            self._unused.setdefault(name, self._clock.monotonic() + FREE_AFTER_S)
+            self._unused.add(name)
 
     async def sent(self, limit_s: float = SEND_S, *, without: str = "") -> float:
         """Before this node stops: wait for the partitions that it has started, because casts would be lost.

@@ -4,7 +4,8 @@ A shard that moves holds all its messages. But it may have to wait for its turn,
 Then an object begins no message of a method that has taken longer than the time that is left.
 
 If no node can take the shard, the intake is closed. The objects then handle the messages that they have, and the calls for which the
-work of other objects waits. Earlier messages do not prove how long the next one takes. So once the drain is `risky`, an object goes on
+work of other objects waits. The casts that this work has sent follow in rounds.
+Earlier messages do not prove how long the next one takes. So once the drain is `risky`, an object goes on
 only with the messages that would be lost otherwise, and its shard saves it first.
 
 All other messages are deferred, and leave with those that have not begun. No message overtakes an earlier one of its sender.
@@ -76,7 +77,7 @@ class Intake:
     `kept(message)` says whether its sender's node stays, and so can send it to the next owner.
     """
 
-    __slots__ = ("_awaited", "_deferred", "_kept", "_last", "_looked", "_paces", "risky")
+    __slots__ = ("_awaited", "_casts", "_deferred", "_kept", "_last", "_looked", "_paces", "risky")
 
     def __init__(self, awaited: Callable[[Message], bool], kept: Callable[[Message], bool]) -> None:
         self.risky = False  # it is closed, and `Deadline.risky_at` has passed
@@ -86,6 +87,7 @@ class Intake:
         self._paces: dict[bytes, Pace] = {}
         self._last = inf  # the number of the last message that arrived before it was closed
         self._looked = False
+        self._casts: frozenset[Message] = frozenset()  # see `admit`
 
     def close(self, last: int) -> None:
         self._last = min(self._last, last)
@@ -106,7 +108,7 @@ class Intake:
             return [message]
         deferred = self._deferred.setdefault(key, {}).setdefault(message.origin.router, [])
         deferred.append(message)
-        if not (fits and self._awaited(message)):
+        if not (fits and (self._awaited(message) or (message in self._casts and not pace.spent))):
             return []
         passing = [one for one in deferred if one.precedes(message)]
         if any(one.request.method in pace.unfit for one in passing):
@@ -115,6 +117,12 @@ class Intake:
         if not deferred:
             del self._deferred[key][message.origin.router]
         return passing
+
+    def admit(self, chosen: Callable[[Message], bool]) -> list[Message]:
+        """Let the chosen ones of the deferred messages pass, if the time allows. Returns all that pass now, in order."""
+        deferred = self.take_all()
+        self._casts = frozenset(filter(chosen, deferred))
+        return [passing for message in deferred for passing in self.arrived(message)]
 
     def take(self, key: bytes) -> list[Message]:
         """Remove the deferred messages of a key, and return them."""

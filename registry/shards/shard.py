@@ -433,6 +433,22 @@ class Shard:
                 one.hold()  # messages to its pid, such as those of its timers, may never end
         return most
 
+    def admit_casts(self) -> bool:
+        """Begin the casts that other processes have sent since the intake was closed, and that would be lost. Returns whether there are any."""
+        messages = [] if self._intake is None or self.over else self._intake.admit(self._is_last_cast)
+        for message in messages:
+            self._enter(message)
+            if self.is_open and message.key in self.active:
+                self._admit(self.active[message.key])
+        return bool(messages)
+
+    def _is_last_cast(self, message: Message) -> bool:
+        """An object that casts to itself runs a loop."""
+        origin, one = message.origin, self.active.get(message.key)
+        if origin.waits or origin.router is None or origin.sender == 0 or self._is_kept(message):
+            return False
+        return one is None or one.pid is None or one.pid.serial != origin.sender
+
     def latest_start(self) -> float:
         """See `Doors`."""
         self.look()

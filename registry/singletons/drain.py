@@ -13,9 +13,18 @@ from typing import Self
 from quorate.consensus import Delete, Put, StoreError, absent, unchanged
 from quorate.core import sleep, timeout
 from quorate.core.goals import reachable
-from quorate.registry.records.keys import ASSIGNMENTS, MEMBERS, WANTS, WORKING, decode_name
+from quorate.registry.records.keys import (
+    ASSIGNMENTS,
+    MEMBERS,
+    WANTS,
+    WORKING,
+    decode_name,
+    is_partition,
+    partition_named,
+)
 from quorate.registry.records.singleton_records import encode_assignment
 from quorate.registry.records.statuses import DrainReport
+from quorate.registry.routing.demand import SEND_S, Demand
 from quorate.registry.shards.deadline import Deadline
 from quorate.registry.shards.intake import LOOK_S, Work
 from quorate.registry.shards.lease import RETRY_S
@@ -33,22 +42,23 @@ LATE_S = 3.0  # the last voter of a majority waits this long for other nodes to 
 READ_S = 2.0  # for the store to say whether another node can take over
 SAVE_S = 0.0002  # what saving one of many objects takes
 LOOK_EACH_S = 0.00005  # the pause between two looks, for each object: many times what looking takes
+CAST_ROUNDS = 8  # of casts that cause further casts, because that may never end
 LOOKED_AT_ONCE = 300  # objects, in one turn of the loop
 
 
-async def drain(host: Host, deadline_s: float) -> DrainReport:
+async def drain(host: Host, demand: Demand, deadline_s: float) -> DrainReport:
     """See `Singletons.drain`. The member record says already that this node stops."""
     site, parking, here = host.site, host.keeper.parking, dict.fromkeys(host.shards)
     deadline = Deadline(site.now(), deadline_s, least_s=site.config.park_s, stop_s=_giving_up_s(site))
     host.moved.difference_update(here)  # they had moved away before, and have come back
-    with Drain(host, deadline) as steps:
+    with Drain(host, demand, deadline) as steps:
         await steps.hand_over()
         await steps.finish()
         here.update(dict.fromkeys(host.shards))
         until = await steps.give_up()
     if parking.in_memory:
         await host.keeper.pass_on(until - site.now())
-    left = [name for name in here if name not in host.moved]
+    left = [name for name in here if name not in host.moved or name in host.releases]
     parked = [name for name in parking.names() if name not in here]  # from before the drain
     await _stay_for_others(site, deadline)
     return DrainReport(len(here) - len(left), tuple(map(decode_name, left + parked)))
@@ -57,10 +67,12 @@ async def drain(host: Host, deadline_s: float) -> DrainReport:
 class Drain:
     """The steps of one drain. Within the `with` block, its deadline applies to all shards, and their work is watched."""
 
-    def __init__(self, host: Host, deadline: Deadline) -> None:
+    def __init__(self, host: Host, demand: Demand, deadline: Deadline) -> None:
         self._host = host
         self._site = host.site
+        self._demand = demand
         self._deadline = deadline
+        self._cast_rounds = 0
         self._placing: set[bytes] = set()  # see `_place_new`
         self._rests = asyncio.Event()  # the work of this node needs no other node any more
         self._worked_at = deadline.began  # when work was last seen in progress
@@ -101,7 +113,7 @@ class Drain:
         host.finish()
         while host.shards and self._applies():
             # Work can pass from a shard that is looked at later to one that was looked at before.
-            work = await self._look() or await self._look()
+            work = await self._look() or await self._look() or await self._begin_casts()
             if not work:
                 self._rests.set()
             else:
@@ -113,6 +125,27 @@ class Drain:
                 return
             await self._pause()
 
+    async def _begin_casts(self) -> Work:
+        """Have the casts handled that the finished work has sent. They may still wait for their partitions to start."""
+        site, unsent = self._site, self._demand.unsent
+        until = min(site.now() + SEND_S, self._deadline.saves_at)
+        if self._cast_rounds >= CAST_ROUNDS or site.now() >= until:
+            return Work.NONE
+        names = set(filter(self._may_start, unsent))
+        while (names := names & unsent) and site.now() < until and site.store.session.valid():
+            self._place_new()
+            await self._pause()
+        if not sum(shard.admit_casts() for shard in list(self._host.shards.values())):
+            return Work.NONE
+        self._cast_rounds += 1
+        return Work.MESSAGE
+
+    def _may_start(self, name: bytes) -> bool:
+        """Whether this is a partition that has no owner, and could run here."""
+        site = self._site
+        unowned = is_partition(name) and name not in site.directory.owners
+        return unowned and site.runnable(partition_named(name).kind) is not None
+
     async def give_up(self) -> float:
         """Stop the shards that are left; those that are moving go on with that. Returns until when the drain may last."""
         host, site, deadline = self._host, self._site, self._deadline
@@ -120,12 +153,15 @@ class Drain:
         self._rests.set()
         if host.shards:
             reachable("singletons: a drain stops what it could not hand over")
+            if not (self._objects or host.finishing):
+                await self._look()  # the exodus has not seen them all yet
         site.transport.submit(host.close)
         await _until(host, lambda: not host.shards, until - site.now())
         if self._worked_at >= deadline.saves_at:
             until = deadline.over_at
             await _until(host, lambda: not host.shards, until - site.now())
-        if len(host.moved) > moved:
+        await _until(host, lambda: not host.releases, deadline.saves_at - site.now())
+        if len(host.moved) > moved and not host.releases:
             await _until(host, lambda: _is_empty(host), min(site.config.park_s, until - site.now()))
         return until
 
@@ -205,11 +241,8 @@ async def give_up(host: Host, limit_s: float | None) -> None:
     host.site.drains.clear()
     host.site.transport.submit(host.close)
     idle = _until(host, lambda: not host.shards, limit_s)
-    releases = bool(host.postponed)
     if limit_s is None:
         await while_falling(host.site.pacer, idle, host.shards.__len__, _giving_up_s(host.site))
-        if releases:
-            await _until(host, lambda: _is_empty(host), host.site.config.park_s)
     else:
         await idle
 
@@ -232,7 +265,7 @@ def _is_empty(host: Host) -> bool:
     """Whether nothing runs here, the new owners have started, and nothing sent here may still need forwarding."""
     return not (
         host.shards
-        or host.vacating
+        or host.releases
         or host.keeper.given
         or any(_forwards(host, one) for one in host.owners.values())
     )

@@ -1,9 +1,10 @@
-"""How a node that stops gets rid of its partitions of entities, if it has many. The leader leaves them to it (`takeovers.py`).
+"""How a node that stops gets rid of its partitions of entities. The leader leaves them to it (`takeovers.py`).
 
 A partition that has work, or states to hand over, is assigned to another node immediately, and moves. The others wait for their turn,
 and answer calls meanwhile. Then they are released, so no other node has to start them. Few are under way at a time, so no queue grows.
 
-If their class has no hooks for a stop, they keep their turn beyond the end of the drain, because a kill then loses nothing.
+If their class has no hooks for a stop, they end without waiting for the store (`releases.py`). They keep their turn when the node
+closes: ending them all together would take no less time, and could cost the node its session.
 """
 
 from collections import OrderedDict
@@ -36,7 +37,6 @@ class Exodus:
         self._host = host
         self._chooser = Chooser(site.directory)
         self._groups = TxnGroups(site.store, site.clock, site.task)  # so that no save waits behind them
-        self._applies = False
         self._seen: dict[bytes, int] = {}  # fences
         self._waiting: OrderedDict[bytes, Shard] = OrderedDict()
         self._moving: list[Shard] = []  # that have had their turn, but could not be released
@@ -45,12 +45,11 @@ class Exodus:
     def look(self, name: bytes, shard: Shard, *, busy: bool) -> None:
         """Call this regularly for each shard."""
         host, site = self._host, self._site
-        self._applies = self._applies or len(host.shards) > AT_ONCE
         if self._seen.get(name) == shard.lease.fence:
             if name in self._waiting and (busy or _has_hooks(shard)):
                 del self._waiting[name]
                 self._send_on(shard)
-        elif self._applies and not host.finishing and self._can_leave(name):
+        elif not host.finishing and self._can_leave(name):
             self._seen[name] = shard.lease.fence
             if busy or not _only_rests(shard):
                 self._send_on(shard)
@@ -70,10 +69,12 @@ class Exodus:
 
     async def _run(self) -> None:
         host, site = self._host, self._site
-        while self._waiting:
+        await self._announced()
+        while self._waiting or await host.releases.write_some():
             self._moving = [shard for shard in self._moving if not shard.over]
-            if len(host.vacating) + len(self._moving) >= AT_ONCE and not host.finishing:
-                await sleep(site.clock, STORE_S)
+            if host.releases.under_way + len(self._moving) >= AT_ONCE and not host.finishing:
+                if not await host.releases.write_some():
+                    await sleep(site.clock, STORE_S)
                 continue
             shards, size = list[Shard](), 0
             while self._waiting and size < STEP:
@@ -84,12 +85,18 @@ class Exodus:
                 site.transport.submit(self._release, shard)
         self._runs = False
 
+    async def _announced(self) -> None:
+        """Wait until the store lists this node as stopping. Then it knows of the nodes that began to stop before it."""
+        site = self._site
+        while site.drains and site.store.session.valid() and not site.is_stopping(site.node.name):
+            await sleep(site.clock, STORE_S)
+
     async def _stop_entities(self, shards: list[Shard]) -> None:
         site, until = self._site, self._site.now() + STOP_S
         for shard in shards:
             shard.keys.stop_resting()
         await sleep(site.clock, LOOK_S)
-        while site.now() < until and (not site.stops.empty or any(map(_stops_entities, shards))):
+        while shards and site.now() < until and (not site.stops.empty or any(map(_stops_entities, shards))):
             await sleep(site.clock, LOOK_S)
 
     def _release(self, shard: Shard) -> None:
@@ -108,6 +115,7 @@ class Exodus:
     async def _assign(self, shard: Shard) -> None:
         """Once the partition has no owner, the leader assigns it."""
         site, lease, name = self._site, shard.lease, shard.lease.name
+        await self._announced()
         while not shard.over and lease.valid():
             assigned, revision = site.directory.places.get(name, (None, 0))
             if assigned != site.node.name:

@@ -3,8 +3,7 @@
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine
-from itertools import islice, takewhile
-from math import inf
+from itertools import islice
 from typing import Any
 
 from quorate.core import Backlog, Pid, ProcessControl
@@ -12,6 +11,7 @@ from quorate.registry.custody.keeper import Keeper
 from quorate.registry.placement.departures import Departures
 from quorate.registry.records.parking import Parking
 from quorate.registry.records.singleton_records import OwnerRecord
+from quorate.registry.routing.expiries import Expiries
 from quorate.registry.routing.lost_links import LostLinks
 from quorate.registry.routing.messages import (
     BulkBegin,
@@ -25,6 +25,7 @@ from quorate.registry.shards.site import Site
 
 from .owner import ShardOwner
 from .ownership_machine import Phase
+from .releases import Releases
 from .transactions import Transactions
 
 WAITING_AT_A_TICK = 100  # names with waiting messages that are checked in one tick
@@ -47,14 +48,14 @@ class Host:
         self.owners: dict[bytes, ShardOwner] = {}
         self.shards: dict[bytes, Shard] = {}  # that run here, or are about to
         self.moved: set[bytes] = set()  # the names of shards that have moved away, or were released
-        self.vacating: set[bytes] = set()  # partitions that have ended here, until the store says so
         self.postponed: set[bytes] = set()  # see `postpone`
         self.finishing = False  # see `finish`
         self.changed = asyncio.Event()  # set whenever a shard starts or stops here
+        self.releases = Releases(site, self.changed)
         self.lost_links = LostLinks(site.clock, site.transport.submit, self.owners)
         # Names that are not in the store, or have waiting messages: when the last message or the removal arrived.
         self._waiting: OrderedDict[bytes, float] = OrderedDict()
-        self._released: OrderedDict[bytes, float] = OrderedDict()  # when to free their owners, in order
+        self._released = Expiries(site.clock, site.transport.submit, RELEASED_S, self._free)
         self._away: set[Pid] = set()  # routers without a link or a session, ever since the last search
         self._searches_at = site.now() + FORGET_S
         self._session = 0
@@ -183,7 +184,7 @@ class Host:
     def tick(self) -> None:
         """Called periodically. Names with waiting messages take turns, because there may be thousands."""
         self._check_waiting(WAITING_AT_A_TICK)
-        self._free_released()
+        self._released.tick()
         if self.site.now() >= self._searches_at:
             self._searches_at, before, self._away = self.site.now() + FORGET_S, self._away, set()
             self._for_all(self._forget_routers, before)
@@ -214,22 +215,13 @@ class Host:
 
     def _frees_later(self, name: bytes) -> bool:
         """If this is a released partition, have its owner freed after a time without messages."""
-        self._released.pop(name, None)
+        self._released.discard(name)
         if released := self.site.directory.is_released(name):
-            self._released[name] = self.site.now() + RELEASED_S
+            self._released.add(name)
         return released
 
-    def _free_released(self) -> None:
-        now, released = self.site.now(), self._released
-        due = list(takewhile(lambda name: released[name] <= now, islice(released, WAITING_LIMIT)))
-        self._backlog.add(lambda name: self.site.transport.submit(self._free, name), due)
-
     def _free(self, name: bytes) -> None:
-        site = self.site
-        if self._released.get(name, inf) > site.now():
-            return
-        del self._released[name]
-        owner = self.owners.get(name)
+        site, owner = self.site, self.owners.get(name)
         if owner is None or not site.directory.is_released(name):
             return
         in_use = name in self._waiting or name in site.directory.owners or owner.inbox.machine.waiting
@@ -258,7 +250,7 @@ class Host:
         self._for_all(self._close)
 
     def postpone(self, name: bytes) -> None:
-        """Keep `close` away from a shard, until `resume`."""
+        """Keep `close` away from a shard, until `resume`. If it is released meanwhile, the record of that waits too."""
         self.postponed.add(name)
 
     def resume(self, name: bytes) -> None:

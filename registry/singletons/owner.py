@@ -26,6 +26,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
+from functools import partial
 from typing import Any, Protocol
 
 from quorate.consensus import Delete, OutcomeUnknown, StoreError, unchanged
@@ -78,6 +79,7 @@ from quorate.registry.shards.site import Site
 from . import ownership_machine as o
 from .inbox import Inbox
 from .ownership_machine import Ownership, Phase
+from .releases import SOON_S, Releases
 from .transactions import Transactions
 from .vacancy import Vacancy, may_vacate
 
@@ -96,7 +98,8 @@ class Home(Protocol):
     departures: Departures
     lost_links: LostLinks
     moved: set[bytes]
-    vacating: set[bytes]
+    postponed: set[bytes]
+    releases: Releases
     changed: asyncio.Event
 
     def runs(self, name: bytes, shard: Shard | None) -> None: ...
@@ -714,15 +717,16 @@ class ShardOwner:
         site.transport.submit(self.vacate)
         return self.tenure is not tenure
 
-    def _vacate(self, effect: o.Vacate, tenure: Tenure) -> Coroutine[Any, Any, None]:
+    def _vacate(self, effect: o.Vacate, tenure: Tenure) -> None:
         reachable("partitions: one without work is released")
         vacancy, self.moved_to, self.cannot_move = Vacancy(self._host.keeper, tenure), None, None
-        self._host.vacating.add(self.name)
+        may_wait = self.name in self._host.postponed and tenure.shard.idle_s() > SOON_S
         self._host.moved.add(self.name)  # a drain has not left it behind
         self.inbox.vacated(MOVED)
         self._set_tenure(None)
         tenure.shard.end(MOVED)
-        return self._vacating(effect, vacancy, tenure.shard)
+        write = partial(self._vacating, effect, vacancy, tenure.shard)
+        self._host.releases.add(self.name, write, may_wait=may_wait)
 
     async def _vacating(self, effect: o.Vacate, vacancy: Vacancy, shard: Shard) -> None:
         try:
@@ -736,8 +740,6 @@ class ShardOwner:
                 self._tell(self.machine.vacated, effect.op, revision)
             else:
                 self._tell(self.machine.released, effect.op, own, revision)
-        self._host.vacating.discard(self.name)
-        self._host.changed.set()
 
     # -- a stop without a target -------------------------------------------------------------------------------
 

@@ -151,9 +151,18 @@ class Parts:
         self.catalog.close()
         await self.host.site.kill_children()
         await self.router.close()
+        await self._leave_routers()
         await self.transport.close()
         await self.host.keeper.close()
         await self.host.site.stores.homes.close()
+
+    async def _leave_routers(self) -> None:
+        """Routers may still take this node for the owner of the partitions that its stop has released (`releases.py`)."""
+        transport, releases = self.transport, self.host.releases
+        if releases.deferred and not self.directory.has_old_nodes():
+            members = [one.host for one in self.directory.members.values()]
+            routers = dict.fromkeys([*members, *transport.peers()])
+            await self._probes.leave(one for one in routers if releases or transport.linked(one))
 
     def loop_delay_s(self) -> float:
         return max(0.0, self._clock.monotonic() - self._due, *self._late_s)
@@ -166,6 +175,7 @@ class Parts:
             return
         if name not in self.host.shards and type(item) is Envelope:
             self._appointments.expect(item.fence)
+            self.host.releases.hurry(name)
         elif type(item) is Probe or type(item) is ProbeReply:
             self._probes.arrived(item)
             return

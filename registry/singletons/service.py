@@ -443,7 +443,7 @@ class Singletons:
         waited_s = await self._router.demand.sent(deadline_s / 4)
         self._record.drained = True
         self._record.changed()
-        return await drain(self._host, deadline_s - waited_s)
+        return await drain(self._host, self._router.demand, deadline_s - waited_s)
 
     async def stop(self) -> None:
         """Give up what runs here, and stop taking part."""

@@ -190,15 +190,14 @@ def test_after_a_kill_the_partitions_that_callers_wait_for_go_first():
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("drain_s", [10, 0.1], ids=["in time", "beyond the deadline"])
-def test_a_stop_releases_resting_partitions_and_fails_no_call(drain_s, caplog):
+def test_a_stop_releases_resting_partitions_and_fails_no_call(caplog):
     async def main():
         async with cluster(2) as sim:
             await fill_second_node(sim, 400)
             keys, rows = apart(400), sim.database.tables.head.last
             calls = [add(sim, [keys.pop()], method="add_slowly")]
             await sim.run_for(0.05)
-            stop = asyncio.create_task(sim.stop("n2", drain_s=drain_s))
+            stop = asyncio.create_task(sim.stop("n2", drain_s=10))
             while not stop.done():
                 calls.append(add(sim, [keys.pop(-(len(calls) % 2))]))
                 await sim.run_for(0.05)
@@ -208,6 +207,27 @@ def test_a_stop_releases_resting_partitions_and_fails_no_call(drain_s, caplog):
             await sim.run_for(2)
             assert len(owners(sim)) <= len(calls) + 5
             assert sim.database.tables.head.last - rows < 150
+            assert set(await add(sim, keys[::20])) == {2}
+
+    simulate(main)
+    assert not [one for one in caplog.records if one.levelno >= logging.WARNING]
+
+
+@pytest.mark.long
+def test_a_stop_does_not_record_releases_beyond_its_deadline_and_fails_no_call(caplog):
+    async def main():
+        async with cluster(2) as sim:
+            await fill_second_node(sim, 600)
+            keys, calls = apart(600), []
+            report = await sim.start("n2", sim.node("n2").drain(0.35))
+            assert len(report.left) > 200
+            began, stop = sim.now, asyncio.create_task(sim.stop("n2", drain_s=None))
+            while not stop.done():
+                calls.append(add(sim, [keys.pop()]))
+                await sim.run_for(0.001)
+            assert sim.now - began < 8 * TRIP_S
+            assert await asyncio.gather(*calls) == [[2]] * len(calls)
+            assert await add(sim, apart(5), InMemory) == [2] * 5
             assert set(await add(sim, keys[::20])) == {2}
 
     simulate(main)
