@@ -218,7 +218,7 @@ class Operations:
 
     async def _hidden_states(self, _: Any) -> object:
         singletons = self._parts.singletons
-        return {**(await singletons.hidden_states())._asdict()}
+        return {"store": await singletons.store_to_accept(), **(await singletons.hidden_states())._asdict()}
 
     async def _accept_states(self, _: Any) -> object:
         await self._parts.singletons.accept_state_store()

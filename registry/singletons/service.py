@@ -110,6 +110,7 @@ class Singletons:
         if opener is not None:
             parts.host.site.stores.homes.equip(opener)
         self.states_move = parts.mover.requests  # for `quorate states move`
+        self.store_to_accept = parts.sweeper.store_to_accept  # for `quorate accept-states`
         self._record = parts.record
         self._only_calls = not listed
         self._declares = declares  # whether its exports start loops, jobs and the managers of pools

@@ -100,7 +100,7 @@ def test_a_move_to_a_redis_that_forgets_has_to_be_forced(name, folder, stack, ca
     run(body())
     out, err = capsys.readouterr()
     assert "`appendonly yes` and `appendfsync always` and `maxmemory-policy noeviction`" in err
-    assert redis in out
+    assert f"The node's states are in {redis}" in out
 
 
 @pytest.mark.long
