@@ -177,6 +177,8 @@ class Shard:
         self._reminders: Reminders | None = None
         self._waker: Waker | None = None
         self._process: Pid | None = None
+        record = None if issubclass(kind, Durable) else self.site.store.peek(STORED + lease.name).value
+        self.was_durable = record is not None and bool(Stored.decode(record).store)
         self.states = policy.states(self, holder)
         self.keys = policy.keys(self)
         if self.site.stores.has_reminders(lease.name):
@@ -584,9 +586,9 @@ class Shard:
             self.deliver(due.reminder.key, Request(REMINDER, (due,), {}, due))
 
     def _wake(self, wake: Wake) -> None:
-        if not issubclass(self.kind, Durable):
-            text = "the state of %s has reminders or unsent messages, which wait until the class is a Durable again"
-            self.site.report(text, wake.key, self.lease.fence)
+        if wake.in_vain:
+            text = "the state of %s has unsent messages, which wait until the class is a Durable again"
+            self.site.report(text, wake.key or self.lease.name, self.lease.fence)
         elif not self.over:
             self.deliver(wake.key, Request(WAKE, (), {}, wake))
 
