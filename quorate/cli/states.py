@@ -50,6 +50,8 @@ def move(
 
     The nodes copy and compare one partition after another, whose calls wait meanwhile. They delete the old states when all have
     arrived, and go on without this command. Repeat it to follow them, or name the old store to go back.
+
+    Upgrade all clients first. From now on, idle partitions are released, and Quorate before 0.4.0 cannot start them.
     """
     follower = _Follower(connect.chosen_node(at, access), access, force=force)
     status = run_command(follower.move(address := _address(to)))
@@ -61,6 +63,10 @@ def move(
         )
     else:
         output.say(f"{_line(status)}. All nodes use that now, and need no `states`")
+    if address == "coordination":
+        from quorate.registry.states.reminder_place import BEFORE_A_ROLLBACK  # slow to import
+
+        output.say(BEFORE_A_ROLLBACK, err=True)
 
 
 @states_app.command()

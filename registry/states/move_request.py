@@ -21,7 +21,7 @@ from quorate.consensus.capabilities import capabilities_of
 from quorate.core import Clock, ConfigError, QuorateError, pack, sleep, slices, timeout, unpack
 from quorate.core.values.passwords import without_quoted_passwords
 from quorate.registry.errors import StateUnavailable
-from quorate.registry.records.keys import STORED
+from quorate.registry.records.keys import RELEASES, STORED
 from quorate.registry.records.members import Member
 
 from .checked import Adapted
@@ -87,7 +87,7 @@ class MoveRequests:
     async def begin(self, address: str, *, force: bool = False) -> None:
         """Have the cluster move its states to this address, unless they are there, or on their way. The source turns a move around.
 
-        With `force`, the target may be one that can lose states.
+        With `force`, the target may be one that can lose states. In each case, the cluster releases idle partitions from now on.
         Raises `ConfigError` and `StateUnavailable` if nothing was changed, and `StoreError`.
         """
         if not capabilities_of(self._store).lasting:
@@ -110,7 +110,7 @@ class MoveRequests:
                 else:
                     then = await self._plan(layout, target, Location(recorded, (target.place,)), force=force)
                 guard = unchanged(LAYOUT, layout.revision)
-                if not then or (await self._store.txn([guard], then)).succeeded:
+                if (await self._store.txn([guard], [*then, Put(RELEASES, b"")])).succeeded:
                     return
 
     async def status(self) -> MoveStatus:
