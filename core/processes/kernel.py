@@ -80,7 +80,7 @@ class Kernel:
         )
         self.task_cache = TaskCache(self.scheduler, clock)
         self.limited_log = LimitedLogger("quorate.process", clock)
-        self.overload = Overload(clock, self.limited_log)
+        self.overload: Overload = Overload(clock, self.limited_log, lambda: len(self.deadlines))
         self.deadlines = Deadlines(clock, self.overload)
         self.cells: dict[int, Cell] = {}
         self.services: dict[str, Service] = {}  # for requests to the node itself, see `node_itself`

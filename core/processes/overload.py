@@ -7,6 +7,7 @@ effect, and needs nothing of the protocol between nodes. A call that was sent is
 
 A call counts in two queues: that of its method at its callee, and that of its `Way`. The second shows an overload that is spread over
 many callees, such as that of a loop, a link or a database. Methods share no queue, so one whose calls do not wait is never refused.
+The last resort is `loop_guard.py`, for a loop so flooded that all calls wait.
 
 Calls are measured only while the node is `watching`, which begins when `CROWD` calls wait and one of them is slow.
 """
@@ -22,6 +23,7 @@ from quorate.core.errors import CallRefused
 from quorate.core.runtime.ports import Clock, Timer
 from quorate.core.runtime.safe_logger import LimitedLogger
 
+from .loop_guard import LoopGuard
 from .overload_machine import CALM_S, FEW, Queue
 
 CROWD = 8
@@ -64,15 +66,17 @@ class _Listed(Queue):
 class Overload:
     """The queues of one node's calls. `refused` counts the refusals."""
 
-    def __init__(self, clock: Clock, log: LimitedLogger) -> None:
+    def __init__(self, clock: Clock, log: LimitedLogger, waiting: Callable[[], int]) -> None:
         self.clock = clock
         self.watching = False
         self.refused = 0
         self.abandoned: OrderedDict[Passage, Callable[[], object] | None] = OrderedDict()
         self._log = log
+        self._guard = LoopGuard(clock, waiting)
         self._queues: dict[Hashable, _Listed] = {}
         self._empty: OrderedDict[Hashable, None] = OrderedDict()  # queues that are kept because they shed
         self._watch_until = 0.0
+        self._loop_refusal = ""
         self._refused_task: object = None
         self._timer: Timer | None = None
 
@@ -80,31 +84,39 @@ class Overload:
         """Measure calls for a while."""
         self._watch_until = now + CALM_S
         if not self.watching:
-            self.watching = True
+            self.watching, self._loop_refusal = True, ""
             self._timer = Context().run(self.clock.call_later, SWEEP_S, self._sweep)
 
     async def admit(
         self, callee: Hashable, way: Way, timeout_s: float | None, shown: object
     ) -> "Passage | None":
-        """Return immediately what `Deadlines.wait_for` needs to measure a call, or raise `CallRefused`, which names `shown`."""
+        """Return immediately what `Deadlines.wait_for` needs to measure a call, or raise `CallRefused`, which names `shown`.
+
+        `callee` is None if the call has to wait for an owner. That is no overload, so only the loop counts.
+        """
         if timeout_s is None or timeout_s == math.inf:
             return None
         key = callee, way
         now, queue, own = self.clock.monotonic(), self._queues.get(way), self._queues.get(key)
-        if queue is None or not queue.concerns(own, timeout_s) or not queue.refuses(now, timeout_s):
-            queue = own
-            if queue is None or not queue.refuses(now, timeout_s):
-                return Passage(self, key, way, now, timeout_s)
+        if queue is not None and queue.concerns(own, timeout_s) and queue.refuses(now, timeout_s):
+            text = queue.refusal = queue.refusal or self._report(f"the method {way[2]} on {way[0]}")
+        elif own is not None and own.refuses(now, timeout_s):
+            text = own.refusal = own.refusal or self._report(f"the method {way[2]} of {shown}")
+        elif self._guard.refuses(now, way[2], timeout_s):
+            text = self._loop_refusal = self._loop_refusal or self._report("the event loop of this node")
+        else:
+            return None if callee is None else Passage(self, key, way, now, timeout_s)
         self.refused += 1
         self._watch_until = now + CALM_S
-        if not queue.refusal:
-            shown = f"the method {way[2]} " + (f"of {shown}" if queue is own else f"on {way[0]}")
-            queue.refusal = f"{shown} is overloaded, so the call was refused; nothing happened. Call again later, or less often"
-            self._log.warning("%s is overloaded. The calls that it cannot serve raise CallRefused", shown)
         task, self._refused_task = self._refused_task, asyncio.current_task()
         if task is self._refused_task:  # a caller that tries again in a loop must not block the replies
             await asyncio.sleep(0)
-        raise CallRefused(queue.refusal)
+        raise CallRefused(text)
+
+    def _report(self, what: str) -> str:
+        """Log an overload, and return the text of its refusals."""
+        self._log.warning("%s is overloaded. The calls that it cannot serve raise CallRefused", what)
+        return f"{what} is overloaded, so the call was refused; nothing happened. Call again later, or less often"
 
     def queue(self, key: Hashable, now: float) -> _Listed:
         queue = self._queues.get(key)

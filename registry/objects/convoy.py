@@ -29,7 +29,7 @@ from quorate.registry.transactions.journal import STALLED, Journal
 from quorate.registry.transactions.outputs import behind_writes
 
 AHEAD_LIMIT = 100  # messages behind the first
-COMMIT_TURNS, STRETCH_LIMIT = 4, 10  # the turns of the loop that a commit takes; see `_stretch`
+COMMIT_TURNS, STRETCH_LIMIT = 4, 2  # the turns of the loop that a commit takes; see `_stretch`
 
 
 def _stretch(waited_s: float) -> float:

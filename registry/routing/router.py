@@ -161,10 +161,9 @@ class SingletonRef(Ref[S_co]):
         if type(name) is not str:
             name = method_name(method)
         owner, timeout_s, passage = proxy.route.direct_to, self._timeout_s, None
-        # A wait for an owner is no overload.
-        if kernel.overload.watching and owner is not None and not hasattr(method, "_quorate_never_refused"):
-            callee, way = (self.name, self.key), (owner.host.node, proxy.kind, name)
-            passage = await kernel.overload.admit(callee, way, timeout_s, self)
+        if kernel.overload.watching and not hasattr(method, "_quorate_never_refused"):
+            callee, node = (None, "") if owner is None else ((self.name, self.key), owner.host.node)
+            passage = await kernel.overload.admit(callee, (node, proxy.kind, name), timeout_s, self)
         if owner is not None and kernel.tracer is None and not proxy.router.transport.acting:
             directly = proxy.call_here if owner.host.node == kernel.name else proxy.call_there
             answer = directly(owner, self.key, name, args, kwargs)

@@ -33,7 +33,7 @@ class World:
     def __init__(self, model, nodes=1):
         self.model, self.now, self.calls = model, 0.0, []
         self.random = random.Random(1)
-        self.nodes = [Overload(self, Mock()) for _ in range(nodes)]
+        self.nodes = [Overload(self, Mock(), lambda: 0) for _ in range(nodes)]
         self.events, self.numbers = [], itertools.count()
 
     def monotonic(self):
@@ -173,7 +173,7 @@ def test_a_fixed_number_of_clients_is_not_refused_and_neither_are_impatient_call
             world.call(then=client)
 
     for _ in range(470):
-        client()
+        world.call_later(0, client)
 
     assert all(call.served for call in world.run())
 
