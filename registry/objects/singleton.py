@@ -48,6 +48,7 @@ from quorate.registry.due.own_writes import OwnWrites
 from quorate.registry.due.reminder import Reminder, first_time
 from quorate.registry.due.row_reminders import RowReminders
 from quorate.registry.due.state_reminders import StateReminders
+from quorate.registry.due.waker import WAKE
 from quorate.registry.errors import NotASingleton
 from quorate.registry.logs import LOGGER
 from quorate.registry.outbox.delivery import Delivery, at_least_once
@@ -121,6 +122,8 @@ class _When(TypedDict, total=False):
 class HostServices(Protocol):
     """What a singleton needs from its host."""
 
+    has_former_state: bool  # of its time as a `Durable`, whose reminders are still to be fetched
+
     @property
     def key(self) -> bytes:
         """The encoded key of an entity; empty for a singleton."""
@@ -129,6 +132,8 @@ class HostServices(Protocol):
     def states(self, fence: int) -> Owned: ...
 
     def reminders(self, fence: int) -> Reminders: ...
+
+    async def fetch_reminders(self) -> bool: ...
 
     async def checkpoint(self, fence: int, state: object, merged: int | None) -> None: ...
 
@@ -309,6 +314,7 @@ class Singleton(GenServer, Generic[State]):
             MESSAGE: _message,
             RECONCILE: _reconcile,
             REMINDER: remind,
+            WAKE: _wake,
         }
         own |= {name + DELIVER: at_least_once(one) for name, one in methods.items() if name.isidentifier()}
         cls._quorate_set_methods({**methods, **own})
@@ -767,7 +773,14 @@ def begin(server: Singleton[Any], state: object, control: ProcessControl) -> Awa
     return _take_over(server, state, control)
 
 
+async def _wake(server: Singleton[Any]) -> bool:
+    """The class was a `Durable`, and its state has something due."""
+    return await server._quorate_host().fetch_reminders()
+
+
 async def _take_over(server: Singleton[Any], state: object, control: ProcessControl) -> None:
+    if server._quorate_keeper is not None and server._quorate_keeper.has_former_state:
+        await server._quorate_keeper.fetch_reminders()
     server._quorate_takes_over = True
     await server._quorate_take_over(state.decoded(server) if type(state) is LastSave else state)
     del server._quorate_takes_over

@@ -32,6 +32,7 @@ from quorate.core.servers.generators import open_streams, retiring
 from quorate.core.servers.start import start_held
 from quorate.registry.errors import ClaimLost
 from quorate.registry.objects.children import Children
+from quorate.registry.objects.reminder_moves import out_of_former_state
 from quorate.registry.objects.reminders import Reminders
 from quorate.registry.objects.singleton import LastSave, Parked, Singleton, begin, gated
 from quorate.registry.objects.versions import marked, require_readable, version_of
@@ -39,7 +40,7 @@ from quorate.registry.outbox.mail import Mail
 from quorate.registry.outbox.methods import suits_dormant
 from quorate.registry.outbox.post import Post
 from quorate.registry.outbox.rows import is_entity
-from quorate.registry.records.keys import WANTS, decode_name
+from quorate.registry.records.keys import HAS_HINTS, IN_USE, WANTS, decode_name
 from quorate.registry.routing.messages import DELETE
 from quorate.registry.states.owned import Owned, Pending
 
@@ -93,6 +94,7 @@ class Activation:
         "dormant",
         "error",
         "fence",
+        "has_former_state",
         "key",
         "mail",
         "record",
@@ -103,6 +105,7 @@ class Activation:
 
     def __init__(self, shard: "Home", key: bytes, fence: int, record: GuardedRecord) -> None:
         self.shard = shard
+        self.has_former_state = shard.was_durable
         self.key = key
         self.fence = fence
         self.record = record
@@ -184,7 +187,8 @@ class Activation:
         control.on_exit = self._exited
         if shard.kind._quorate_terminates:
             control.reprieve = lease.has_time
-        taking = self._begin(state, control) if shard.kind._quorate_starts_plainly else self.take_over(state)
+        plainly = shard.kind._quorate_starts_plainly and not self.has_former_state
+        taking = self._begin(state, control) if plainly else self.take_over(state)
         waiting, self._returned = self._returned, ()
         for message in waiting:
             self.accept(message)
@@ -532,6 +536,24 @@ class Activation:
         self._require(fence)
         return self.shard.reminders()
 
+    async def fetch_reminders(self) -> bool:
+        """Returns whether its former state has none left. The object itself needs no state store, so it runs without them."""
+        shard, lease = self.shard, self.shard.lease
+        try:
+            # A removal deletes `IN_USE`, and the reminders of entities have hints.
+            record = (HAS_HINTS if self.is_entity else IN_USE) + lease.name
+            if shard.site.store.peek(record).value is not None and shard.may_have_stored():
+                await out_of_former_state(shard.stored(), self.key, shard.reminders())
+        except QuorateError as error:
+            shard.log(self.key, self.fence, self.pid).warning(
+                "%s was a Durable. If its state has reminders, they may wait until its next start: %s",
+                shard.describe(self.key),
+                error,
+            )
+            return False
+        self.has_former_state = False
+        return True
+
     def post(self) -> Post:
         return self.shard.site.post
 
@@ -689,6 +711,7 @@ class Home(Protocol):
     kind: type[Singleton[Any]]
     factory: Factory | None
     states: States
+    was_durable: bool
 
     @property
     def quiescing(self) -> bool: ...
@@ -701,6 +724,7 @@ class Home(Protocol):
     def exists(self, one: Activation) -> Sequence[Compare]: ...
     async def erase(self, one: Activation) -> None: ...
     def end_retired(self, one: Activation) -> None: ...
+    def may_have_stored(self) -> bool: ...
     def stored(self) -> Owned: ...
     def reminders(self) -> Reminders: ...
 
