@@ -7,7 +7,9 @@ from dataclasses import dataclass, field
 import pytest
 
 import quorate
+from quorate.consensus import Delete
 from quorate.jepsen_like import Simulation, simulate
+from quorate.registry.records.keys import RELEASES
 from quorate.registry.routing.delivery_machine import Delivery
 from quorate.registry.singletons import host, old_clients
 from quorate.registry.singletons.vacancy import KEEP_HISTORY
@@ -364,3 +366,21 @@ def test_a_partition_that_runs_forgets_a_worker_that_has_left(monkeypatch):
 
     monkeypatch.setattr(host, "FORGET_S", 5.0)
     run(steps)
+
+
+@pytest.mark.long
+def test_an_upgraded_cluster_releases_nothing_until_its_states_are_moved():
+    async def steps(sim):
+        await call(sim, "n1", Cart.add, 1)
+        await sim.start("n1", sim.node("n1").store.txn([], [Delete(RELEASES)]))  # as up to 0.3.0
+        for name in sim.names:
+            await sim.stop(name)
+            sim.restart(name)
+            await sim.run_for(2)
+        await sim.run_for(HINTED_S + RELEASED_S)
+        assert any(owners(sim))
+        await sim.start("n1", sim.node("n1").singletons.states_move.begin("coordination"))  # where they are
+        await sim.run_for(RELEASED_S)
+        assert owners(sim) == []
+
+    run(steps, store="raft")
