@@ -20,10 +20,11 @@ from quorate.registry.states import replica
 from quorate.registry.states.hints import DUE, FRONT
 from quorate.registry.states.port import StateWrite
 
-from .worker import LIMIT_S
+from .worker import LIMIT_S, for_each
 
 ORIGINALS = FAR_LIMIT + 1  # in a partition, so that its owner moves their hints to a page
 LOOK_S = 0.1
+READERS = 32
 
 States = Mapping[bytes, Mapping[bytes, bytes]]
 
@@ -49,6 +50,18 @@ class Copier:
             due = parts[DUE]
             pages = {page: {due + one: hints[due + key] for one in keys}}
             await self._write({annex_of(owner): pages, owner: dict.fromkeys(keys, parts)})
+
+    async def copy_near(self, partitions: Sequence[Sequence[int]]) -> None:
+        """Copy the first key of each partition to its others, with hints in the front. Only the next owner reads those."""
+        owners: dict[bytes, States] = {}
+
+        async def add(number: int) -> None:
+            key, *keys = map(encode_name, partitions[number])
+            parts = await self._home.states.load(owner := entities_partition(self._kind, key), key)
+            owners[owner] = {FRONT: dict.fromkeys(keys, parts[DUE]), **dict.fromkeys(keys, parts)}
+
+        await for_each(add, range(len(partitions)), READERS)
+        await self._write(owners)
 
     async def _page_of(self, owner: bytes) -> bytes:
         """Wait until the owner has moved all its hints to a page."""
@@ -89,7 +102,7 @@ def _rows(owners: Mapping[bytes, States]) -> Iterator[tuple[bytes, bytes, bytes,
 
 async def _add_to_postgres(url: str, owners: Mapping[bytes, States]) -> None:
     """Consecutive ids touch few pages of their index."""
-    rows = [(*row, f"{number:032x}") for number, row in enumerate(_rows(owners), secrets.randbits(127))]
+    rows = ((*row, f"{number:032x}") for number, row in enumerate(_rows(owners), secrets.randbits(127)))
     database = await asyncpg.connect(url)
     try:
         await database.copy_records_to_table("quorate_parts", records=rows)

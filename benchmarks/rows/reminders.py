@@ -8,19 +8,21 @@ from functools import partial
 from typing import ClassVar
 
 import quorate
+from benchmarks.copies import Copier
+from benchmarks.fleet import keys_by_partition
 from benchmarks.harness import Figure, Round, Row, Target
 from benchmarks.peers import postgres
 from benchmarks.site import TINY, Site, Worker
 from benchmarks.worker import LIMIT_S, Host, for_each, resident_bytes
+from quorate.registry.records.keys import PARTITIONS
 
 from . import writes
 
 REMINDERS = 100_000
-CLIENTS = 64  # of each worker, which set them
+CLIENTS = 64  # which set them
 CALLS_PER_S = 50  # of each worker
 IDLE_S = 10.0  # with less, partitions would be started later before their work than by default
-TRIAL_S = 500.0  # for which they are set first, to learn how long that takes
-MARGIN = 1.2  # on that time
+AHEAD = 12  # idle times until they are due: entities stop within two, and a partition needs four more to be released
 LOOK_S = 0.2
 
 
@@ -39,11 +41,26 @@ async def set_idle_time(host: Host, idle_s: float) -> None:
     Alarm.idle_after_s = idle_s
 
 
-async def arm(host: Host, first: int, end: int, step: int, at: float) -> None:
-    async def one(key: int) -> None:
-        await host.node.entity(Alarm, key).within(LIMIT_S).call(Alarm.arm, at)
+async def fill(host: Host, count: int, url: str) -> float:
+    """Set the reminders, and return their time. With a `url`, all but one of each partition are copies."""
 
-    await for_each(one, range(first, end, step), CLIENTS)
+    async def arm(number: int) -> None:
+        await host.node.entity(Alarm, keys[number][0]).within(LIMIT_S).call(Alarm.arm, at)
+
+    keys = [[key] for key in range(count)]
+    if url:
+        keys = await asyncio.to_thread(keys_by_partition, PARTITIONS, count)
+    idle_s = Alarm.idle_after_s or 0.0
+    at = time.time() + AHEAD * idle_s
+    await for_each(arm, range(len(keys)), CLIENTS)
+    if url:
+        await Copier(host.node, "alarm", url).copy_near(keys)
+        names = {host.node.singletons.partition_of(Alarm, some[0]) for some in keys}
+        while any(one.name in names for one in host.node.singletons.partitions()):
+            if time.time() > at - idle_s:
+                raise RuntimeError("the partitions were not released in time; the machine is too busy")
+            await asyncio.sleep(1)
+    return at
 
 
 async def begin_calls(host: Host) -> None:
@@ -87,26 +104,10 @@ async def forget_rung(host: Host) -> None:
     Alarm.rung.clear()
 
 
-async def _set_all(nodes: list[Worker], count: int, idle_s: float) -> float:
-    """Returns the time of the reminders, at which their entities have stopped."""
-
-    async def set_for(at: float) -> float:
-        began = time.time()
-        await asyncio.gather(*(one.run(arm, n, count, len(nodes), at) for n, one in enumerate(nodes)))
-        return time.time() - began
-
-    took_s = await set_for(time.time() + TRIAL_S)
-    while True:
-        at = time.time() + MARGIN * took_s + 2 * idle_s
-        took_s = await set_for(at)
-        if time.time() < at - 2 * idle_s:
-            return at
-
-
-async def _burst(nodes: list[Worker], count: int, idle_s: float) -> list[float]:
-    at = await _set_all(nodes, count, idle_s)
+async def _burst(nodes: list[Worker], count: int, url: str) -> list[float]:
     for node in nodes:
         await node.run(forget_rung)
+    at = await nodes[0].run(fill, count, url)
     await asyncio.sleep(at - time.time())
     for node in nodes:
         await node.run(begin_calls)
@@ -126,7 +127,8 @@ async def _due_together(site: Site) -> Round:
     idle_s = LOOK_S if site.size is TINY else IDLE_S
     for node in nodes:
         await node.run(set_idle_time, idle_s)
-    return partial(_burst, nodes, site.size.of(REMINDERS), idle_s)
+    url = "" if site.size is TINY else await site.shared(postgres.start)
+    return partial(_burst, nodes, site.size.of(REMINDERS), url)
 
 
 def rows() -> list[Row]:
@@ -142,7 +144,7 @@ def rows() -> list[Row]:
             ],
             f"Three workers with only `store`. Each reminder starts an entity without a model, which saves a change, and stops after "
             f"{IDLE_S:g} s. Until all have run, each worker makes {CALLS_PER_S} writes a second to other entities, in an open loop. "
-            "The percentile is that of the slowest worker.",
+            "The percentile is that of the slowest worker. A call creates one entity of each partition, and the others are copies.",
             _due_together,
             rounds=1,
         )
