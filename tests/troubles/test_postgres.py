@@ -452,7 +452,8 @@ def test_a_starved_pooler_is_named_with_the_cure(place, user, caplog):
     place.run(main)
 
 
-def test_no_statement_on_states_scans_a_large_table(place):
+@pytest.mark.parametrize("analyzed", ["small", "large"])
+def test_no_statement_on_states_scans_a_large_table(place, analyzed):
     async def scanned():
         await place.until(f"SELECT count(*) = 0 {place.backends}")  # they report at their end
         return await place.admin.fetchval(
@@ -460,18 +461,20 @@ def test_no_statement_on_states_scans_a_large_table(place):
             place.schema,
         )
 
+    async def use(stores, size):
+        if size == analyzed:
+            await place.admin.execute("ANALYZE quorate_fences, quorate_parts")
+        for call in [*stores.writes, *stores.reads[1:]] * 8:  # the server keeps a plan after five
+            await call()
+
     async def main():
         stores = await place.stores("states", place.url())
+        await use(stores, "small")
         await place.admin.execute(
             "INSERT INTO quorate_fences SELECT int4send(n), '0.0.0' FROM generate_series(1, 5000) n;"
-            "INSERT INTO quorate_parts SELECT int4send(n % 1000), int4send(n), '', '' FROM generate_series(1, 20000) n;"
-            "ANALYZE quorate_fences, quorate_parts"
+            "INSERT INTO quorate_parts SELECT int4send(n % 1000), int4send(n), '', '' FROM generate_series(1, 20000) n"
         )
-        for call in [
-            *stores.writes,
-            *stores.reads[1:],
-        ] * 8:  # the server changes to a generic plan after five
-            await call()
+        await use(stores, "large")
         await stores.close()
         assert 0 < await scanned() < 5000
 

@@ -46,7 +46,11 @@ RENEW_S = 3.0  # between the lookout's logins in a stall, which may be that of a
 UNSEEN_S = 30.0  # for which a statement keeps its connection, while the server cannot be asked
 DROPPED = 32  # connections that are remembered until their processes are ended
 
-SETTINGS = f"SET {LOCK_TIMEOUT}; SET default_transaction_isolation = 'read committed'"
+# A connection keeps its plans, and one that was made for a small table must remain good when that has grown. The penalty of a scan that
+# cannot be avoided would start the compiler.
+SETTINGS = f"""
+SET {LOCK_TIMEOUT}; SET default_transaction_isolation = 'read committed'; SET enable_seqscan = off; SET jit = off
+"""
 _TAGGED = "FROM pg_stat_activity JOIN unnest($1::text[]) AS tag ON starts_with(query, tag) WHERE pid <> pg_backend_pid()"
 AT_WORK = f"""
 SELECT tag, format('process %s, wait_event %s', pid, coalesce(wait_event, 'none')) {_TAGGED}
