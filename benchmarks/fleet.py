@@ -219,7 +219,8 @@ class Fleet:
 
     async def _note_troubles(self, one: Worker) -> None:
         self._losses += await one.run(lost_sessions)
-        self._turn_ms = max(self._turn_ms, await one.run(longest_turn_ms) or 0.0)
+        turn_ms = await one.run(longest_turn_ms)
+        self._turn_ms = max(self._turn_ms, turn_ms or 0.0)
         await self._site.retire(one)
 
     async def _end(self, one: Worker) -> float:
