@@ -205,7 +205,8 @@ class Fleet:
 
     async def _join(self, number: int | None, **options: Any) -> tuple[Worker, float]:
         one = await self._site.worker()
-        one.name, processor_s = await one.run(join, *self._exports, self._options(number) | options)
+        options = {"preset": self._site.size.preset, **self._options(number), **options}
+        one.name, processor_s = await one.run(join, *self._exports, options)
         return one, processor_s
 
     def _options(self, number: int | None) -> dict[str, Any]:

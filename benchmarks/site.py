@@ -1,6 +1,7 @@
 """The processes and folders of one row. They are all removed when the row ends."""
 
 import asyncio
+import itertools
 import json
 import os
 import random
@@ -28,6 +29,7 @@ T = TypeVar("T")
 HERE = Path(__file__).resolve().parent
 CHECKOUT = Path(quorate.__file__).resolve().parents[1]
 PORTS = range(10_000, 20_000)  # the kernel gives none of these to a connection before its server has started
+_ports = itertools.cycle(random.sample(PORTS, len(PORTS)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,12 +37,13 @@ class Size:
     rounds: int = 5
     round_s: float = 0.4
     divisor: int = 1  # of the numbers of names, entities and the like
+    preset: str = "lan"  # of the nodes that run entities on a database, and of a fleet
 
     def of(self, count: int) -> int:
         return max(2, count // self.divisor)
 
 
-TINY = Size(rounds=1, round_s=0.05, divisor=1000)
+TINY = Size(rounds=1, round_s=0.05, divisor=1000, preset="wan")  # sessions and links outlast a stall
 
 
 class NotInstalled(Exception):
@@ -55,8 +58,9 @@ def need(program: str) -> None:
 
 
 def free_ports(count: int) -> list[int]:
+    """Consecutive calls return different ports, because a server may not have taken its own yet."""
     found: list[int] = []
-    for port in random.sample(PORTS, len(PORTS)):
+    for port in itertools.islice(_ports, len(PORTS)):
         with suppress(OSError), socket.create_server(("127.0.0.1", port)):
             found.append(port)
         if len(found) >= count:

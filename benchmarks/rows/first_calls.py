@@ -75,7 +75,9 @@ async def _round_trips(site: Site) -> Round:
     proxy = await asyncio.start_server(distance.serve, "127.0.0.1", 0)
     site.stack.callback(proxy.close)
     url = url.replace(f":{port}/", f":{proxy.sockets[0].getsockname()[1]}/")
-    nodes = await asyncio.gather(*(site.node([Counter], store=url) for _ in range(WORKERS)))
+    nodes = await asyncio.gather(
+        *(site.node([Counter], store=url, preset=site.size.preset) for _ in range(WORKERS))
+    )
     pairs, callers = _pairs(), itertools.cycle(nodes)
     for node in nodes:
         await node.run(worker.leader, WORKERS)

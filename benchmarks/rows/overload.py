@@ -5,6 +5,7 @@ import random
 import time
 from collections import Counter
 from functools import partial
+from typing import Any
 
 import quorate
 from benchmarks.harness import Figure, Round, Row, Target
@@ -24,8 +25,8 @@ class Room(quorate.Durable, name="room"):
         self.state["n"] = self.state.get("n", 0) + 1
 
 
-async def join(host: Host, url: str) -> None:
-    host.node = quorate.Node(store=url, exports=[Room])
+async def join(host: Host, options: dict[str, Any]) -> None:
+    host.node = quorate.Node(exports=[Room], **options)
     await host.node.open()
     await host.node.ready(timeout_s=LIMIT_S)
     await until(lambda: len(host.node.members()) >= WORKERS)
@@ -38,7 +39,8 @@ async def warm(host: Host, keys: int) -> None:
 
 async def capacity(host: Host, keys: int, seconds: float) -> float:
     return await rate(
-        [lambda: host.node.entity(Room, random.randrange(keys)).call(Room.add)] * CLIENTS, seconds
+        [lambda: host.node.entity(Room, random.randrange(keys)).within(LIMIT_S).call(Room.add)] * CLIENTS,
+        seconds,
     )
 
 
@@ -83,7 +85,7 @@ async def burst(host: Host, keys: int, share: float, burst_s: float, after_s: fl
 async def _overload(site: Site, keys: int) -> Round:
     url, keys = await postgres.start(site), min(keys, site.size.of(keys))
     workers = [await site.worker() for _ in range(WORKERS)]
-    await asyncio.gather(*(one.run(join, url) for one in workers))
+    await asyncio.gather(*(one.run(join, {"store": url, "preset": site.size.preset}) for one in workers))
     await asyncio.gather(*(one.run(warm, keys) for one in workers))
     capacity_s, burst_s, after_s = (one / site.size.divisor for one in (CAPACITY_S, BURST_S, AFTER_S))
 

@@ -124,7 +124,7 @@ async def without_voters(
 ) -> list[Worker]:
     """Start three nodes on a database, and open the accounts."""
     url = await site.shared(store)
-    nodes = [await site.node(exports, store=url) for _ in range(3)]
+    nodes = [await site.node(exports, store=url, preset=site.size.preset) for _ in range(3)]
     for node in nodes:
         await node.run(know_members, len(nodes))
     await nodes[0].run(open_accounts, 0, ENTITIES)
