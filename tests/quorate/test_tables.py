@@ -18,7 +18,7 @@ from tests import servers
 from tests.support import run
 
 from .test_admission import Account, post
-from .test_database_commands import TIMING
+from .test_database_commands import TIMING, until
 
 NUMBERS = count()
 
@@ -59,6 +59,8 @@ async def posted(url, amount, *, in_tables=True, **settings):
     async with worker(store=url, **settings) as node:
         balances = await post(node, amount)
         assert bool(await node.store.range(b"sp/")) != in_tables
+        if settings.get("states"):  # `ready` waits only a second for its first probe
+            await until(lambda: "has not replied yet" not in node.health().why)
         assert node.health().ready
         return balances
 

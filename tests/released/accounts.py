@@ -16,6 +16,8 @@ import quorate
 
 AT_ONCE = 32
 BUSY = 6  # entities
+# A node that loses its session is no member, so it would neither refuse a move nor stay the oldest.
+TIMING = quorate.Timing(session_ttl_s=30.0, request_s=30.0)
 
 
 class Account(quorate.Durable, name="account"):
@@ -67,10 +69,12 @@ class Worker:
         return lost
 
     async def call(self):
-        """Keep calling, and return after a round."""
+        """Keep calling, and return after a round. Raises the error that has ended the calls."""
         self._calling = self._calling or asyncio.create_task(self._keep_calling())
         self._called.clear()
-        await self._called.wait()
+        called = asyncio.create_task(self._called.wait())
+        for task in (await asyncio.wait([called, self._calling], return_when=asyncio.FIRST_COMPLETED))[0]:
+            task.result()
 
     async def rest(self):
         self._calling.cancel()
@@ -127,7 +131,9 @@ def acknowledge(word):
 
 async def main(name, store):
     logging.basicConfig(format=f"%(asctime)s {name} %(message)s")
-    async with quorate.Node(name, store=store, cookie="only-for-this-test", exports=[Account]) as node:
+    async with quorate.Node(
+        name, store=store, cookie="only-for-this-test", exports=[Account], timing=TIMING
+    ) as node:
         await node.ready(timeout_s=120)
         busy = [node.entity(Account, f"busy {number}") for number in range(BUSY)]
         worker = Worker(

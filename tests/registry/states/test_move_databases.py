@@ -3,9 +3,11 @@
 import asyncio
 import json
 import logging
+from functools import partial
 
 import pytest
 
+from quorate import Timing
 from quorate.cli import main
 from quorate.registry.states.records import SETTING
 from quorate.registry.states.tables import names_tables
@@ -15,9 +17,11 @@ from tests.support import run
 
 from . import test_databases
 from .ledger import Ledger, ledgers
-from .test_databases import COOKIE, running, sql, start
+from .test_databases import COOKIE, sql, start
 
 folder, stack = test_databases.folder, test_databases.stack
+# A lost session would refuse a move. A longer lifetime would delay each test that has a data directory.
+running = partial(test_databases.running, timing=Timing(session_ttl_s=8.0, request_s=30.0))
 DURABLE = ("--appendonly", "yes", "--appendfsync", "always")
 
 
