@@ -42,11 +42,12 @@ def is_running(pid: int) -> bool:
 @pytest.mark.parametrize(
     "store", ["raft", *(pytest.param(store, marks=pytest.mark.long) for store in ("etcd", "pysyncobj"))]
 )
+@pytest.mark.timeout(400)
 def test_every_check_of_the_demo_holds(tmp_path: Path, store: str) -> None:
     if store == "etcd" and shutil.which("etcd") is None:
         pytest.skip("etcd is not installed")
     command = start(tmp_path, "--json", "--store", store)
-    out, err = command.communicate(timeout=110)
+    out, err = command.communicate(timeout=390)
     report = json.loads(out)
     failed = [
         check

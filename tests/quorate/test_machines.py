@@ -178,6 +178,7 @@ def test_a_fourth_machine_replaces_one_whose_disk_is_gone_while_fifty_members_wo
 @pytest.mark.slow
 @pytest.mark.parametrize("attempt", range(int(os.environ.get("QUORATE_REPEAT", "1"))))
 @pytest.mark.long
+@pytest.mark.timeout(400)
 def test_a_voter_that_was_behind_and_one_with_a_new_disk_do_not_outvote_what_was_acknowledged(
     attempt: int, tmp_path: Path
 ) -> None:

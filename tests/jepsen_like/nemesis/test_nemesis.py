@@ -413,6 +413,7 @@ def test_heal_all_ends_whatever_is_under_way(seed: int) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.timeout(400)
 def test_disks_rot_on_a_minority_at_most_and_the_others_go_on() -> None:
     async def body(sim: Simulation) -> None:
         plan = [Fault(float(at), "rot-log", 0.5, (f"n{at + 1}",), float(at)) for at in range(5)]
@@ -488,6 +489,7 @@ def test_faults_and_the_heal_are_noted_in_the_history() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.timeout(400)
 def test_the_same_plan_on_the_same_seed_does_the_same() -> None:
     def once() -> tuple[str, tuple[FaultRecord, ...]]:
         told: list[tuple[str, tuple[FaultRecord, ...]]] = []

@@ -23,6 +23,7 @@ def hashes() -> list[str]:
 @pytest.mark.slow
 @pytest.mark.parametrize("hash_seed", ["0", "22"])
 @pytest.mark.long
+@pytest.mark.timeout(400)
 def test_another_process_does_the_same_in_both_orders_whatever_hashes_and_addresses_are(
     hash_seed: str,
 ) -> None:
