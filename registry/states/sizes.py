@@ -4,7 +4,7 @@ import logging
 from math import inf
 
 from quorate.consensus import VALUE_LIMIT_BYTES, Store
-from quorate.core import Subject
+from quorate.core import DecodeError, Subject
 from quorate.registry.records.keys import decode_name
 
 from .buckets import BUCKETS
@@ -37,7 +37,10 @@ class Sizes:
         self._warned.add(state)
         if len(self._warned) >= WARNINGS:
             self._left_bytes = inf
-        name = decode_name(key if key and key[0] else owner)
+        try:
+            name = decode_name(key or owner)
+        except DecodeError:  # such as a page of hints
+            name = (owner, key)
         log.warning(
             "the state of %r takes %d bytes in the coordination store, over the limit of %d. Every node keeps it in memory, and a "
             "change of many rows can fail with TooLarge. Use a database: `quorate states move`",
