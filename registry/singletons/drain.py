@@ -75,6 +75,7 @@ class Drain:
         self._cast_rounds = 0
         self._placing: set[bytes] = set()  # see `_place_new`
         self._rests = asyncio.Event()  # the work of this node needs no other node any more
+        self._announcing = asyncio.Lock()
         self._worked_at = deadline.began  # when work was last seen in progress
         self._objects = 0
         self._exodus = Exodus(host)
@@ -111,14 +112,22 @@ class Drain:
         if _can_hand_over(host):
             return
         host.finish()
+        quiet_at = -inf  # until then, a cast may be on its way between nodes that stop
         while host.shards and self._applies():
             # Work can pass from a shard that is looked at later to one that was looked at before.
             work = await self._look() or await self._look() or await self._begin_casts()
             if not work:
                 self._rests.set()
             else:
+                if self._rests.is_set():
+                    self._rests.clear()
+                    site.task(self._announce_work())
                 self._place_new()
             if self._others_work():
+                work = Work.MESSAGE
+            if work:
+                quiet_at = site.now() + NOTICE_S
+            elif site.now() < quiet_at and any(map(site.is_stopping, _other_owners(site))):
                 work = Work.MESSAGE
             needed_at = deadline.saves_at - self._objects * SAVE_S if work is Work.MESSAGE else -inf
             if not work or site.now() >= max(deadline.halfway, needed_at):
@@ -181,11 +190,12 @@ class Drain:
         """Keep the idle objects of other nodes that stop running, until the objects here cannot call them any more."""
         store, key = self._site.store, WORKING + self._site.node.name.encode()
         if session := store.session.id:
-            with suppress(StoreError):
-                await store.txn([], [Put(key, b"", session)], urgent=True)
-            await self._rests.wait()
-            with suppress(StoreError):
-                await store.txn([], [Delete(key)], urgent=True)
+            async with self._announcing:
+                with suppress(StoreError):
+                    await store.txn([], [Put(key, b"", session)], urgent=True)
+                await self._rests.wait()
+                with suppress(StoreError):
+                    await store.txn([], [Delete(key)], urgent=True)
 
     def _place_new(self) -> None:
         """Assign to this node the new shards that no node takes, because the work in progress may be calling them."""

@@ -49,9 +49,9 @@ class Exodus:
             if name in self._waiting and (busy or _has_hooks(shard)):
                 del self._waiting[name]
                 self._send_on(shard)
-        elif not host.finishing and self._can_leave(name):
+        elif self._can_leave(name):
             self._seen[name] = shard.lease.fence
-            if busy or not _only_rests(shard):
+            if busy or host.finishing or not _only_rests(shard):
                 self._send_on(shard)
                 return
             self._waiting[name] = shard
@@ -100,9 +100,9 @@ class Exodus:
             await sleep(site.clock, LOOK_S)
 
     def _release(self, shard: Shard) -> None:
-        """If no node is left to take a partition, it stays, because the work in progress here may call it."""
+        """If no node is left to take a partition, it stays until one joins, because the work in progress here may call it."""
         host, name = self._host, shard.lease.name
-        if host.shards.get(name) is not shard or host.finishing or host.owners[name].vacate():
+        if host.shards.get(name) is not shard or (not host.finishing and host.owners[name].vacate()):
             host.resume(name)
         else:
             self._moving.append(shard)

@@ -1,4 +1,4 @@
-"""What becomes of the casts that objects send while the last node drains."""
+"""What becomes of casts and calls while the last nodes drain."""
 
 import asyncio
 
@@ -11,8 +11,8 @@ from quorate.jepsen_like import Simulation, simulate
 class Relay(quorate.Durable, name="relay"):
     idle_after_s = 5.0
 
-    async def begin(self, keys):
-        await asyncio.sleep(1)
+    async def begin(self, keys, work_s=1):
+        await asyncio.sleep(work_s)
         self.pass_on(keys)
 
     def pass_on(self, keys):
@@ -24,11 +24,11 @@ class Relay(quorate.Durable, name="relay"):
         return self.state.get("count", 0)
 
 
-def counts(sim):
+def counts(sim, keys="abc", on="n1"):
     async def calls():
-        return [await sim.node("n1").entity(Relay, key).within(20).call(Relay.count) for key in "abc"]
+        return [await sim.node(on).entity(Relay, key).within(20).call(Relay.count) for key in keys]
 
-    return sim.start("n1", calls())
+    return sim.start(on, calls())
 
 
 async def stop_during(sim, keys):
@@ -60,5 +60,38 @@ def test_entities_that_keep_casting_to_each_other_do_not_use_up_the_drain():
     async def main():
         async with Simulation(seed=1, nodes=1, store="sql", exports=[Relay]) as sim:
             assert await stop_during(sim, "ba" * 1000) < 5
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("seed", range(1, 6))
+def test_nodes_that_stop_together_handle_the_casts_between_them(seed):
+    async def main():
+        async with Simulation(seed=seed, nodes=3, store="sql", exports=[Relay]) as sim:
+            await counts(sim, "abcdef")
+            sim.node("n1").entity(Relay, "a").cast(Relay.begin, "bcdef")
+            await sim.run_for(0.3)
+            await asyncio.gather(*(sim.stop(name, drain_s=30) for name in ("n1", "n2", "n3")))
+            sim.restart("n1")
+            await sim.up("n1")
+            assert await counts(sim, "abcdef") == [1] * 6
+
+    simulate(main)
+
+
+def test_a_node_that_joins_during_the_drain_gets_the_idle_entities_before_a_long_message_ends():
+    async def main():
+        async with Simulation(seed=1, nodes=2, store="sql", exports=[Relay]) as sim:
+            await sim.stop("n2")
+            await counts(sim)
+            sim.node("n1").entity(Relay, "a").cast(Relay.begin, "", 30)
+            await sim.run_for(0.3)
+            stop = asyncio.ensure_future(sim.stop("n1", drain_s=60))
+            await sim.run_for(1)
+            sim.restart("n2")
+            await sim.up("n2")
+            assert await counts(sim, "bc", on="n2") == [0, 0]
+            await stop
+            assert await counts(sim, on="n2") == [1, 0, 0]
 
     simulate(main)
