@@ -24,9 +24,9 @@ class Relay(quorate.Durable, name="relay"):
         return self.state.get("count", 0)
 
 
-def counts(sim, keys="abc", on="n1"):
+def counts(sim, keys="abc", on="n1", timeout_s=20):
     async def calls():
-        return [await sim.node(on).entity(Relay, key).within(20).call(Relay.count) for key in keys]
+        return [await sim.node(on).entity(Relay, key).within(timeout_s).call(Relay.count) for key in keys]
 
     return sim.start(on, calls())
 
@@ -90,7 +90,7 @@ def test_a_node_that_joins_during_the_drain_gets_the_idle_entities_before_a_long
             await sim.run_for(1)
             sim.restart("n2")
             await sim.up("n2")
-            assert await counts(sim, "bc", on="n2") == [0, 0]
+            assert await counts(sim, "bc", on="n2", timeout_s=3) == [0, 0]
             await stop
             assert await counts(sim, on="n2") == [1, 0, 0]
 
