@@ -136,9 +136,9 @@ def difference(
     """The events that lead from one state to a later one, as of `revision` (that of the later state).
 
     For a node that skipped the entries in between. The events show each key as it is now; intermediate values are lost.
-    A key that was deleted and created again appears as a deletion (dated at its new creation) and a creation, because
-    its earlier owner no longer has it. Any other deletion is dated at `revision`, the latest possible. The events are
-    sorted by revision, then by key.
+    A key that was deleted and created again appears as a deletion and a creation, because its earlier owner no longer
+    has it. A deletion is dated at the last revision at which the key was absent: the one before its new creation, or
+    else `revision`. Watchers rely on that absence. The events are sorted by revision, then by key.
     """
     return tuple(chain.from_iterable(differences(before, after, revision)))
 
@@ -160,7 +160,7 @@ def differences(
                 continue
             at = now.mod_revision if now.mod_revision > since else revision
             if was is not None and was.create_revision != now.create_revision:
-                gone_at = now.create_revision if now.create_revision > since else at
+                gone_at = max(now.create_revision - 1, since + 1) if now.create_revision > since else at
                 run.append((gone_at, key, 0, Event(key, gone_at, None, was)))
                 was = None
             run.append((at, key, 1, Event(key, at, now, was)))

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from quorate.consensus.state.commands import Command, encode
 from quorate.consensus.state.machine import StoreMachine
 from quorate.consensus.store import Event, KeyValue
-from quorate.consensus.watches import Freshness, Subscribers, Watches, difference
+from quorate.consensus.watches import Freshness, Subscribers, Watches, difference, differences
 from tests.consensus.state import strategies
 
 
@@ -152,12 +152,30 @@ def test_the_difference_tells_what_was_made_changed_removed_and_made_anew() -> N
         for item in (kv(b"same", 1, 1), kv(b"changed", 2, 9, 3), kv(b"anew", 7, 8, 2), kv(b"made", 6, 6))
     }
     assert difference(before, after, 10) == (
+        Event(b"anew", 6, None, before[b"anew"]),
         Event(b"made", 6, after[b"made"], None),
-        Event(b"anew", 7, None, before[b"anew"]),
         Event(b"anew", 8, after[b"anew"], None),
         Event(b"changed", 9, after[b"changed"], before[b"changed"]),
         Event(b"gone", 10, None, before[b"gone"]),
     )
+
+
+def test_a_key_that_was_made_anew_is_not_reported_absent_at_the_revision_of_its_creation() -> None:
+    """A host would conclude that its new ownership, whose fence is that revision, has ended."""
+    old, new = kv(b"owner", 3, 3), kv(b"owner", 9, 9)
+    assert difference({b"owner": old}, {b"owner": new}, 12) == (
+        Event(b"owner", 8, None, old),
+        Event(b"owner", 9, new, None),
+    )
+
+
+def test_a_watch_hears_of_a_deletion_that_has_no_revision_because_writes_were_lost() -> None:
+    old, new = kv(b"owner", 8, 8), kv(b"owner", 9, 9)
+    watches, heard = Watches(), list[Event]()
+    watches.add(b"", heard.extend, 8)
+    for events in differences({b"owner": old}, {b"owner": new}, 12, since=8):
+        watches.dispatch(events)
+    assert [one.now for one in heard] == [None, new]
 
 
 @given(st.lists(strategies.commands(st.integers(0, 2)), max_size=30), st.integers(0, 30))
@@ -172,7 +190,8 @@ def test_the_difference_leads_from_one_state_to_the_other_in_order_of_revisions(
         machine.apply(index, encode(command))
         if index == at:
             before, revision_before = dict(machine.keys()), machine.revision
-    events = difference(before, machine.keys(), machine.revision)
+    steps = differences(before, machine.keys(), machine.revision, revision_before)
+    events = [one for step in steps for one in step]
     state = dict(before)
     for one in events:
         assert revision_before < one.revision <= machine.revision
