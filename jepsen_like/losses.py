@@ -2,6 +2,7 @@
 
 The nemesis records each as a note of f "log lost" with {"since_s": float, "rows": int}, before the new server accepts a write.
 What was committed until `since_s` is kept. With "exact": true, all that came later is lost; otherwise, an unknown end of it.
+The rows are those of the log and of the states beside it.
 A loss never excuses two owners, a fence that falls or repeats, or a cluster that does not recover.
 """
 

@@ -76,11 +76,15 @@ class Trouble:
 
 @dataclass(frozen=True, slots=True)
 class Loss:
-    """A failover at `at_s` has undone all changes after `since_s`. `rows` are the rows of the log among them."""
+    """A failover at `at_s` has undone all changes after `since_s`. `rows` are the rows of the log among them.
+
+    `state_rows` counts those of states. A save adds no row to the log, so it can be lost alone.
+    """
 
     since_s: float
     at_s: float
     rows: tuple[Row, ...]
+    state_rows: int = 0
 
 
 class DatabaseServer:
@@ -125,10 +129,10 @@ class DatabaseServer:
 
     def fail_over(self, *, lost_s: float = 0.0, lost_rows: int = 0) -> Loss:
         """Become a new server that lacks the last `lost_s` seconds, and at least `lost_rows` rows. The founding stays."""
-        now = self.clock.monotonic()
+        now, changes = self.clock.monotonic(), self.tables.state_changes
         since_s, rows = self.tables.go_back(now - lost_s, lost_rows)
         self.tables.change_server()
-        self.losses.append(Loss(since_s, now, rows))
+        self.losses.append(Loss(since_s, now, rows, changes - self.tables.state_changes))
         return self.losses[-1]
 
     # -- for statements and accesses -----------------------------------------------------------------------

@@ -27,10 +27,11 @@ class Head(NamedTuple):
 
 
 class _Commit(NamedTuple):
-    """How to undo a statement: the head before it, and each changed cell as (table, key, earlier value or None)."""
+    """How to undo a statement: the head and the count before it, and each changed cell as (table, key, earlier value or None)."""
 
     at_s: float
     head: Head
+    state_changes: int
     cells: list[tuple[dict[Any, Any], Any, Any]]
 
 
@@ -48,6 +49,7 @@ class Tables:
         self.has_state_tables = False  # since the founding
         self.fences: dict[bytes, Fence] = {}
         self.states: dict[bytes, dict[bytes, dict[bytes, bytes]]] = {}  # by owner, key and part
+        self.state_changes = 0  # parts that were written or deleted
         self.read_rows = READ_ROWS
         self.trim_rows = TRIM_ROWS
         self._commits: list[_Commit] = []
@@ -59,7 +61,7 @@ class Tables:
         """Undo the statements after `to_s`, and more until `rows` rows are gone. Returns the moment reached, and the rows."""
         lost: list[Row] = []
         while self._commits and (self._commits[-1].at_s > to_s or len(lost) < rows):
-            at_s, self.head, cells = self._commits.pop()
+            at_s, self.head, self.state_changes, cells = self._commits.pop()
             to_s = min(to_s, at_s)
             for table, key, before in cells:
                 if before is not None:
@@ -168,6 +170,7 @@ class Tables:
                     parts = self.states.setdefault(owner, {}).setdefault(key, {})
                     cells += [(parts, part, new) for part, new in changes.items() if new != parts.get(part)]
         self._commit(*cells)
+        self.state_changes += sum(table is not self.fences for table, _, _ in cells)
         return stored
 
     def erase(self, owner: bytes, fence: Fence) -> bool:
@@ -175,13 +178,14 @@ class Tables:
             return False
         cells = [(parts, part, None) for parts in self.states.get(owner, {}).values() for part in parts]
         self._commit((self.fences, owner, fence), *cells)
+        self.state_changes += len(cells)
         return True
 
     def _commit(self, *cells: tuple[dict[Any, Any], Any, Any], **columns: Any) -> None:
         """Set cells, where None deletes, and columns of the head."""
         head = self._founded()
         earlier = [(table, key, table.get(key)) for table, key, _ in cells]
-        self._commits.append(_Commit(self._clock.monotonic(), head, earlier))
+        self._commits.append(_Commit(self._clock.monotonic(), head, self.state_changes, earlier))
         for table, key, value in cells:
             if value is None:
                 del table[key]

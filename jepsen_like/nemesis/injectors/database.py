@@ -59,8 +59,11 @@ class NewServer(FaultInjector):
             self.detail = "a new server, which has lost nothing"
         else:
             loss = database.fail_over(lost_s=max(0.0, self.fault.amount))
-            self.context.note(LOG_LOST, {"since_s": loss.since_s, "rows": len(loss.rows), "exact": True})
-            self.detail = f"a new server, which lacks {len(loss.rows)} rows of the log"
+            rows = len(loss.rows) + loss.state_rows
+            self.context.note(LOG_LOST, {"since_s": loss.since_s, "rows": rows, "exact": True})
+            self.detail = (
+                f"a new server, which lacks {len(loss.rows)} rows of the log and {loss.state_rows} of states"
+            )
         self.sim.trace.event(self.sim.now, self.detail)
 
     def observe(self) -> None:
