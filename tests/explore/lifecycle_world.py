@@ -224,7 +224,7 @@ class Home(Shard):
     """A `Shard` with one activation. It is also its own lease, site, kernel, pacer and `States`."""
 
     name, fence, now_s, clock, waiting, keys = KEY, FENCE, 0.0, None, {}, Keys(None)
-    is_open = over = _quiescing = _jobs_held = False
+    is_open = over = was_durable = _quiescing = _jobs_held = False
     _change = _on_end = _waker = None
     lease = site = kernel = pacer = states = property(lambda self: self)
 

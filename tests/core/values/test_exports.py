@@ -46,7 +46,7 @@ def test_the_names_that_travel_do_not_change_when_a_class_moves() -> None:
     teach(Codec(), node.exports)
     own = {"quorate.core.supervision.supervisor.ChildInfo", "quorate.core.supervision.supervisor.ChildCounts"}
     messages = "Prepare Prepared Forget Ask Offer Nothing Refused Owner Flush Flushed Lost"
-    messages += " BulkBegin BulkPart BulkReceived"
+    messages += " BulkBegin BulkPart BulkReceived Probe ProbeReply"
     assert set(node.exports._names.values()) == own | {
         f"quorate.singleton.1.{name}" for name in messages.split()
     }
