@@ -47,7 +47,8 @@ test: $(READY)   ## the tests, in some minutes
 	@$(TESTS) -m 'not long'
 
 long: $(READY)   ## the remaining tests, which are long and seldom fail; CI runs them too
-	@$(TESTS) -m long
+	@$(TESTS) -m 'long and not alone' --timeout 400
+	@$(TESTS) -m alone -n 0
 
 fast: $(READY)   ## the tests without the slow ones
 	@$(TESTS) -m 'not slow and not long'

@@ -40,6 +40,7 @@ async def worker(client, store, version):
 
 
 @pytest.mark.long
+@pytest.mark.alone
 @pytest.mark.timeout(3 * PATIENCE_S)
 @pytest.mark.parametrize("kind", ["singleton", "entity"])
 def test_2000_busy_objects_go_through_a_rolling_deploy(kind, tmp_path):
