@@ -192,6 +192,7 @@ class PendingCall:
 # -- deadlines --------------------------------------------------------------------------------------------
 
 
+EXPIRED_LIMIT = 100  # calls with the same timeout that expire in one turn of the loop
 LENGTHS_LIMIT = 64  # different timeouts that keep their timer while no call is waiting
 
 
@@ -311,9 +312,9 @@ class Deadlines:
         del self._timers[timeout_s]
         waiting = self._waiting[timeout_s]
         now = self._clock.monotonic()
-        for call, deadline in list(waiting.items()):
-            if deadline > now:
-                self._timers[timeout_s] = self._clock.call_later(deadline - now, self._due, timeout_s)
+        for count, (call, deadline) in enumerate(list(islice(waiting.items(), EXPIRED_LIMIT + 1))):
+            if deadline > now or count == EXPIRED_LIMIT:
+                self._timers[timeout_s] = self._clock.call_later(max(0, deadline - now), self._due, timeout_s)
                 return
             del waiting[call]
             call.expire(timeout_s)

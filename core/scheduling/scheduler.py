@@ -21,7 +21,8 @@ from .profile import Profile
 
 log = SafeLogger("quorate.process")
 
-TURN_S = 0.01  # a longer turn ends at the next tick of the loop monitor
+TURN_S = 0.01  # a longer turn ends at the next tick of the loop monitor ...
+UNTIMED = 32  # ... or after so many more messages
 DEPTH_LIMIT = 10  # for nested calls that are handled in their callers' turns
 
 
@@ -165,7 +166,7 @@ class Scheduler:
         self._armed = False
         self.inline_budget, self._wakeups = self.inline_limit, 0
         ready = self.ready
-        budget = self._turn_messages
+        budget = timed_at = self._turn_messages
         monitor = self.monitor
         self._turned = self._clock.monotonic()
         while ready and budget > 0:
@@ -177,8 +178,11 @@ class Scheduler:
                 self.turn_failed(process, error)
             if monitor.tick != tick:
                 self.ticked(process, tick)
-                if self._clock.monotonic() - self._turned > TURN_S:
-                    break
+            elif timed_at - budget < UNTIMED:
+                continue
+            timed_at = budget
+            if self._clock.monotonic() - self._turned > TURN_S:
+                break
         if ready and not self._armed:
             self.arm()
 
