@@ -10,8 +10,8 @@ each of the last `PERIODS` shows one of these:
 So a batch or a fixed number of clients causes no refusal while its calls finish in time, because it does not grow. Nor does a
 stall, which has no replies, or a slow service that works concurrently, whose delay does not rise.
 
-A `FLOOD` takes the processor from replies and sessions. So half of the periods are enough for it, if its calls would wait for several
-timeouts.
+A `FLOOD` takes the processor from replies and sessions. So half of the periods are enough for it. Its rate of replies is unsteady,
+and may rise, as long as it stays far below that of the calls and even the quickest reply is slower than the earlier ones.
 
 While a queue sheds, it admits enough calls to keep the callee busy, and few enough to be empty soon after the overload. That limit is only
 for timeouts that have proved too short. A call with a clearly longer one may use all of it.
@@ -150,10 +150,10 @@ class Queue:
         past, recent = self._past, self._past[-2:]
         if sum(one.offered - one.replies for one in past) <= FEW:
             self._level_s = max(one.delay_s for one in past)
-        if len(past) == PERIODS and (self._grows(past) or all(2 * one.late > one.replies for one in past)):
+        is_late = all(2 * one.late > one.replies for one in past)
+        is_flood = self.waiting > FLOOD and self._grows(recent)
+        if is_flood or (len(past) == PERIODS and (is_late or self._grows(past))):
             self._margin = 1 + FEW / sum(one.replies for one in past)  # few replies give a rough pace
-        elif self.waiting > FLOOD and self._grows(recent):
-            self._margin = FEW
         else:
             self._margin, self._hopeless = math.inf, 0
 
@@ -173,8 +173,12 @@ class Queue:
 
     def _grows(self, periods: tuple[Period, ...]) -> bool:
         early, late = periods[: len(periods) // 2], periods[len(periods) // 2 :]
+        last = late[-1]
+        is_swamped = (
+            self.waiting > FLOOD and last.offered > 2 * last.replies and last.least_s > early[-1].delay_s
+        )
         return (
             all(one.offered > one.replies for one in periods)
-            and late[-1].delay_s > max(early[-1].delay_s, STEP * self._level_s + RISE_S)
-            and _rate(late) < STEP * _rate(early)
+            and last.delay_s > max(early[-1].delay_s, STEP * self._level_s + RISE_S)
+            and (_rate(late) < STEP * _rate(early) or is_swamped)
         )

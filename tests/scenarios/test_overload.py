@@ -169,12 +169,12 @@ def test_the_backlog_of_a_steep_burst_is_bounded_and_worked_off():
     async def scenario(sim):
         ref = await placed(sim, "entity", "n2")
 
-        ends = await sim.start("n1", offer(lambda n: ref.call(Desk.hurry, n), (120, 4), (1, 14)))
+        ends = await sim.start("n1", offer(lambda n: ref.call(Desk.hurry, n), (120, 4), (1, 4)))
         await sim.run_for(5)
 
         sent = [number for number, end in enumerate(ends) if not isinstance(end, CallRefused)]
         assert list(await sim.start("n1", ref.call(Desk.read))) == sent
-        assert len(sent) < 3 * 120 * CAPACITY
+        assert len(sent) < 2 * 120 * CAPACITY
         assert ends.count(None) > 800
         assert ends[-20:] == [None] * 20
         assert not sim.node("n1").kernel.overload.watching

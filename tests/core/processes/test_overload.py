@@ -157,6 +157,19 @@ def test_a_flood_is_refused_sooner():
     assert 1 < next(call.at for call in calls if call.delay_s is None) < 2
 
 
+def test_a_flood_is_refused_although_its_replies_become_more_frequent():
+    calls = World(servers(1, lambda now: 0.01 / 2**now)).offer(3000, 0, 3).run()
+
+    assert any(call.delay_s is None and call.at < 2 for call in calls)
+
+
+@pytest.mark.parametrize("delays_s", [(0, 4.5), (1, 4), (3, 3.1)])
+def test_a_flood_that_a_slow_concurrent_callee_can_serve_is_not_refused(delays_s):
+    calls = World(servers(10_000, between(*delays_s))).offer(30, 0, 6).offer(1000, 6, 11).run()
+
+    assert all(call.served for call in calls)
+
+
 def test_batches_that_finish_in_time_are_not_refused_also_after_an_overload():
     world = World(mailboxes(0.01)).offer(300, 0, 10).offer(5, 10, 40)
     for second in range(13, 40, 5):
