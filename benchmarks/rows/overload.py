@@ -18,6 +18,7 @@ TIMES, AFTERWARDS = 3.0, 0.5  # the capacity
 CAPACITY_S, BURST_S, AFTER_S = 3.0, 30.0, 6.0
 NORMAL_S = 0.5  # the longest normal call
 TICK_S, ACCEPTED_S = 0.005, 0.2  # a worker accepts requests each tick, and only those that are this recent
+AT_A_TURN = 100  # requests, as many as a server of asyncio accepts. The others wait for the next turn
 
 
 class Room(quorate.Durable, name="room"):
@@ -66,13 +67,13 @@ async def burst(host: Host, keys: int, share: float, burst_s: float, after_s: fl
         troubled = max(troubled, began)
 
     while last < ends + after_s:
-        await asyncio.sleep(TICK_S)
+        await asyncio.sleep(0 if owed >= 1 else TICK_S)
         earlier, last = last, now()
-        due, owed = divmod(
-            owed + min(last - earlier, ACCEPTED_S) * share * (TIMES if last < ends else AFTERWARDS), 1
-        )
-        counts["offered"] += int(due) * (last < ends)
-        for _ in range(int(due)):
+        per_s = share * (TIMES if last < ends else AFTERWARDS)
+        owed = min(owed + (last - earlier) * per_s, 1 + ACCEPTED_S * per_s)
+        owed -= (due := min(int(owed), AT_A_TURN))
+        counts["offered"] += due * (last < ends)
+        for _ in range(due):
             calls.add(call := asyncio.create_task(one(last)))
             call.add_done_callback(calls.discard)
         if int(last) > int(earlier):
@@ -124,7 +125,8 @@ def rows() -> list[Row]:
             ],
             f'{WORKERS} workers with only `store="postgresql://..."`. The capacity is the writes of {CLIENTS} clients on each. Then '
             f"the workers begin {TIMES:g} times as many calls for {BURST_S:g} s, without waiting for replies, and {AFTERWARDS:g} times "
-            f"as many for {AFTER_S:g} s. A normal call succeeds within {NORMAL_S:g} s.",
+            f"as many for {AFTER_S:g} s. A worker begins at most {AT_A_TURN} in a turn of its loop, so it may offer fewer. "
+            f"A normal call succeeds within {NORMAL_S:g} s.",
             partial(_overload, keys=keys),
             rounds=1,
         )
