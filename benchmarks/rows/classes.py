@@ -55,32 +55,29 @@ async def await_releases(host: Host) -> int:
     return owned()
 
 
-async def _running(site: Site, classes: int) -> Round:
-    fleet = Fleet(site, "postgres", f"{__name__}:RUNNING", classes)
+async def _running(fleet: Fleet, site: Site) -> list[float]:
+    megabytes = await fleet.largest_mb()
+    async with fleet.calling(CALLS_PER_S) as calls:
+        stop_s = await fleet.stop(await fleet.leader())
+        await asyncio.sleep(AFTER_ROUNDS * site.size.round_s)
+    return [stop_s, *calls, megabytes]
+
+
+async def _idle(fleet: Fleet) -> list[float]:
+    owned, megabytes = await fleet.caller.run(await_releases), await fleet.largest_mb()
+    stop_s = median(await fleet.deploy())
+    return [owned, megabytes, await fleet.largest_mb(), stop_s]
+
+
+async def _round(site: Site, classes: int, *, idle: bool) -> Round:
+    fleet = Fleet(site, "postgres", f"{__name__}:{'IDLE' if idle else 'RUNNING'}", classes)
     await fleet.prepare()
 
     async def figures() -> list[float]:
         await fleet.start()
-        await fleet.caller.run(start_entities, classes, partitions_at(site.size), idle=False)
-        megabytes = await fleet.largest_mb()
-        async with fleet.calling(CALLS_PER_S) as calls:
-            stop_s = await fleet.stop(await fleet.leader())
-            await asyncio.sleep(AFTER_ROUNDS * site.size.round_s)
-        return [stop_s, *calls, megabytes, *await fleet.finish()]
-
-    return figures
-
-
-async def _idle(site: Site, classes: int) -> Round:
-    fleet = Fleet(site, "postgres", f"{__name__}:IDLE", classes)
-    await fleet.prepare()
-
-    async def figures() -> list[float]:
-        await fleet.start()
-        await fleet.caller.run(start_entities, classes, partitions_at(site.size), idle=True)
-        owned, megabytes = await fleet.caller.run(await_releases), await fleet.largest_mb()
-        stop_s = median(await fleet.deploy())
-        return [owned, megabytes, await fleet.largest_mb(), stop_s, *await fleet.finish()]
+        await fleet.caller.run(start_entities, classes, partitions_at(site.size), idle=idle)
+        measured = await (_idle(fleet) if idle else _running(fleet, site))
+        return [*measured, *await fleet.finish()]
 
     return figures
 
@@ -99,8 +96,8 @@ def rows() -> list[Row]:
             ],
             "Three workers with only `store`. Each class has 1,024 entities, one in each partition. The leader drains and closes, "
             f"while a node that owns nothing makes {CALLS_PER_S} writes a second to random entities.",
-            partial(_running, classes=CLASSES),
-            {"one class": partial(_running, classes=1)},
+            partial(_round, classes=CLASSES, idle=False),
+            {"one class": partial(_round, classes=1, idle=False)},
             rounds=1,
         ),
         Row(
@@ -114,8 +111,8 @@ def rows() -> list[Row]:
             ],
             f"As `classes-running`, but each entity stops {IDLE_S:g} s after its only write. The stop is the median of a rolling "
             "deploy without calls.",
-            partial(_idle, classes=CLASSES),
-            {"one class": partial(_idle, classes=1)},
+            partial(_round, classes=CLASSES, idle=True),
+            {"one class": partial(_round, classes=1, idle=True)},
             rounds=1,
         ),
     ]
