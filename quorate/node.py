@@ -724,7 +724,7 @@ class Node(ProcessNode):
             listed=listed,
             declares=RUNNER not in settings.labels.roles,
             states=on_voters() if settings.on_voters else self._states,
-            opener=StateStores(settings, store, on_voters, lambda: self._cookie),
+            opener=StateStores(settings, store, on_voters),
             library=VERSION,
             refused=self._has_failed,
             # Singletons may need the applications, and states that are parked under old names.

@@ -1,45 +1,39 @@
-"""Opens the built-in state stores for a node, and seals their addresses for the cluster's records.
+"""Opens the built-in state stores for a node.
 
-An address that may have a password is encrypted with each key of the cookie. Its tag is an HMAC of the address. The key stream is
-SHAKE-256 of a second key and that tag, so equal addresses are all that a record gives away (the SIV construction).
+The cluster's records never have a password. Of a URL with one, they have only the name that messages show. Each node finds the
+whole URL in its own settings, so a password goes only to the server for which it was given.
 """
 
 import asyncio
-import hmac
+import os
+import re
 from collections.abc import Callable
 from contextlib import suppress
-from hashlib import shake_256
 from importlib import import_module
+from urllib.parse import unquote
 
 from quorate.cluster_store import REPLICATED
 from quorate.consensus import Store
-from quorate.consensus.engines.sql.postgres_url import is_postgres_url
+from quorate.consensus.engines.sql.postgres_url import is_postgres_url, read_url
 from quorate.consensus.engines.sql.sqlite_url import sqlite_path
-from quorate.core import Clock, ConfigError, RealClock, pack, unpack
-from quorate.core.authentication.cookie import Keys
+from quorate.core import Clock, ConfigError, RealClock
+from quorate.core.values.passwords import without_password
 from quorate.core.values.saved_text import setting
 from quorate.node_config import NodeConfig
 from quorate.registry import StateStore, state_store
-from quorate.registry.states.layout import COORDINATION, TABLES, VOTERS
+from quorate.registry.states.layout import COORDINATION, NEEDS_PASSWORD, TABLES, VOTERS
 from quorate.registry.states.redis_url import is_redis_url
 from quorate.registry.states.tables import begins_with_tables
 from quorate.registry.states.voters import VoterStates
 
-TAG_BYTES = 32
+URLS_VARIABLE = "QUORATE_STATES_URLS"
 
 
 class StateStores:
-    """The `Opener` of a node. `on_voters()` returns its only `VoterStates`, and `cookie()` its present keys."""
+    """The `Opener` of a node. `on_voters()` returns its only `VoterStates`."""
 
-    def __init__(
-        self,
-        settings: NodeConfig,
-        store: Store,
-        on_voters: Callable[[], VoterStates],
-        cookie: Callable[[], Keys | None],
-    ) -> None:
-        self._settings, self._store = settings, store
-        self._on_voters, self._cookie = on_voters, cookie
+    def __init__(self, settings: NodeConfig, store: Store, on_voters: Callable[[], VoterStates]) -> None:
+        self._settings, self._store, self._on_voters = settings, store, on_voters
 
     def address(self) -> str:
         states = self._settings.states
@@ -72,41 +66,39 @@ class StateStores:
             return self._on_voters()
         if address == TABLES:
             return self._settings.tables()
+        url = self._own_url(address) if address.endswith(NEEDS_PASSWORD) else _absolute(address)
         # It gets connections of its own, so that a target that hangs cannot hold up the log or the source.
-        return state_store(address, password=self._settings.database_password)
+        return state_store(url, password=self._settings.database_password)
 
-    def seal(self, address: str) -> str | bytes:
-        if sqlite_path(address) is not None:  # other nodes have other working directories
-            return _absolute(address)
-        if set(address).isdisjoint("@?="):
-            return address
-        if (keys := self._cookie()) is None:
-            raise ConfigError(
-                "an address with a login is recorded only if the node has a cookie to encrypt it"
-            )
-        text = address.encode()
-        return pack([_tag(key, text) + _masked(key, _tag(key, text), text) for key in keys.each])
+    def for_records(self, address: str) -> str:
+        if address.endswith(NEEDS_PASSWORD) or not _may_have_password(address):
+            return _absolute(address)  # other nodes have other working directories
+        return _name_of(address)
 
-    def unseal(self, recorded: str | bytes) -> str:
-        if isinstance(recorded, str):
-            return recorded
-        keys = self._cookie()
-        for key in () if keys is None else keys.each:
-            for sealed in unpack(recorded):
-                tag = sealed[:TAG_BYTES]
-                if hmac.compare_digest(tag, _tag(key, text := _masked(key, tag, sealed[TAG_BYTES:]))):
-                    return text.decode()
-        raise ConfigError("its address was encrypted with another cookie")
+    def _own_url(self, recorded: str) -> str:
+        is_alike = is_redis_url if is_redis_url(recorded) else is_postgres_url
+        for url in filter(is_alike, [self.address(), *setting(os.environ.get(URLS_VARIABLE, "")).split()]):
+            try:
+                if _name_of(url) == recorded:
+                    return url
+            except ConfigError as error:
+                raise ConfigError(f"{URLS_VARIABLE}: {error}") from None
+        raise ConfigError(
+            f"it lacks the password, which the cluster does not store. Restart it with the whole URL in {URLS_VARIABLE}"
+        )
 
 
 def _absolute(address: str) -> str:
     return address if (path := sqlite_path(address)) is None else f"sqlite://{path.resolve()}"
 
 
-def _tag(key: bytes, text: bytes) -> bytes:
-    return hmac.digest(hmac.digest(key, b"quorate address tag", "sha256"), text, "sha256")
+def _may_have_password(address: str) -> bool:
+    if not (is_postgres_url(address) or is_redis_url(address)):
+        return False
+    text = re.sub(r"\s", "", unquote(address)).removeprefix("jdbc:")
+    return without_password(text) != text or (is_postgres_url(address) and read_url(address).hidden)
 
 
-def _masked(key: bytes, tag: bytes, data: bytes) -> bytes:
-    stream = shake_256(hmac.digest(key, b"quorate address stream", "sha256") + tag).digest(len(data))
-    return bytes(one ^ other for one, other in zip(data, stream, strict=True))
+def _name_of(url: str) -> str:
+    """It does not connect."""
+    return f"{getattr(state_store(url), 'where', '')}{NEEDS_PASSWORD}"

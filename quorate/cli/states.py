@@ -51,6 +51,8 @@ def move(
     The nodes copy and compare one partition after another, whose calls wait meanwhile. They delete the old states when all have
     arrived, and go on without this command. Repeat it to follow them, or name the old store to go back.
 
+    The cluster stores no password. If the URL has one, first start each member with that URL in QUORATE_STATES_URLS.
+
     Upgrade all clients first. From now on, idle partitions are released, and Quorate before 0.4.0 cannot start them.
     """
     follower = _Follower(connect.chosen_node(at, access), access, force=force)

@@ -52,11 +52,9 @@ class Opener(Protocol):
 
     def open(self, address: str) -> StateStore: ...
 
-    def seal(self, address: str) -> str | bytes:
-        """What a record may have of an address."""
+    def for_records(self, address: str) -> str:
+        """The address without secrets, as `open` takes it on other nodes."""
         ...
-
-    def unseal(self, recorded: str | bytes) -> str: ...
 
 
 class Home:
@@ -175,7 +173,7 @@ class Homes:
         return [self.present(), self.at(layout.other)] if layout.is_split else [self.present()]
 
     def at(self, location: Location) -> Home:
-        """The node's own setting comes first, because its password may be newer than the recorded one."""
+        """The node's own setting comes first, because it may have another login than the recorded one."""
         for home in filter(None, (self._own, *self._used)):
             if home.is_at(location):
                 return self._use(home)
@@ -184,19 +182,17 @@ class Homes:
                 raise ConfigError("its `store` has another address than at the move, and may be a copy")
             return self._use(self.visit(location.address))
         except ConfigError as error:
-            address = location.address if isinstance(location.address, str) else ""
-            home = self._home(_Unopened(location, error), address)
+            home = self._home(_Unopened(location, error), location.address)
             if self._opener is not None and self._opener.is_client():
                 home.availability = None  # it is ready without, and `connect` takes no `states`
             return self._use(home)
 
-    def visit(self, recorded: str | bytes) -> Home:
+    def visit(self, address: str) -> Home:
         """A new home, which the caller closes. Raises `ConfigError`."""
-        if recorded == COORDINATION:
+        if address == COORDINATION:
             return self._home(self._inside, COORDINATION)
-        if not recorded:
+        if not address:
             raise ConfigError("the cluster does not know its address")
-        address = self.opener.unseal(recorded)
         return self._home(self.opener.open(address), address)
 
     def look(self) -> None:

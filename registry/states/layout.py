@@ -25,6 +25,7 @@ from quorate.core import pack, unpack
 from .records import LAYOUT, Place, Stored
 
 COORDINATION, TABLES, VOTERS = "coordination", "tables", "voters"  # the addresses that are no URLs
+NEEDS_PASSWORD = " (with a password)"
 
 
 class Phase(IntEnum):
@@ -36,16 +37,20 @@ class Phase(IntEnum):
 
 
 class Location(NamedTuple):
-    """A state store. `address` is sealed (bytes) if it may have a password, and "" if it is unknown.
+    """A state store. `address` is "" if it is unknown. If it ends in `NEEDS_PASSWORD`, each node needs a URL of its own.
 
     Nodes know the store as one of `places`.
     """
 
-    address: str | bytes = ""
+    address: str = ""
     places: tuple[Place, ...] = ()
 
     def __str__(self) -> str:
         return str(self.places[0] if self.places else self.address)
+
+    @property
+    def is_open_to_all(self) -> bool:
+        return bool(self.address) and not self.address.endswith(NEEDS_PASSWORD)
 
     def is_of_kind(self, store: str) -> bool:
         return any(one.name == store for one in self.places)

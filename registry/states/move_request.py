@@ -100,8 +100,8 @@ class MoveRequests:
         ):
             address = TABLES  # which backups include
         await opener.load_driver(address, self._clock)
-        recorded = opener.seal(address)
-        async with self._lock, aclosing(self._homes.visit(recorded)) as target:
+        recorded = opener.for_records(address)
+        async with self._lock, aclosing(self._homes.visit(address)) as target:
             while True:
                 layout = Layout.decode(await self._store.get(LAYOUT))
                 if layout.moves:
@@ -153,7 +153,8 @@ class MoveRequests:
             ]
         with self._using(location):
             token, has_states = await self._inspect(target, number)
-        number, answers = await self._ask(location, token)
+        number, by_node = await self._ask(location, token)
+        answers = by_node.values()
         if any(one.is_there for one in answers):
             if location.address != TABLES:
                 return []
@@ -172,9 +173,11 @@ class MoveRequests:
         sources = [one.source for one in answers if one.source.places]
         if not sources:
             raise _refusal("no member has the cluster's state store. Start one with the present `states`")
-        if any(not one.source.places for one in answers) and not any(one.address for one in sources):
+        known = max(sources, key=lambda one: (one.is_open_to_all, bool(one.address)))
+        lacking = sorted(node for node, one in by_node.items() if not one.source.places)
+        if lacking and not known.is_open_to_all:
             raise _refusal(
-                f"some members do not know the address of {sources[0]}. Give all the same `states`"
+                f"some members do not know the address of {known}, or its password: {', '.join(lacking)}. Give all the same `states`"
             )
         if target.tenancy is not None:
             with self._using(location):
@@ -185,7 +188,7 @@ class MoveRequests:
                         )
                     await target.tenancy.take()
         places = dict.fromkeys(place for one in sources for place in one.places)
-        source = Location(next((one.address for one in sources if one.address), ""), tuple(places))
+        source = Location(known.address, tuple(places))
         outdated = dict.fromkeys(
             [*layout.outdated, *(place for one in answers for place in one.given.places)]
         )
@@ -229,7 +232,7 @@ class MoveRequests:
                     return token.text(), True
         return token.text(), False
 
-    async def _ask(self, target: Location, token: str) -> tuple[int, list[Answer]]:
+    async def _ask(self, target: Location, token: str) -> tuple[int, dict[str, Answer]]:
         """Step 2. Returns a number that no other move has, and the answers of all members."""
         store, until = self._store, self._clock.monotonic() + ANSWER_S
         number = (
@@ -243,7 +246,7 @@ class MoveRequests:
                 ]:
                     raise _refusal("; ".join(problems[:3]))
                 if not (silent := [node for node, one in found.items() if one is None]):
-                    return number, list(filter(None, found.values()))
+                    return number, {node: one for node, one in found.items() if one}
                 if self._clock.monotonic() > until:
                     raise _refusal(
                         old_members(self._members()) or f"{', '.join(silent)} did not answer. Try again"
@@ -279,7 +282,7 @@ class MoveRequests:
         """Step 3."""
         home, given, asked = self._homes.present(), self._homes.given_place(), str(location)
         try:
-            await self._homes.opener.load_driver(self._homes.opener.unseal(location.address), self._clock)
+            await self._homes.opener.load_driver(location.address, self._clock)
             async with aclosing(self._homes.visit(location.address)) as target, timeout(self._clock, STEP_S):
                 if token and await target.states.fence(TOKEN) != Fence.parse(token):
                     return Answer(
@@ -293,12 +296,11 @@ class MoveRequests:
                     return Answer(
                         f"has a state store that is not built in ({home.place}). Copy it yourself, and run `quorate accept-states`"
                     )
-                same = (
-                    await home.states.fence(TOKEN) == Fence.parse(token)
-                    if token
-                    else home.place == target.place
-                )
-            source = Location(self._homes.opener.seal(home.address), (home.place,))
+                found = await home.states.fence(TOKEN) if home.tenancy else None  # also tries the login
+                same = found == Fence.parse(token) if token else home.place == target.place
+            source = Location(self._homes.opener.for_records(home.address), (home.place,))
+        except ConfigError as error:  # it names its cure
+            return Answer(f"cannot use {asked}: {cause_of(error)}")
         except Exception as error:  # noqa: BLE001 -- whatever the client of a database raises
             return Answer(f"cannot use {asked}: {cause_of(error)}. Give that node access, or stop it")
         return answer._replace(is_there=same, source=source)

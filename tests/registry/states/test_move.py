@@ -158,6 +158,8 @@ class Cluster:
 
 @pytest.fixture
 def cluster(monkeypatch):
+    monkeypatch.setenv("QUORATE_STATES_URLS", NEW)
+
     @asynccontextmanager
     async def make(states=OLD, **options):
         async with Simulation(**{"nodes": 3, **options}, exports=[Counter, Rows], start=False) as sim:

@@ -37,7 +37,7 @@ async def states(*arguments):
 
 
 @pytest.mark.long
-def test_the_command_takes_the_states_through_all_databases(name, folder, stack, capsys, caplog):
+def test_the_command_takes_the_states_through_all_databases(name, folder, stack, capsys, caplog, monkeypatch):
     caplog.set_level(logging.INFO)
     postgres, sqlite = start("postgres", folder, stack), start("sqlite", folder, stack)
     redis = stack.enter_context(servers.redis(folder, free_port(), "--requirepass", "s3cret", *DURABLE))
@@ -53,6 +53,10 @@ def test_the_command_takes_the_states_through_all_databases(name, folder, stack,
     async def body():
         async with running(None, name, data_dir=folder / "a") as node:
             assert await states("move", redis.replace("//", "//:not-s3cret@")) == 1
+            for urls in ("", redis.replace("//", "//:not-s3cret@")):
+                monkeypatch.setenv("QUORATE_STATES_URLS", urls)
+                assert await states("move", targets[-1]) == 1
+            monkeypatch.setenv("QUORATE_STATES_URLS", f"{postgres} {targets[-1]}")
             for target in targets:
                 await check(node)
                 assert await states("move", target) == 0
