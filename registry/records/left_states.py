@@ -5,6 +5,7 @@ They are all parked on its first node, and its store lists them there. From then
 
 from collections.abc import Container, Sequence
 from dataclasses import replace
+from math import inf
 
 from quorate.consensus import KeyValue
 from quorate.core import Codec, Disk
@@ -75,12 +76,13 @@ def possibly_left(
 ) -> dict[str, list[object]]:
     """`states_on_nodes` for all keys of a store, apart from the nodes `without`. Raises `DecodeError`.
 
-    An ownership does not count if its node has said that it has nothing of it. One of the first release has no history,
-    and counts as long as it has its record.
+    An ownership does not count if its node has said that it has nothing of it, or hands nothing over. One of the first release
+    has no history, and counts as long as it has its record.
     """
     codec = Codec()
     members = [decode_member(codec, item) for item in items if item.key.startswith(MEMBERS)]
     nothing_before = {member.node: member.nothing_before for member in members}
+    all_saved_since = {member.node: member.session for member in members if not member.may_hand_over}
     histories: dict[bytes, tuple[KeyValue, History]] = {}
     for item in items:
         if item.key.startswith(HISTORIES):
@@ -91,7 +93,11 @@ def possibly_left(
     records = [item for item in items if item.key.startswith(CHECKPOINTS)]
     for key, (item, history) in histories.items():
         ended = history.ended(0)
-        void = [one.fence for one in ended.missing if one.fence < nothing_before.get(one.node, 0)]
+        void = [
+            one.fence
+            for one in ended.missing
+            if not nothing_before.get(one.node, 0) <= one.fence < all_saved_since.get(one.node, inf)
+        ]
         records.append(replace(item, key=key, value=encode_history(codec, ended.without(void))))
     found = states_on_nodes(records, latest=latest)
     return {node: names for node, names in found.items() if node not in without}

@@ -91,6 +91,8 @@ class Member:
     `states_version`: the latest format of states in the coordination store that the node can read (`states/buckets.py`).
 
     `library`: its version of Quorate; "" before 0.4.0. `has_states`: it runs `Durable` classes on the cluster's state store.
+
+    `may_hand_over`: False if none of its classes has `hand_over`, so that what it owns has no state but the saved one.
     """
 
     node: str
@@ -108,6 +110,7 @@ class Member:
     states_version: int = 1
     library: str = ""
     has_states: bool = False
+    may_hand_over: bool = True
 
     def placed_like(self, other: "Member | None") -> bool:
         """Whether singletons are placed on this node as if it were `other`, an earlier state of it."""
@@ -146,7 +149,7 @@ def encode_member(codec: Codec, member: Member) -> bytes:
     labels = member.labels
     later: list[object] = [member.nothing_before, [part for tag in labels.tags for part in tag], member.since]
     later += [list(labels.roles), labels.zone, labels.version, member.cordoned, member.stopping]
-    later += [member.states_version, member.library, member.has_states]
+    later += [member.states_version, member.library, member.has_states, member.may_hand_over]
     return codec.encode([member.node, member.creation, member.host, weight, member.draining, exports, *later])
 
 
@@ -191,5 +194,6 @@ def decode_member(codec: Codec, item: KeyValue) -> Member:
                 more[8] if len(more) > 8 and type(more[8]) is int else 1,
                 more[9] if len(more) > 9 and type(more[9]) is str else "",
                 more[10:11] == [True],
+                more[11:12] != [False],
             )
     raise DecodeError(f"{item.key!r} does not hold a member record")

@@ -108,6 +108,9 @@ class MemberRecord:
             states_version=buckets.VERSION,
             library=self._library,
             has_states=self._admission.has_states(),
+            may_hand_over=any(
+                getattr(one, "_quorate_hands_over", False) for one in node.exports.servers().values()
+            ),
         )
 
     def write(self) -> None:

@@ -108,6 +108,33 @@ def test_a_backup_has_states_reminders_and_outboxes(url, tmp_path, capsys):
     assert "lacks the states" not in capsys.readouterr().err
 
 
+class Cache(quorate.Singleton, name="cache"):
+    def take_over(self, state):
+        self.hits = state or 0
+
+    def hand_over(self):
+        return self.hits
+
+    def hit(self):
+        self.hits += 1
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("hands_over", [False, True])
+def test_a_live_backup_needs_force_only_if_a_state_may_be_unsaved(tmp_path, hands_over):
+    async def scene():
+        old, new, file = f"sqlite://{tmp_path}/old", f"sqlite://{tmp_path}/new", tmp_path / "backup"
+        async with worker(store=old, exports=[Shop, Cache] if hands_over else [Shop]) as node:
+            seen.add("open")
+            await node.entity(Shop, 1).within(30).call(Shop.credit, 1)
+            if hands_over:
+                await node.entity(Cache, 1).within(30).call(Cache.hit)
+            assert await command("backup", "--store", old, "--out", file) == DONE
+        assert await command("store", "copy", file, new) == (FAILED if hands_over else DONE)
+
+    run(scene())
+
+
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
 @pytest.mark.long
 def test_copies_carry_them_through_a_pooler_and_into_etcd(postgres, tmp_path):
