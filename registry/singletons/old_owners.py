@@ -8,6 +8,8 @@ import logging
 
 from quorate.registry.outbox.rows import describe
 from quorate.registry.shards.site import Site
+from quorate.registry.states.layout import COORDINATION
+from quorate.registry.states.reminder_place import BEFORE_A_ROLLBACK
 
 log = logging.getLogger("quorate.registry")
 
@@ -18,11 +20,14 @@ class OldOwners:
     def __init__(self, site: Site) -> None:
         self._site = site
         self._warned: set[tuple[str, int]] = set()
+        self._warned_of_rollback = False
 
     def look(self) -> None:
         """Call this periodically."""
         if self._site.post.unsent and self._has_successors():
             self._site.post.unsent.clear()
+        if not self._warned_of_rollback and self._site.directory.has_old_members():
+            self._warn_of_rollback()
         for kind in self._site.due_kinds:
             old = [
                 one for one in self._site.directory.members.values() if not one.library and one.suits(kind)
@@ -48,6 +53,16 @@ class OldOwners:
                 "them. Before a rollback, start this release again without callers, and wait until `quorate outbox` is empty",
                 describe(senders[0]),
                 f" and {len(senders) - 1:,} more" if len(senders) > 1 else "",
+            )
+
+    def _warn_of_rollback(self) -> None:
+        if self._site.stores.homes.layout().present.address == COORDINATION:
+            self._warned_of_rollback = True
+            old = sorted(one.node for one in self._site.directory.members.values() if not one.library)
+            log.warning(
+                "an earlier release runs on %s, after a move of the states: %s",
+                ", ".join(old),
+                BEFORE_A_ROLLBACK,
             )
 
     def _has_successors(self) -> bool:
