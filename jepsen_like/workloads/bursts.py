@@ -1,6 +1,7 @@
 """Bursts: during a simulated run, a node offers an entity three times the calls that it can serve, without waiting for replies.
 
 What must hold: a refused call has no effect, an acknowledged one has exactly one, and the entity answers after the heal.
+A loss of the database excuses only the calls that were in progress in the lost time.
 """
 
 import asyncio
@@ -10,7 +11,7 @@ from itertools import count
 
 from quorate.core import CallRefused, QuorateError, sleep
 from quorate.jepsen_like.history import History
-from quorate.jepsen_like.losses import lost_ends
+from quorate.jepsen_like.losses import excusing, lost_ends
 from quorate.jepsen_like.simulation import NodeDied, NodeIsDown, Simulation
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
@@ -42,7 +43,7 @@ class Bursts:
         self._stream = sim.tape.stream("bursts")
         self._planned = False
         self._ids = count(1)
-        self._served: list[int] = []
+        self._served: dict[int, tuple[float, float]] = {}  # when each began, and when it was acknowledged
         self._refused: list[int] = []
         self._times: dict[int, int] | None = None
 
@@ -73,16 +74,26 @@ class Bursts:
         served, refused, times = self._served, self._refused, self._times
         if not served and not refused:
             return []
+        losses, excused = lost_ends(history), list[int]()
         if times is None:
             problems = ["the overloaded entity was not read after the heal"]
         else:
-            kept = () if lost_ends(history) else served
+            lost = [id_ for id_ in served if id_ not in times]
+            for id_ in lost:
+                began_s, ended_s = served[id_]
+                if any(began_s <= loss.note.time_s and ended_s >= loss.since_s for loss in losses):
+                    excused.append(id_)
             problems = [
                 *(f"the call {id_} was refused, but has an effect" for id_ in refused if id_ in times),
-                *(f"the call {id_} was acknowledged, but has no effect" for id_ in kept if id_ not in times),
+                *(
+                    f"the call {id_} was acknowledged, but has no effect"
+                    for id_ in lost
+                    if id_ not in excused
+                ),
                 *(f"the call {id_} has {number} effects" for id_, number in times.items() if number > 1),
             ]
         summary = f"{len(served):,} calls were served, and {len(refused):,} refused"
+        summary += excusing(losses, [f"the call {id_}" for id_ in excused])
         return [judge("bursts", problems, len(served) + len(refused), summary)]
 
     async def _burst(self, node: Node, timeout_s: float, enough: float = math.inf) -> None:
@@ -98,13 +109,14 @@ class Bursts:
             ref = node.entity(Bottleneck, 0).within(timeout_s)
         except RuntimeError:  # the node is stopping
             return
+        began_s = self._sim.now
         try:
             await (ref.once(id_) if id_ % 2 else ref).call(Bottleneck.enter, id_)
         except QuorateError as error:
             if isinstance(error, CallRefused):
                 self._refused.append(id_)
         else:
-            self._served.append(id_)
+            self._served[id_] = began_s, self._sim.now
 
     async def _read(self, node: Node) -> dict[int, int]:
         return await node.entity(Bottleneck, 0).within(READ_S).call(Bottleneck.read)
