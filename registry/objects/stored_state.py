@@ -68,7 +68,7 @@ class TableView(Table[Any, Any]):
         return map(decode_name, list(self._in_order()))
 
     def __reversed__(self) -> Iterator[Any]:
-        return map(decode_name, self._in_order()[::-1])
+        return map(decode_name, reversed(list(self._in_order())))
 
     def __len__(self) -> int:
         return len(self._rows())
@@ -83,7 +83,6 @@ class TableView(Table[Any, Any]):
         return key, self.pop(key)
 
     def clear(self) -> None:
-        self._state._journal.parts.forget_order(self._name)
         for key in list(self._rows()):
             self._state._change(b"%s\0%s" % (self._name, key), None)
 
@@ -164,6 +163,9 @@ class PlainView:
 
     def early_changes(self, one: Transaction) -> None:
         """Each change is in the parts already."""
+
+    def early_undo(self, one: Transaction) -> None:
+        """Other code would see half of an undo."""
 
     def writing(self) -> None:
         self.replaced.clear()

@@ -1,8 +1,11 @@
 """The order of the keys of a user's table: numbers, strings, tuples, other types, and times. Pure, and never stored."""
 
-from collections.abc import Collection, Mapping
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import UTC, datetime, timedelta
+from itertools import accumulate, chain
 from math import floor, isfinite
+from typing import overload
 
 from msgpack import packb
 
@@ -14,6 +17,7 @@ from .keys import decode_name, encode_name
 _LOWEST, _NEGATIVE, _NATURAL, _HUGE, _HIGHEST, _TEXT, _TUPLE, _OTHER, _AWARE, _NAIVE = (
     bytes([number]) for number in range(1, 11)
 )
+RUN = 512  # keys; a run of twice as many is split
 _END = b"\0\0"
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
@@ -26,30 +30,78 @@ def position(encoded: bytes) -> bytes:
     """Bytes that sort as the key does."""
     if encoded[:2] in _NATURALS:
         return _NATURAL + encoded[1:] + _END + encoded
-    return _rank(decode_name(encoded)) + encoded
-
-
-def try_position(encoded: bytes) -> bytes:
-    """Empty for a key that cannot be decoded. It fails the `sort`, and the other rows can still be looked up."""
+    if encoded.startswith(_STRINGS):
+        return _TEXT + encoded
+    if encoded.startswith(_UUIDS):
+        return _OTHER + _ended(encoded) + encoded
     try:
-        return position(encoded)
-    except QuorateError:
-        return b""
+        return _rank(decode_name(encoded)) + encoded
+    except QuorateError:  # it comes first, and fails an iteration. The other rows can still be looked up
+        return b"\0" + encoded
 
 
-def is_plain(encoded: bytes) -> bool:
-    """Whether it is a natural number, a string or a UUID. The keys of one such kind sort as their encodings do."""
-    return encoded[:2] in _NATURALS or encoded.startswith((_STRINGS, _UUIDS))
+class SortedKeys(Sequence[bytes]):
+    """Keys in the order of their `rank`, which is unique. They lie in short runs, so no change or copy handles all of them."""
 
+    __slots__ = ("_bounds", "_keys", "_own", "_rank", "_ranks", "_starts")
 
-def sort(keys: Collection[bytes], positions: Mapping[bytes, bytes]) -> list[bytes]:
-    """Sort one key or more. `positions` has those of all keys that are not plain."""
-    if not positions:
-        order = sorted(keys)
-        # An encoding begins with its type. UUIDs lie between the short numbers, of which there are 128, and the longer ones.
-        if len({position(key)[0] for key in (*order[:129], order[-1])}) == 1:
-            return order
-    return sorted(keys, key=lambda key: positions.get(key) or position(key))
+    def __init__(self, keys: Iterable[bytes], rank: Callable[[bytes], bytes]) -> None:
+        order = sorted(keys, key=rank)
+        self._rank = rank
+        self._keys = [order[at : at + RUN] for at in range(0, len(order) or 1, RUN)]
+        self._ranks = [list(map(rank, run)) for run in self._keys]
+        self._bounds = [run[0] for run in self._ranks[1:]]  # between the runs
+        self._own = [True] * len(self._keys)  # False: a copy may share the run
+        self._starts: list[int] = []  # the index of each run, then the length; empty after a change
+
+    def copy(self) -> "SortedKeys":
+        new = SortedKeys((), self._rank)
+        new._keys, new._ranks, new._bounds = self._keys.copy(), self._ranks.copy(), self._bounds.copy()
+        self._own, new._own = [False] * len(self._own), [False] * len(self._own)
+        return new
+
+    def change(self, key: bytes, *, added: bool) -> None:
+        """Add a key that is missing, or remove one that is there."""
+        run = bisect_right(self._bounds, rank := self._rank(key))
+        if not self._own[run]:
+            self._keys[run], self._ranks[run], self._own[run] = self._keys[run][:], self._ranks[run][:], True
+        keys, ranks = self._keys[run], self._ranks[run]
+        at = bisect_left(ranks, rank)
+        if added:
+            keys.insert(at, key)
+            ranks.insert(at, rank)
+        else:
+            del keys[at], ranks[at]
+        if len(keys) >= 2 * RUN:
+            self._keys[run : run + 1] = keys[:RUN], keys[RUN:]
+            self._ranks[run : run + 1] = ranks[:RUN], ranks[RUN:]
+            self._bounds.insert(run, ranks[RUN])
+            self._own.insert(run, True)
+        elif not keys and self._bounds:
+            del self._keys[run], self._ranks[run], self._own[run], self._bounds[max(run - 1, 0)]
+        self._starts = []
+
+    def __len__(self) -> int:
+        return (self._starts or self._count())[-1]
+
+    def __iter__(self) -> Iterator[bytes]:
+        return chain.from_iterable(self._keys)
+
+    @overload
+    def __getitem__(self, index: int) -> bytes: ...
+    @overload
+    def __getitem__(self, index: slice) -> list[bytes]: ...
+    def __getitem__(self, index: int | slice) -> bytes | list[bytes]:
+        starts = self._starts or self._count()
+        at = range(starts[-1])[index]
+        if isinstance(at, range):
+            return [self[one] for one in at]
+        run = bisect_right(starts, at) - 1
+        return self._keys[run][at - starts[run]]
+
+    def _count(self) -> list[int]:
+        self._starts = [0, *accumulate(map(len, self._keys))]
+        return self._starts
 
 
 def _rank(key: object) -> bytes:

@@ -6,12 +6,11 @@
 \\0<key>                   a mark or a kept reply: a row of the library's table without a name
 """
 
-from bisect import bisect_left, insort
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from types import MappingProxyType
 from typing import Protocol
 
-from quorate.registry.records.key_order import is_plain, position, sort, try_position
+from quorate.registry.records.key_order import SortedKeys, position
 from quorate.registry.states.buckets import REPLY
 from quorate.registry.states.hints import DUE
 
@@ -46,18 +45,16 @@ class Readable(Protocol):
 class Parts:
     """See `Readable`. `values` and `tables` are the user's. No table is empty.
 
-    An iteration cannot await, and decoding keys takes far longer than sorting them. So until a large table is first iterated, each
-    new key that needs it is decoded immediately.
+    An iteration cannot await a sort. So the keys of a user's large table are always kept in order.
     """
 
-    __slots__ = ("_orders", "_positions", "own_tables", "tables", "values")
+    __slots__ = ("_orders", "own_tables", "tables", "values")
 
     def __init__(self) -> None:
         self.values: dict[bytes, bytes] = {}
         self.tables: dict[bytes, dict[bytes, bytes]] = {}
         self.own_tables: dict[bytes, dict[bytes, bytes]] = {}
-        self._orders: dict[bytes, list[bytes]] = {}  # of the tables that were iterated
-        self._positions: dict[bytes, dict[bytes, bytes]] = {}  # of the other large ones; see `sort`
+        self._orders: dict[bytes, SortedKeys] = {}  # of the tables that are large, or were iterated
 
     def copy(self) -> "Parts":
         new = Parts()
@@ -65,7 +62,6 @@ class Parts:
         new.tables.update((name, rows.copy()) for name, rows in self.tables.items())
         new.own_tables.update((name, rows.copy()) for name, rows in self.own_tables.items())
         new._orders.update((name, order.copy()) for name, order in self._orders.items())
-        new._positions.update((name, known.copy()) for name, known in self._positions.items())
         return new
 
     def get(self, part: bytes) -> bytes | None:
@@ -77,11 +73,12 @@ class Parts:
     def rows(self, name: bytes) -> Mapping[bytes, bytes]:
         return self.tables.get(name) or self.own_tables.get(name, NO_ROWS)
 
-    def in_order(self, name: bytes) -> Sequence[bytes]:
-        if name not in self._orders and (rows := self.rows(name)):
-            known = self._positions.pop(name, None)
-            self._orders[name] = sorted(rows, key=_order_of(name)) if known is None else sort(rows, known)
-        return self._orders.get(name, ())
+    def in_order(self, name: bytes) -> SortedKeys:
+        if (order := self._orders.get(name)) is None:
+            order = SortedKeys(self.rows(name), position if name and name[0] else bytes)
+            if order:
+                self._orders[name] = order
+        return order
 
     def names(self) -> list[bytes]:
         return sorted({*self.values, *self.tables})
@@ -105,10 +102,6 @@ class Parts:
             others = rows > (self.get(DUE) is not None)
         return 0 if others or self.has_content() else None
 
-    def forget_order(self, name: bytes) -> None:
-        """Makes it faster to delete many rows."""
-        self._orders.pop(name, None)
-
     def set(self, part: bytes, data: bytes | None) -> bytes | None:
         """Change a part, and return what it was."""
         if 0 not in part:
@@ -127,18 +120,11 @@ class Parts:
         if not rows:
             del tables[name]
             self._orders.pop(name, None)
-            if name in self._positions:
-                del self._positions[name]
         elif (before is None) != (data is None):
             if name in self._orders:
-                _reorder(self._orders[name], name, key, added=before is None)
-            elif name in self._positions:
-                if data is None:
-                    self._positions[name].pop(key, None)
-                elif not is_plain(key):
-                    self._positions[name][key] = try_position(key)
+                self._orders[name].change(key, added=before is None)
             elif part[0] and before is None and len(rows) > FEW_ROWS:
-                self._positions[name] = {one: try_position(one) for one in rows if not is_plain(one)}
+                self.in_order(name)
         return before
 
 
@@ -170,10 +156,10 @@ class EarlierParts:
     def in_order(self, name: bytes) -> Sequence[bytes]:
         if not (before := self._rows_before(name)):
             return self._parts.in_order(name)
-        rows, order = self._parts.rows(name), list(self._parts.in_order(name))
+        rows, order = self._parts.rows(name), self._parts.in_order(name).copy()
         for key, data in before.items():
             if (key in rows) == (data is None):
-                _reorder(order, name, key, added=data is not None)
+                order.change(key, added=data is not None)
         return order
 
     def names(self) -> list[bytes]:
@@ -211,15 +197,3 @@ def table_and_key(row: bytes) -> tuple[bytes, bytes]:
     """Split the name of a part that is a row. The digest in that of a kept reply may contain any byte."""
     end = 0 if row.startswith(REPLY) else max(row.find(0, 1), 0)
     return row[:end], row[end + 1 :]
-
-
-def _order_of(name: bytes) -> Callable[[bytes], bytes]:
-    return position if name and name[0] else bytes
-
-
-def _reorder(order: list[bytes], name: bytes, key: bytes, *, added: bool) -> None:
-    rank = _order_of(name)
-    if added:
-        insort(order, key, key=rank)
-    else:
-        del order[bisect_left(order, rank(key), key=rank)]

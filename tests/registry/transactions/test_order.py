@@ -36,15 +36,15 @@ def test_keys_are_sorted_without_decoding_each(kind):
     keys = list(map(encode_name, KEYS[kind]))
     table = filled(keys[::-1])
     with patch.object(key_order, "decode_name", wraps=decode_name) as decode:
-        assert table.in_order(b"t") == keys
-    assert decode.call_count < 150
+        assert list(table.in_order(b"t")) == keys
+    assert decode.call_count == 0
 
 
 @pytest.mark.parametrize("kind", KEYS)
 def test_one_key_of_another_kind_finds_its_place(kind):
     keys = list(map(encode_name, KEYS[kind][:260]))
     for other in map(encode_name, OTHERS):
-        assert filled([other, *keys]).in_order(b"t") == sorted({other, *keys}, key=key_order.position)
+        assert list(filled([other, *keys]).in_order(b"t")) == sorted({other, *keys}, key=key_order.position)
 
 
 NUMBERS = st.integers() | st.floats(allow_nan=False) | st.floats(-2, 2) | st.booleans()
@@ -61,3 +61,19 @@ KINDS = [
 @given(st.one_of([st.lists(kind, min_size=4) for kind in KINDS]))
 def test_positions_sort_as_python_does(keys):
     assert sorted(keys, key=lambda key: key_order.position(encode_name(key))) == sorted(keys)
+
+
+@given(st.sets(st.integers(-9, 9)), st.lists(st.integers(-9, 9) | st.none(), min_size=30))
+def test_sorted_keys_and_their_copies_change_independently(first, steps):
+    with patch.object(key_order, "RUN", 2):
+        pairs = [(key_order.SortedKeys(map(encode_name, first), key_order.position), set(first))]
+        for turn, step in enumerate(steps):
+            keys, numbers = pairs[turn % len(pairs)]
+            if step is None:
+                pairs.append((keys.copy(), set(numbers)))
+            else:
+                keys.change(encode_name(step), added=step not in numbers)
+                numbers ^= {step}
+            assert len(keys) == len(numbers)
+    for keys, numbers in pairs:
+        assert list(keys) == keys[:] == list(map(encode_name, sorted(numbers)))
