@@ -93,6 +93,11 @@ class Rows:
         self._added_order: list[bytes] | None = None  # from the first iteration on
         self._skipped = [0, 0]  # stored rows at the front and at the back that are known to be deleted
 
+    def take(self, other: "Rows") -> None:
+        """Replace all changes by those of other rows of the same source."""
+        self.start_from(other.touched)
+        self.deleted, self._added = other.deleted, other._added
+
     def trim(self) -> None:
         """Drop the rows that are not needed. It waits until the rows have doubled, so that kept ones are seldom examined."""
         with self._lock:

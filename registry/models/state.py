@@ -13,6 +13,7 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import islice
 from threading import RLock
 from typing import Any, NamedTuple
 
@@ -86,6 +87,7 @@ class ModelState:
         self._others: list[str] = []  # stored names that are no fields, but that validation may read
         self._consumed: list[str] = []  # those that a validator has removed
         self._outdated: list[tuple[str, Snapshot]] = []  # former values that the program may refer to
+        self._releases = 0  # counts commits and undos
         self._large: tuple[str, ...] = ()
         self._early: Census | None = (
             None  # if `early_changes` has yielded any: by what they have changed the census
@@ -157,8 +159,10 @@ class ModelState:
     def has_many_rows(self) -> bool:
         """Whether `changes` would hold up the loop."""
         count = 0
-        for _, rows, _ in self._tables.values():
+        for name, (table, rows, source) in self._tables.items():
             count += len(rows.touched) + len(rows.deleted)
+            if (new := getattr(self._instance, name, None)) is not table and isinstance(new, Mapping):
+                count += len(new) + len(source.stored())
         return count > MANY_ROWS
 
     def early_changes(self) -> Iterator[Changes]:
@@ -167,6 +171,10 @@ class ModelState:
         Apply each slice before other code runs, which may use the state. Call `changes` or `forget` afterwards.
         """
         for name, table in list(self._tables.items()):
+            if self._may_fill_early(name):
+                yield from self._fill_early(name)
+                self._drop_outdated()
+                yield {}
             keys = [*table.rows.touched, *table.rows.deleted]
             for start in range(0, len(keys), ROWS_AT_ONCE):
                 if not self._current or getattr(self._instance, name, None) is not table.table:
@@ -181,6 +189,23 @@ class ModelState:
                     yield changes  # the program may mend the row, and commit again
                     raise
                 yield changes
+
+    def forget_early(self) -> Iterator[None]:
+        """Some of `forget`, which has to follow, in slices. It drops the rows that the program has let go of."""
+        for _, rows, source in list(self._tables.values()):
+            keys = [*rows.touched, *rows.deleted]
+            for start in range(0, len(keys), ROWS_AT_ONCE):
+                with self._lock:
+                    for key in keys[start : start + ROWS_AT_ONCE]:
+                        rows.touched.pop(key, None)
+                        rows.mark_stored(key)
+                        if (row := source.known.get(key)) is not None:
+                            row.snapshot.restore()
+                            if row.snapshot.is_held(self._unknown.by_id):
+                                rows.touched[key] = row.snapshot.value
+                            else:
+                                del source.known[key]
+                yield
 
     def forget(self) -> None:
         """Undo the changes since the last `changes`. What differs in the parts by then is read again by `instance`."""
@@ -489,6 +514,38 @@ class ModelState:
             if not any(new is one.table for one in self._tables.values()):
                 self._outdated.append((f"{STATE}.{name}", Snapshot.of_mapping(new)))
 
+    def _may_fill_early(self, name: str) -> bool:
+        """Whether a mapping was assigned to the field. Tables that have changed places are left to `_fill_tables`."""
+        values = {field: getattr(self._instance, field, None) for field in self._tables}
+        own = {id(one.table): field for field, one in self._tables.items()}
+        return (
+            self._current
+            and id(values[name]) not in own
+            and all(
+                type(new) in (dict, Table) and own.get(id(new), field) == field
+                for field, new in values.items()
+            )
+        )
+
+    def _fill_early(self, name: str) -> Iterator[Changes]:
+        """Like `_fill_tables`. The rows are prepared aside, and dropped if other code has changed the assignment meanwhile."""
+        (table, rows, source), new = self._tables[name], getattr(self._instance, name)
+        prepared, snapshot, releases = Rows(source), Snapshot.of_mapping(new), self._releases
+        items = iter(dict(new).items())
+        yield {}
+        prepared.clear()
+        while some := list(islice(items, ROWS_AT_ONCE)):
+            yield {}
+            for key, row in some:
+                prepared.put(key, row)
+        same = releases == self._releases and getattr(self._instance, name, None) is new
+        with self._lock:
+            if same and self._may_fill_early(name) and snapshot.is_intact():
+                rows.take(prepared)
+                assign(self._instance, self._schema.shape, name, table)
+                self._outdated.append((f"{STATE}.{name}", snapshot))
+        yield {}
+
     def _checked_fields(
         self, names: list[str], values: dict[str, Any], trip: RoundTrip
     ) -> list[tuple[str, Snapshot, dict[bytes, bytes]]]:
@@ -579,7 +636,14 @@ class ModelState:
         while self._consumed:
             changes.update(dict.fromkeys(parts_of(self._parts, self._consumed.pop().encode())))
 
+    def _drop_outdated(self) -> None:
+        """A value that was changed stays for `_check_outdated`."""
+        self._outdated = [
+            pair for pair in self._outdated if pair[1].is_held(self._unknown.by_id) or not pair[1].is_intact()
+        ]
+
     def _release(self) -> None:
+        self._releases += 1
         if self._objections.known:
             self._objections.known.clear()
         for _, rows, source in self._tables.values():

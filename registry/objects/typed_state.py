@@ -19,6 +19,7 @@ from quorate.registry.models.copies import detached
 from quorate.registry.models.schema import Schema
 from quorate.registry.models.state import ModelState
 from quorate.registry.models.upgrades import AT_ONCE, plain_state, upgraded_parts
+from quorate.registry.transactions import parts
 from quorate.registry.transactions.journal import Host, Journal
 from quorate.registry.transactions.parts import Changes
 from quorate.registry.transactions.transaction_machine import Transaction
@@ -204,6 +205,10 @@ class ModelView:
             yield changes
             if not self._has_turn(one):
                 return
+
+    def early_undo(self, one: Transaction) -> Iterator[None] | None:
+        large = self._own.has_many_rows() or len(self._machine.uncommitted()) > parts.AT_ONCE
+        return self._own.forget_early() if large and self._has_turn(one) else None
 
     def changed(self) -> bool:
         return self._own.changed()

@@ -67,8 +67,12 @@ async def transaction() -> AsyncGenerator[None, None]:
                 end = raised
             journal.view.changes(None)
             await prepare(journal, one)
-    except BaseException:
-        journal.abort(one)
+    except BaseException as error:
+        try:
+            if isinstance(error, Exception):
+                await journal.prepare_undo(one, error)
+        finally:
+            journal.abort(one)
         raise
     else:
         journal.write(one)

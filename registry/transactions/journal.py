@@ -9,6 +9,7 @@ from contextlib import AbstractContextManager, contextmanager
 from contextvars import Context, ContextVar
 from dataclasses import replace
 from functools import partial
+from itertools import chain
 from typing import Any, Protocol
 from weakref import ref
 
@@ -82,6 +83,10 @@ class View(Protocol):
 
     def early_changes(self, one: Transaction) -> Iterator[Changes] | None:
         """If `changes` would hold up the loop, slices to apply before it. Nothing happens until they are iterated."""
+        ...
+
+    def early_undo(self, one: Transaction) -> Iterator[None] | None:
+        """If an undo would hold up the loop, steps to take before it. Nothing happens until they are iterated."""
         ...
 
     def changed(self) -> bool:
@@ -368,6 +373,23 @@ class Journal:
     def undo(self, one: Transaction, since: Savepoint | None = None) -> None:
         """Take its work back. It stays open."""
         self._undone(one, self.machine.undo(one, since))
+
+    async def prepare_undo(self, one: Transaction, error: BaseException) -> None:
+        """Do most of a large undo in slices. `undo` or `abort` has to follow without an `await`, also if this is cancelled.
+
+        Meanwhile a stand-in has the turn, so the tasks of the message can neither read nor commit half of its changes.
+        """
+        if (steps := self.view.early_undo(one)) is None or not (one.eager or one.task is current_task()):
+            return
+        self.view.detached(error)
+        self.machine.pass_turn(one, stand_in := Transaction(EXCLUSIVE, task=one.task))
+        try:
+            for _ in chain([None], steps, self.machine.undo_early(stand_in, AT_ONCE)):
+                await sleep(0)
+                if stand_in.phase is OVER:
+                    return
+        finally:
+            self.machine.pass_turn(stand_in, one)
 
     def abort(self, one: Transaction) -> None:
         """See `TransactionMachine.abort`."""

@@ -15,7 +15,7 @@ from inspect import iscoroutinefunction, unwrap
 from types import CoroutineType, coroutine
 from typing import Any
 
-from quorate.core import CallCycle, CallRejected, Exit, RemoteError, call_method
+from quorate.core import CallCycle, CallerError, CallRejected, Exit, RemoteError, call_method
 from quorate.core.scheduling.call_context import check_cycle, current_call_chain
 from quorate.core.scheduling.withheld import Withheld
 from quorate.core.servers.generators import Producer
@@ -28,6 +28,7 @@ from .transaction_machine import Kind, Life, Phase, Transaction
 
 Method = Callable[..., Any]
 Told = tuple[type[Exception], ...]  # what a method raises for its caller
+FAILURES = (Exception, CallerError)  # after which a transaction may still await, unlike a cancellation
 
 
 class Unsaved(Exit):
@@ -75,11 +76,15 @@ async def handle(
             await journal.turn(one)
             await journal.require_kept(one)
         try:
-            result = await work()
-        except Exit:
+            try:
+                result = await work()
+            except Exit:
+                await prepare(journal, one)
+                raise
             await prepare(journal, one)
+        except FAILURES as error:
+            await journal.prepare_undo(one, error)
             raise
-        await prepare(journal, one)
         return result
     except BaseException as error:
         answer = _after_error(journal, one, error, told, contained=contained)
@@ -130,6 +135,11 @@ def handle_plainly(
         if one.retires and isinstance(error, Exit):
             one.phase = STALLED
             return handle(journal, partial(_raise_when_written, journal, error, told), told, begun=one)
+        if isinstance(error, FAILURES) and journal.view.early_undo(one):
+            undo = _first_step(_fail, journal, error)  # now, before a task of the message can see its changes
+            one.phase, rest = STALLED, handle(journal, partial(_rest, journal, undo), told, begun=one)
+            one.unbegun += (undo, rest)
+            return rest
         result, answer = None, _after_error(journal, one, error, told, contained=True, unseen=True)
         if answer is None:
             journal.end(one)
@@ -194,7 +204,11 @@ async def invoke(
     except BaseException as error:
         if not isinstance(error, Exit):
             journal.view.detached(error)
-            journal.undo(one)
+            try:
+                if isinstance(error, FAILURES):
+                    await journal.prepare_undo(one, error)
+            finally:
+                journal.undo(one)
         raise
     return result
 
@@ -275,6 +289,11 @@ def _after_error(
 
 async def _rest(journal: Journal, result: Any) -> Any:
     return journal.view.detached(await result if isinstance(result, Coroutine) else result)
+
+
+async def _fail(one: Transaction, journal: Journal, error: BaseException) -> None:
+    await journal.prepare_undo(one, error)
+    raise error
 
 
 async def _raise_when_written(journal: Journal, error: BaseException, told: Told) -> None:

@@ -12,7 +12,7 @@ what is committed. In a class without, all code sees all changes. A transaction 
 * After a failed write, nothing more is written, and all later replies fail.
 """
 
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from contextvars import Context
 from dataclasses import dataclass, field
 from enum import Enum, auto
@@ -159,6 +159,13 @@ class TransactionMachine:
                 self._drops |= self.life is not Life.LIVING
                 return self.turns[0]
         return None
+
+    def pass_turn(self, one: Transaction, heir: Transaction) -> None:
+        """If it has the turn, give that and its work to another transaction."""
+        if self.turns and self.turns[0] is one:
+            self.turns = (heir, *self.turns[1:])
+            if one in self.unsaved:
+                self.unsaved[heir] = self.unsaved.pop(one)
 
     def may_run_ahead(self) -> bool:
         """Whether another message may run before the writes under way have ended. It would fail with them, so none follows a large one."""
@@ -322,6 +329,15 @@ class TransactionMachine:
         del work.effects[since.effects :], work.undos[since.undos :]
         one.edits, one.retires = since.edits, since.retires
         return undos[::-1]
+
+    def undo_early(self, one: Transaction, count: int) -> Iterator[None]:
+        """Take back so many parts in each step. A whole `undo` has to follow."""
+        while (work := self.unsaved.get(one)) is not None and len(work.before) > count:
+            for _ in range(count):
+                part, data = work.before.popitem()
+                del work.after[part]
+                self._set(part, data)
+            yield
 
     def abort(self, one: Transaction) -> list[Effect]:
         """It has crashed, or was cancelled. Without isolation, other code may have used its changes, so the object cannot go on."""

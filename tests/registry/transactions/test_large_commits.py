@@ -8,9 +8,12 @@ import pytest
 
 import quorate
 from quorate.registry.models import state
-from quorate.registry.transactions import parts
+from quorate.registry.models.rows import Rows
+from quorate.registry.models.snapshot import Snapshot
+from quorate.registry.transactions import journal, parts
 
-from .support import Typed, on_bench
+from .support import Refusal, Typed, on_bench
+from .test_convoy import add, outcomes, queued, refuse_next_write
 
 ROWS = {n: [n] for n in range(60)}
 
@@ -19,6 +22,8 @@ ROWS = {n: [n] for n in range(60)}
 def small_slices(monkeypatch):
     monkeypatch.setattr(state, "MANY_ROWS", 5)
     monkeypatch.setattr(state, "ROWS_AT_ONCE", 5)
+    monkeypatch.setattr(parts, "AT_ONCE", 5)
+    monkeypatch.setattr(journal, "AT_ONCE", 5)
 
 
 def fill(self):
@@ -115,3 +120,126 @@ async def test_a_commit_can_be_repeated_after_a_bad_row(bench):
 
     await bench.do(mend)
     assert await bench.stored() == {"rows": ROWS}
+
+
+async def most_in_a_turn(owner, name, call):
+    """How often a method runs in one turn of the loop, until the call ends."""
+    with patch.object(owner, name, autospec=True, side_effect=getattr(owner, name)) as method:
+        counts = [0]
+        for _ in range(200):
+            await asyncio.sleep(0)
+            counts.append(method.call_count)
+        await asyncio.wait([call])
+        counts.append(method.call_count)
+    assert counts[-1] >= 40
+    return max(after - before for before, after in pairwise(counts))
+
+
+def refuse(self):
+    rewrite(self)
+    raise Refusal
+
+
+def spoil(self):
+    rewrite(self)
+    self.state.rows[59] = ["text"]
+
+
+async def refuse_in_block(self):
+    async with quorate.transaction():
+        refuse(self)
+
+
+WAYS = [("plain", None), ("awaited", None), ("plain", "once")]
+
+
+@pytest.mark.parametrize(
+    ("code", "how", "key"),
+    [*((code, *way) for code in (refuse, spoil) for way in WAYS), (refuse_in_block, "beside", None)],
+)
+@on_bench(Typed)
+async def test_no_turn_undoes_all_rows(bench, code, how, key):
+    await bench.do(fill)
+    call = bench.do(code, how=how, key=key)
+    step = (parts.Parts, "set") if code is spoil else (Snapshot, "restore")
+    assert await most_in_a_turn(*step, call) < 20
+    assert type(call.exception()) is (quorate.RemoteError if code is spoil else Refusal)
+    assert await bench.stored() == {"rows": ROWS}
+
+
+@pytest.mark.parametrize(("how", "key"), WAYS)
+@on_bench(Typed)
+async def test_a_task_of_the_message_neither_sees_nor_commits_half_an_undo(bench, how, key):
+    seen = []
+
+    async def meddle(self):
+        for _ in range(40):
+            await quorate.commit()
+            seen.append(dict(self.state.rows) == ROWS)
+            await asyncio.sleep(0)
+
+    def begin(self):
+        self.task = asyncio.create_task(meddle(self))
+        self.state.cents = 1
+        refuse(self)
+
+    await bench.do(fill)
+    with pytest.raises(Refusal):
+        await bench.do(begin, how=how, key=key)
+    assert await bench.stored() == {"rows": ROWS}
+    assert seen == [True] * 40
+
+
+@pytest.mark.parametrize("code", [refuse, spoil])
+@pytest.mark.parametrize("turns", [0, 1, 5, 17, 25])
+@on_bench(Typed)
+async def test_a_kill_during_an_undo_saves_nothing(bench, code, turns):
+    begun = asyncio.Future()
+    await bench.do(fill)
+    call = bench.do(lambda self: (begun.set_result(self.pid), code(self)), how="plain")
+    pid = await begun
+    for _ in range(turns):
+        await asyncio.sleep(0)
+    bench.node.exit(pid, "kill")
+    await asyncio.gather(call, return_exceptions=True)
+    assert await bench.stored() == {"rows": ROWS}
+
+
+@pytest.mark.parametrize("stored", [False, True])
+@pytest.mark.parametrize("keyed", [False, True])
+@on_bench(Typed)
+async def test_a_large_undo_may_follow_an_unsaved_message(bench, keyed, stored):
+    await bench.do(fill)
+    if not stored:
+        refuse_next_write(bench.database)
+    await outcomes(await queued(bench, add, refuse, add, keyed=keyed))
+    assert await bench.stored() == {"rows": ROWS, "cents": 1 + (stored or keyed)}
+
+
+def assign(self):
+    self.state.rows = {n: list(row) for n, row in REWRITTEN.items()}
+
+
+@pytest.mark.parametrize("step", [(Rows, "put"), (parts.Parts, "set"), (state.ModelState, "_checked_row")])
+@on_bench(Typed)
+async def test_no_turn_takes_all_rows_of_an_assigned_dict(bench, step):
+    await bench.do(fill)
+    assert await most_in_a_turn(*step, bench.do(assign, how="plain")) < 20
+    assert await bench.stored() == {"rows": REWRITTEN}
+
+
+@pytest.mark.parametrize("back", [False, True])
+@on_bench(Typed)
+async def test_a_task_of_the_message_may_change_an_assignment_between_slices(bench, back):
+    async def meddle(self, table):
+        del self.state.rows[0]
+        if back:
+            self.state.rows = table
+
+    async def begin(self):
+        self.task = asyncio.create_task(meddle(self, self.state.rows))
+        assign(self)
+
+    await bench.do(fill)
+    await bench.do(begin)
+    assert await bench.stored() == {"rows": ROWS if back else {n: row for n, row in REWRITTEN.items() if n}}
