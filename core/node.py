@@ -317,15 +317,21 @@ class ProcessNode:
 
     def send(self, to: Pid | RemoteName | Alias | str, message: object) -> None:
         """Like `Process.send`, but for plain asyncio code. That cannot be suspended, so use `send_patiently` in a loop."""
-        (self._kernel or self.kernel).send(to, message)
+        kernel = self._kernel or self.kernel
+        if (gate := OUTPUT_GATE.get()) is None or not gate.holds(to, kernel.send, (to, message), {}):
+            kernel.send(to, message)
 
     def send_nowait(self, to: Pid | RemoteName | Alias | str, message: object) -> None:
         """See `Process.send_nowait`."""
-        self.kernel.send_nowait(to, message)
+        kernel = self.kernel
+        if (gate := OUTPUT_GATE.get()) is None or not gate.holds(to, kernel.send, (to, message), {}):
+            kernel.send_nowait(to, message)
 
     async def send_patiently(self, to: Pid | RemoteName | Alias | str, message: object) -> None:
         """See `Process.send_patiently`."""
-        await self.kernel.send_patiently(to, message)
+        kernel = self.kernel
+        if (gate := OUTPUT_GATE.get()) is None or not gate.holds(to, kernel.send, (to, message), {}):
+            await kernel.send_patiently(to, message)
 
     def send_after(self, delay_s: float, to: Pid | RemoteName | Alias | str, message: object) -> MessageTimer:
         """Send a message in `delay_s` seconds, unless the timer is cancelled."""

@@ -19,6 +19,7 @@ from contextvars import copy_context
 from typing import Any, Concatenate, ParamSpec, TypeVar, overload
 
 from quorate.core.runtime.timers import MessageTimer
+from quorate.core.scheduling.output_gate import OUTPUT_GATE
 from quorate.core.values.match import Match
 from quorate.core.values.pid import Alias, Exit, MonitorRef, Pid, RemoteName
 
@@ -65,15 +66,21 @@ class Process:
         process is suspended at its next `await` or message, until there is room. Raises `Busy` if it sends another 64 MiB
         before that, or if the receiver's mailbox is full (see `MailboxLimit`).
         """
-        self._cell.kernel.send(to, message)
+        kernel = self._cell.kernel
+        if (gate := OUTPUT_GATE.get()) is None or not gate.holds(to, kernel.send, (to, message), {}):
+            kernel.send(to, message)
 
     def send_nowait(self, to: Pid | RemoteName | Alias | str, message: object) -> None:
         """As `send`, but raise `Busy` instead of being suspended. The message is then not sent."""
-        self._cell.kernel.send_nowait(to, message)
+        kernel = self._cell.kernel
+        if (gate := OUTPUT_GATE.get()) is None or not gate.holds(to, kernel.send, (to, message), {}):
+            kernel.send_nowait(to, message)
 
     async def send_patiently(self, to: Pid | RemoteName | Alias | str, message: object) -> None:
         """As `send_nowait`, but wait for room instead of raising `Busy`. Messages of other senders may be accepted earlier."""
-        await self._cell.kernel.send_patiently(to, message)
+        kernel = self._cell.kernel
+        if (gate := OUTPUT_GATE.get()) is None or not gate.holds(to, kernel.send, (to, message), {}):
+            await kernel.send_patiently(to, message)
 
     @overload
     async def receive(self, match: type[M], timeout_s: float | None = None) -> M: ...

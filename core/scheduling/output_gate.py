@@ -7,7 +7,7 @@ from typing import Any, Protocol
 
 
 class OutputGate(Protocol):
-    """References and groups ask it before they send."""
+    """Nodes, processes, references and groups ask it before they send."""
 
     def holds(
         self, to: object, send: Callable[..., object], args: Sequence[Any], kwargs: Mapping[str, Any]

@@ -139,7 +139,7 @@ def report_lost(
     if asked.on_lost == "exit":
         node.exit(asked.pid, reason)
     elif isinstance(asked.on_lost, str):
-        node.send(asked.pid, reason)
+        node.kernel.send(asked.pid, reason)
     else:
         try:
             result = Context().run(asked.on_lost, reason)

@@ -565,7 +565,7 @@ class StrongNames:
             held.unreturned = None
             del self._to_regain[key]
             reachable("names: a lost name is regained")
-            self._node.send(pid, ClaimRegained(claim.name, fence, claim))
+            self._node.kernel.send(pid, ClaimRegained(claim.name, fence, claim))
         self._owners.setdefault(pid.serial, {})[key] = claim
         return claim
 

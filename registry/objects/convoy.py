@@ -6,7 +6,7 @@ only just run. So replies keep their order, and a drain or an exit sees one mess
 the mailbox, and can still go to another owner.
 
 A message that runs ahead sees changes that may never be durable. So it is a `def` method, which cannot await anything outside. What
-it sends through a ref or a group, and the tasks that it starts, wait for those changes, and are dropped with them.
+it sends, and the tasks that it starts, wait for those changes, and are dropped with them.
 """
 
 from asyncio import CancelledError, Future

@@ -128,7 +128,7 @@ class Durable(Singleton[Any], Generic[Model]):
     * `state` is an instance of the model, and is changed in place. It is loaded before `take_over`.
     * Each message is one transaction, and so are `take_over` and callbacks such as `handle_info`. Any error undoes it, and the
       object goes on. Attributes other than `state` are not undone. See `quorate.commit` for a commit midway.
-    * `cast`, `send` of a ref, `publish` and `retire` take effect with the commit.
+    * `cast`, `send`, `publish` and `retire` take effect with the commit.
     * While a message has changes, a call raises `RuntimeError`, unless its method is `@idempotent`.
     * `run`, jobs, tasks and `@reentrant` methods read what is committed. They change it in a `quorate.transaction()`.
     * Arguments and replies are copies, also on one node.
@@ -155,7 +155,7 @@ class Durable(Singleton[Any], Generic[Model]):
     * A caller never learns of a change that is not durable. While the store is away, the reply waits. That includes a reply
       through `caller()`, which commits the changes of its own call so far.
     * Queued calls and casts of `def` methods share a commit, and fail together with it. So such a method may see changes that are
-      not durable yet; its casts, publications and tasks wait for them. An `async def` method begins after the commits of earlier
+      not durable yet; its messages, publications and tasks wait for them. An `async def` method begins after the commits of earlier
       messages, so use that to act outside. Without a model, nothing is shared beside jobs, tasks or `@reentrant` calls.
     * A generator's changes are saved before each item (see `yields_unsaved`). If its stream is closed between a change and the next
       `yield`, it has 30 s to get there. After that, the object starts again from the store.

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from quorate.core import Ref
 from quorate.core.scheduling.call_context import CURRENT_PID
 from quorate.core.scheduling.output_gate import OUTPUT_GATE
 
@@ -65,7 +66,9 @@ class TransactionGate:
                 "@quorate.idempotent"
             )
         work = journal.machine.unsaved.get(one)
-        if work is not None and any(type(held) is _Held and held.to == to for held in work.effects):
+        if work is not None and any(
+            type(held) is _Held and _receiver(held.to) == _receiver(to) for held in work.effects
+        ):
             raise RuntimeError(
                 f"{journal.host} cannot call {name}, because that would overtake its cast to {to!r}, which leaves after the "
                 "commit. Nothing was sent. Call before the cast, or `await quorate.commit()` first"
@@ -107,6 +110,11 @@ def behind_writes(journal: Journal, copy: Callable[[Any], Any]) -> Generator[Non
     finally:
         gate.journal = None
         OUTPUT_GATE.reset(token)
+
+
+def _receiver(to: object) -> object:
+    """A process is the same receiver by its ref and by its pid."""
+    return to.pid if type(to) is Ref else to
 
 
 def _writer() -> tuple[Journal, Transaction] | None:

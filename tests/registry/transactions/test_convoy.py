@@ -122,7 +122,7 @@ async def test_all_replies_wait_for_the_commit_and_keep_their_order(bench, kind)
 @both
 @pytest.mark.parametrize("stored", [True, False])
 @pytest.mark.parametrize(
-    "way", ["cast", "publish", "task", "coroutine", "keyed coroutine", "async def", "continue"]
+    "way", ["cast", "send", "publish", "task", "coroutine", "keyed coroutine", "async def", "continue"]
 )
 @on_bench()
 async def test_nothing_acts_outside_on_an_unsaved_change(bench, kind, way, stored):
@@ -134,6 +134,7 @@ async def test_nothing_acts_outside_on_an_unsaved_change(bench, kind, way, store
 
     code = {
         "cast": lambda self: ear.cast(Ear.hear, cents(self)),
+        "send": lambda self: self.node.send(ear.pid, cents(self)),
         "publish": lambda self: self.node.groups.publish("ears", cents(self)),
         "task": lambda self: bool(asyncio.create_task(ship(cents(self)))),
         "async def": ("awaited", lambda self: shipped.append(cents(self))),

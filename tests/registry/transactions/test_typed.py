@@ -109,6 +109,27 @@ async def test_casts_and_publications_leave_after_the_commit_or_never(bench):
     assert await heard() == [[["a"], 2]] * 5
 
 
+@pytest.mark.parametrize("sender", ["node", "process"])
+@on_bench(Typed)
+async def test_plain_messages_leave_after_the_commit_or_never(bench, sender):
+    ear = await bench.node.start(Ear)
+
+    async def tell(self, fails):
+        getattr(self, sender).send(ear.pid, 1)
+        getattr(self, sender).send_nowait(ear.pid, 2)
+        await getattr(self, sender).send_patiently(ear.pid, 3)
+        with pytest.raises(RuntimeError, match="overtake"):
+            await ear.call(Ear.heard)
+        if fails:
+            raise Refusal
+
+    with pytest.raises(Refusal):
+        await bench.do(tell, True)
+    assert await ear.call(Ear.heard) == []
+    await bench.do(tell, False)
+    assert await ear.call(Ear.heard) == [1, 2, 3]
+
+
 @on_bench(Typed)
 async def test_a_call_with_changes_raises_and_each_cure_works(bench):
     async def code(self):
