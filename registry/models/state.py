@@ -300,7 +300,9 @@ class ModelState:
             if name in data and (name.encode() in paths or not parts.rows(name.encode()))
         ]
         self._consumed = [name for name in others if name not in data]
-        if missing := [name for name in schema.values if names[name].decode() not in data]:
+        missing = [name for name in schema.values if names[name].decode() not in data]
+        missing += [name for name in schema.rows if not has_field(parts, names[name])]
+        if missing:
             read = {*names.values(), *paths, *map(str.encode, self._consumed)}
             self._unknown.warn_of_rename(
                 schema.model, missing, [name.decode() for name in parts.names() if name not in read]

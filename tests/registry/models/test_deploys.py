@@ -199,3 +199,25 @@ def test_an_upgrade_turns_a_list_into_a_table():
     for part, data in asyncio.run(upgraded_parts(*where, {"x": {"ada": plain["x"][0]}})).items():
         new.parts.set(part, data)
     assert new.loaded().x == {"ada": New("ada", 5)}
+
+
+@pytest.mark.parametrize(
+    ("old", "new"), [(Table, Table), (dict, Table), (list, Table), (Table, dict), (Table, list), (dict, dict)]
+)
+def test_a_renamed_field_warns_with_the_cure(old, new):
+    renamed = storing(old, old({"a": 1})).deployed(
+        make_dataclass("Renamed", [("y", new, field(default_factory=new))])
+    )
+    assert not renamed.loaded().y
+    (warning,) = renamed.warnings
+    assert "['y']" in warning and "['x']" in warning and "AliasChoices" in warning
+
+
+@pytest.mark.parametrize("old", [Table, dict])
+def test_a_renamed_table_with_an_alias_keeps_its_rows(old):
+    class Renamed(BaseModel):
+        y: Table[str, int] = Field(default_factory=Table, validation_alias=AliasChoices("y", "x"))
+        empty: Table[str, int]
+
+    renamed = storing(old, old({"a": 1})).deployed(Renamed)
+    assert (renamed.loaded().y, renamed.warnings) == ({"a": 1}, [])
