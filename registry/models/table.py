@@ -1,7 +1,7 @@
 """`Table`: the part of a model that may grow without limit."""
 
-from collections.abc import Iterable, Iterator, Mapping, MutableMapping
-from typing import TYPE_CHECKING, Any, NoReturn, get_args
+from collections.abc import ItemsView, Iterable, Iterator, KeysView, Mapping, MutableMapping, ValuesView
+from typing import TYPE_CHECKING, Any, NoReturn, Self, get_args
 
 from .rows import Rows
 
@@ -20,6 +20,33 @@ MARK = "quorate_table"  # in the metadata of a table's pydantic schema
 SHOWN_ROWS = 10
 
 
+class _Keys(KeysView[K]):
+    __slots__ = ()
+    _mapping: "Table[K, Any]"
+
+    def __iter__(self) -> Iterator[K]:
+        return iter(self._mapping)  # unlike the inherited generator, this keeps no reference to the table
+
+    def __reversed__(self) -> Iterator[K]:
+        return reversed(self._mapping)
+
+
+class _Values(ValuesView[V]):
+    __slots__ = ()
+    _mapping: "Table[Any, V]"
+
+    def __reversed__(self) -> Iterator[V]:
+        return (self._mapping[key] for key in reversed(self._mapping))
+
+
+class _Items(ItemsView[K, V]):
+    __slots__ = ()
+    _mapping: "Table[K, V]"
+
+    def __reversed__(self) -> Iterator[tuple[K, V]]:
+        return ((key, self._mapping[key]) for key in reversed(self._mapping))
+
+
 class Table(MutableMapping[K, V]):
     """Rows by key, in the state of a `Durable`. A message pays only for the rows that it touches.
 
@@ -31,6 +58,7 @@ class Table(MutableMapping[K, V]):
     * Rows are changed in place. Each is validated when it is read, and raises `DecodeError` if it does not fit.
     * A key is an enum, or anything that can be a name; 1, 1.0 and True are different keys.
     * Rows are in the order of their keys: numbers, then strings, then tuples, then other types. A loop may delete rows.
+    * To replace all rows, assign `quorate.Table({...})`. A `dict` works too, but type checkers reject it.
     * In a reply, a table arrives as a `dict`. `Table()` and `Table({...})` are in memory, as a unit test needs them.
 
     In a `Durable` without a model, a table is a view of the rows that its name has now, and reading a row returns a copy.
@@ -72,6 +100,36 @@ class Table(MutableMapping[K, V]):
     def __reduce__(self) -> tuple[Any, ...]:
         """A copy is in memory."""
         return Table, (list(self.items()),)
+
+    def __or__(self, other: Mapping[K, V]) -> "Table[K, V]":
+        if not isinstance(other, Mapping):  # pyright: ignore[reportUnnecessaryIsInstance]  # the user's
+            return NotImplemented
+        return Table([*self.items(), *other.items()])
+
+    def __ror__(self, other: Mapping[K, V]) -> "Table[K, V]":
+        if not isinstance(other, Mapping):  # pyright: ignore[reportUnnecessaryIsInstance]  # the user's
+            return NotImplemented
+        return Table([*other.items(), *self.items()])
+
+    def __ior__(self, other: Mapping[K, V] | Iterable[tuple[K, V]]) -> Self:
+        self.update(other)
+        return self
+
+    def keys(self) -> _Keys[K]:
+        """A view of the keys, which reads no row."""
+        return _Keys(self)
+
+    def values(self) -> _Values[V]:
+        """A view of the rows, which reads each when a loop reaches it."""
+        return _Values(self)
+
+    def items(self) -> _Items[K, V]:
+        """A view of the keys with their rows, which reads each when a loop reaches it."""
+        return _Items(self)
+
+    def copy(self) -> "Table[K, V]":
+        """A table in memory with the same rows. It reads all of them, and is shallow, as the copy of a `dict` is."""
+        return Table(self)
 
     def popitem(self) -> tuple[K, V]:
         """Remove and return the row with the highest key. Raises `KeyError` if there is none."""
