@@ -49,6 +49,8 @@ async def transaction() -> AsyncGenerator[None, None]:
             if not isinstance(error, Exit):
                 journal.undo(outer, savepoint)
             raise
+        finally:
+            journal.machine.release(savepoint)
         return
     journal.view.changes(None)
     call = outer if outer is not None and outer.kind is not EXCLUSIVE else None

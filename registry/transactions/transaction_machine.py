@@ -51,6 +51,7 @@ class Work:
     effects: list[Effect] = field(default_factory=list)
     undos: list[Effect] = field(default_factory=list)
     users: dict["Transaction", None] = field(default_factory=dict)  # that depend on it
+    savepoints: tuple["Savepoint", ...] = ()  # of the blocks that are open
 
 
 @dataclass(eq=False, slots=True)
@@ -90,12 +91,13 @@ class Effects:
             Context().run(effect)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(eq=False, frozen=True, slots=True)
 class Savepoint:
-    """How far a `Work` had come."""
+    """How far a `Work` had come. It notes only the parts that change afterwards."""
 
     work: Work
-    values: Changes
+    before: Changes  # what those parts were
+    added: set[bytes]  # those that were not in the work yet
     effects: int = 0
     undos: int = 0
     edits: int = 0
@@ -200,6 +202,10 @@ class TransactionMachine:
                     theirs.after[part] = data
         if before != data:
             work = self.unsaved.get(one) or self.unsaved.setdefault(one, Work())
+            for savepoint in work.savepoints:
+                savepoint.before.setdefault(part, before)
+                if part not in work.before:
+                    savepoint.added.add(part)
             work.before.setdefault(part, before)
             work.after[part] = data
             if name:
@@ -214,6 +220,8 @@ class TransactionMachine:
         for work in self.unsaved.values():
             if part in work.before:
                 del work.before[part], work.after[part]
+            for savepoint in work.savepoints:
+                savepoint.before.pop(part, None)
 
     def change_with_next(self, part: bytes, data: bytes) -> None:
         """Make a change when a part of the user is next stored, so that a read stores nothing. `VERSION` goes with any part."""
@@ -313,18 +321,27 @@ class TransactionMachine:
                 work.after[part] = data
 
     def savepoint(self, one: Transaction) -> Savepoint:
+        """Call `release` in any case."""
         work = self.work_of(one)
-        values = work.after.copy()
-        return Savepoint(work, values, len(work.effects), len(work.undos), one.edits, one.retires)
+        savepoint = Savepoint(work, {}, set(), len(work.effects), len(work.undos), one.edits, one.retires)
+        work.savepoints += (savepoint,)
+        return savepoint
+
+    def release(self, savepoint: Savepoint) -> None:
+        """No undo will return to it any more."""
+        work = savepoint.work
+        work.savepoints = tuple(other for other in work.savepoints if other is not savepoint)
 
     def undo(self, one: Transaction, since: Savepoint | None = None) -> list[Effect]:
         """Take its work back, to its last commit or to a later savepoint. It stays open. Returns what has to be called."""
         work = self.work_of(one)
         if since is None or since.work is not work:
-            since = Savepoint(self.unsaved.pop(one), {})
-        for part in list(work.before):
-            self._set(part, since.values[part] if part in since.values else work.before.pop(part))
-        work.after = {part: work.after[part] for part in work.before}
+            since = Savepoint(self.unsaved.pop(one), work.before.copy(), set(work.before))
+        for part, data in since.before.items():
+            if part in work.before:  # or an inner block has taken it back
+                self._set(part, data)
+                if part in since.added:
+                    del work.before[part], work.after[part]
         undos = work.undos[since.undos :]
         del work.effects[since.effects :], work.undos[since.undos :]
         one.edits, one.retires = since.edits, since.retires
