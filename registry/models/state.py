@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 from quorate.core import Codec, DecodeError, QuorateError
 from quorate.registry.transactions.parts import Changes, Readable
 
+from .assigned import AssignedTable, drop_rows
 from .draft import Draft, come_back
 from .flattener import checked_fields, flatten
 from .layout import Layout, difference, has_field, parts_of, require_format, row_part
@@ -97,6 +98,9 @@ class ModelState:
         """Raises `DecodeError` with the path of what does not validate."""
         if not self._current:
             self._load()
+        for name in self._tables:
+            if type(getattr(self._instance, name, None)) is dict:
+                self._wrap_assigned(name)
         return self._instance
 
     def is_held(self) -> bool:
@@ -173,7 +177,7 @@ class ModelState:
         for name, table in list(self._tables.items()):
             if self._may_fill_early(name):
                 yield from self._fill_early(name)
-                self._drop_outdated()
+                self._drop_outdated(unless=lambda one: not one.is_intact())  # for `_check_outdated`
                 yield {}
             keys = [*table.rows.touched, *table.rows.deleted]
             for start in range(0, len(keys), ROWS_AT_ONCE):
@@ -473,9 +477,11 @@ class ModelState:
 
     def _accept_rows(self, checked: list[tuple[_TableField, bytes, Row]], changes: Changes) -> None:
         for one, key, row in checked:
-            one.source.known[key] = row
             if row.stored != one.source.stored().get(key):
                 changes[row_part(one.source.name, key)] = row.stored
+            elif key in one.source.known:
+                row.steps = one.source.known[key].steps
+            one.source.known[key] = row
         for one in self._tables.values():
             for key in one.rows.deleted:
                 one.source.known.pop(key, None)
@@ -500,12 +506,18 @@ class ModelState:
                     changed.append((one, key))
         return changed
 
+    def _wrap_assigned(self, name: str) -> None:
+        instance = self._instance
+        with self._lock:
+            if sys.getrefcount(getattr(instance, name)) == 2:  # the instance and the argument
+                assign(instance, self._schema.shape, name, AssignedTable(getattr(instance, name)))
+
     def _fill_tables(self, assigned: dict[str, Any]) -> None:
         """A field keeps its table, which takes the rows of an assigned mapping. All are read first, because two may be swapped."""
         for name, new in assigned.items():
             if not isinstance(new, Mapping):
                 raise Unstorable(
-                    f"its type is {type(new).__qualname__}. Assign a Table or a dict, or call clear()",
+                    f"its type is {type(new).__qualname__}. Assign quorate.Table({{key: row}}), or call clear()",
                     f".{name}",
                 )
         for name, rows in [(name, list(new.items())) for name, new in assigned.items()]:
@@ -514,7 +526,12 @@ class ModelState:
             table.update(rows)
             assign(self._instance, self._schema.shape, name, table)
             if not any(new is one.table for one in self._tables.values()):
-                self._outdated.append((f"{STATE}.{name}", Snapshot.of_mapping(new)))
+                self._watch_assigned(name, Snapshot.of_mapping(new))
+
+    def _watch_assigned(self, name: str, snapshot: Snapshot) -> None:
+        """Two snapshots of one mapping would each take the other for a reference of the program."""
+        if not any(one.value is snapshot.value for _, one in self._outdated):
+            self._outdated.append((f"{STATE}.{name}", snapshot))
 
     def _may_fill_early(self, name: str) -> bool:
         """Whether a mapping was assigned to the field. Tables that have changed places are left to `_fill_tables`."""
@@ -524,7 +541,7 @@ class ModelState:
             self._current
             and id(values[name]) not in own
             and all(
-                type(new) in (dict, Table) and own.get(id(new), field) == field
+                type(new) in (dict, Table, AssignedTable) and own.get(id(new), field) == field
                 for field, new in values.items()
             )
         )
@@ -545,7 +562,7 @@ class ModelState:
             if same and self._may_fill_early(name) and snapshot.is_intact():
                 rows.take(prepared)
                 assign(self._instance, self._schema.shape, name, table)
-                self._outdated.append((f"{STATE}.{name}", snapshot))
+                self._watch_assigned(name, snapshot)
         yield {}
 
     def _checked_fields(
@@ -638,22 +655,26 @@ class ModelState:
         while self._consumed:
             changes.update(dict.fromkeys(parts_of(self._parts, self._consumed.pop().encode())))
 
-    def _drop_outdated(self) -> None:
-        """A value that was changed stays for `_check_outdated`."""
-        self._outdated = [
-            pair for pair in self._outdated if pair[1].is_held(self._unknown.by_id) or not pair[1].is_intact()
-        ]
+    def _drop_outdated(self, unless: Callable[[Snapshot], bool] = lambda _: False) -> None:
+        """Stop watching the values that the program has let go of."""
+        kept = []
+        for path, snapshot in self._outdated:
+            if snapshot.is_held(self._unknown.by_id) or unless(snapshot):
+                kept.append((path, snapshot))
+            else:
+                drop_rows(snapshot.value)
+        self._outdated = kept
 
     def _release(self) -> None:
         self._releases += 1
         if self._objections.known:
             self._objections.known.clear()
+        if self._outdated:  # first, because they may refer to rows
+            self._drop_outdated()
         for _, rows, source in self._tables.values():
             if rows.touched or rows.deleted or source.known:
                 rows.touched.clear()
                 rows.start_from(source.keep_held())
-        if self._outdated:
-            self._outdated = [pair for pair in self._outdated if pair[1].is_held(self._unknown.by_id)]
         if self._unknown.by_id:
             self._unknown.prune()
 

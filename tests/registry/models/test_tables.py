@@ -1,15 +1,17 @@
 """`Table` fields."""
 
 import enum
+import weakref
 from copy import deepcopy
 from dataclasses import dataclass, field
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from pydantic import BaseModel
+from pydantic import BaseModel, Secret
 
 from quorate.core import DecodeError, EncodeError
+from quorate.registry.models import stored_table
 from quorate.registry.models.copies import detached
 from quorate.registry.models.table import Table
 
@@ -160,3 +162,56 @@ def test_a_table_behaves_as_a_sorted_dict(steps):
                 one.clear()
         assert (list(table.items()), len(table)) == (sorted(plain.items()), len(plain))
         assert stored.loaded().history == saved
+
+
+@pytest.mark.parametrize("view", ["keys", "values", "items"])
+def test_a_view_can_be_reversed(view):
+    table = filled(3).loaded().history
+    assert list(reversed(getattr(table, view)())) == list(reversed(getattr(dict(table), view)()))
+
+
+def test_a_table_is_merged_as_a_dict_is():
+    with (stored := filled(2)).message() as state:
+        table, other = state.history, {1: Payment(7), 2: Payment(8)}
+        assert (table | other, other | table) == (dict(table) | other, other | dict(table))
+        state.history |= other
+        state.history |= [(3, Payment(9))]
+        assert state.history is table
+    assert len(stored.written) == 3
+    assert stored.loaded().history == {0: Payment(0), 1: Payment(7), 2: Payment(8), 3: Payment(9)}
+
+
+def test_a_copy_is_shallow_and_in_memory():
+    with (stored := filled(2)).message() as state:
+        copy = state.history.copy()
+        del copy[0]
+        copy[1].cents = 5
+    assert stored.loaded().history == {0: Payment(0), 1: Payment(5)}
+
+
+def test_an_assigned_list_fails_with_a_cure_that_has_the_type_of_the_field():
+    with pytest.raises(EncodeError, match=r"Assign quorate\.Table\("), filled(0).message() as state:
+        state.history = []
+
+
+def test_a_dict_that_was_assigned_to_two_tables_is_let_go():
+    with (stored := Stored(Purse)).message() as state:
+        state.history = state.archive = {1: Payment(1)}
+        row = weakref.ref(state.history[1])
+    stored.state.changes()
+    assert row() is None
+    assert stored.loaded() == Purse(history={1: Payment(1)}, archive={1: Payment(1)})
+
+
+def test_many_kept_rows_warn_even_if_only_encoding_shows_their_changes(monkeypatch):
+    monkeypatch.setattr(stored_table, "MANY_ROWS", 3)
+    monkeypatch.setattr(stored_table, "MANY_STEPS", 3)
+    stored, kept = (
+        Stored(holding(Table[int, Secret[list[int]]], Table())),
+        [Secret[list[int]]([]) for _ in range(3)],
+    )
+    stored.state.instance().x.update(enumerate(kept))
+    for _ in range(4):
+        with stored.message():
+            pass
+    assert "keeps many rows in use" in "".join(stored.warnings)

@@ -220,11 +220,17 @@ def assign(self):
     self.state.rows = {n: list(row) for n, row in REWRITTEN.items()}
 
 
+def assign_and_read(self):
+    assign(self)
+    return len(self.state.rows)
+
+
+@pytest.mark.parametrize("code", [assign, assign_and_read])
 @pytest.mark.parametrize("step", [(Rows, "put"), (parts.Parts, "set"), (state.ModelState, "_checked_row")])
 @on_bench(Typed)
-async def test_no_turn_takes_all_rows_of_an_assigned_dict(bench, step):
+async def test_no_turn_takes_all_rows_of_an_assigned_dict(bench, step, code):
     await bench.do(fill)
-    assert await most_in_a_turn(*step, bench.do(assign, how="plain")) < 20
+    assert await most_in_a_turn(*step, bench.do(code, how="plain")) < 20
     assert await bench.stored() == {"rows": REWRITTEN}
 
 
