@@ -57,6 +57,13 @@ class LinkCounters:
         self.refused[reason] = self.refused.get(reason, 0) + 1
 
 
+@dataclass(slots=True)
+class Postponed:
+    """Counts the connections whose frames wait for the next turn. They divide a long slice, or each would lengthen that of the others."""
+
+    count: int = 0
+
+
 class ConnectionOwner(Protocol):
     """Decides in the handshake of a connection, and is notified when it opens and closes."""
 
@@ -118,6 +125,7 @@ class Connection(asyncio.Protocol):
         self._sink: FrameSink | None = None
         self._parser: FrameParser | None = None
         self._frames_at_once = 1
+        self.postponed = Postponed()  # the signal lanes of a node share theirs
         self._held: list[bytes] = []
         self._undelivered: list[tuple[int, bytes]] | None = None  # for the next turns of the event loop
         self._out: list[bytes | memoryview] = []  # headers and payloads for the next write
@@ -289,20 +297,23 @@ class Connection(asyncio.Protocol):
     def _postpone(self, frames: list[tuple[int, bytes]]) -> None:
         """Deliver these frames in the next turn, before more is read."""
         self._undelivered = frames
+        self.postponed.count += 1
         asyncio.get_running_loop().call_soon(self._deliver_rest, self._clock.monotonic())
         if self._transport is not None and not self._transport.is_closing():
             self._transport.pause_reading()
 
     def _deliver_rest(self, since: float) -> None:
         rest, self._undelivered = self._undelivered, None
+        self.postponed.count -= 1
         if self._closing or rest is None:
             return
         self.heard = True  # the peer is not silent: this node has not read what it has sent
         if self.frames_held:
             self._postpone(rest)
             return
+        share = fair_share(self._clock.monotonic() - since, urgency=URGENT) / (1 + self.postponed.count)
         try:
-            self._deliver(rest, fair_share(self._clock.monotonic() - since, urgency=URGENT))
+            self._deliver(rest, max(1.0, share))
         except Exception:
             self.abort("a frame could not be handled")  # as asyncio does when `data_received` raises
             raise

@@ -16,7 +16,7 @@ from quorate.core.runtime.safe_logger import LimitedLogger
 from quorate.core.values.frames import Lane
 
 from .config import LinkConfig
-from .connection import Connection, ConnectionOwner, LinkCounters
+from .connection import Connection, ConnectionOwner, LinkCounters, Postponed
 
 
 @dataclass(slots=True)
@@ -47,6 +47,7 @@ class Endpoint:
     run: bytes = b""
     connections: dict[Connection, None] = field(default_factory=dict)  # in the order in which they opened
     _nonces: dict[bytes, bool] = field(default_factory=dict)  # of current dials: True if it came back here
+    postponed: Postponed = field(default_factory=Postponed, init=False)  # of the signal lanes
     _dials: int = 0
     _none_left: asyncio.Event = field(default_factory=asyncio.Event)
     limited_log: LimitedLogger = field(init=False)  # shared, because a peer can make ever new links

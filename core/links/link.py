@@ -105,6 +105,7 @@ class Link:
         self._counters = endpoint.counters
         self._limited_log = endpoint.limited_log
         self._hybrid = self._control.hybrid = self._signals.hybrid = endpoint.hybrid
+        self._signals.postponed = endpoint.postponed
         self._skew = SkewMeter()
         self._skewed = False  # that has been logged
         self._control_limit = min(config.control_frame_limit_bytes, ident.control_limit_bytes)

@@ -29,24 +29,17 @@ from quorate.registry.transactions.journal import STALLED, Journal
 from quorate.registry.transactions.outputs import behind_writes
 
 AHEAD_LIMIT = 100  # messages behind the first
-COMMIT_TURNS, STRETCH_LIMIT = 4, 2  # the turns of the loop that a commit takes; see `_stretch`
-
-
-def _stretch(waited_s: float) -> float:
-    """The factor for the limits of a convoy. It may be as long as the turns before it, or a flood of new calls would starve the object."""
-    return min(max(1.0, waited_s / COMMIT_TURNS / TURN_S), STRETCH_LIMIT)
 
 
 class ConvoyCell(InlineServerCell):
     """The process of a server that has a `_quorate_journal`."""
 
-    __slots__ = ("_ahead", "_cut_at")
+    __slots__ = ("_ahead",)
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
         # Each with what its method has returned or raised. A coroutine or a crash is the last.
         self._ahead: deque[tuple[Request, Withheld | Steps | BaseException]] | None = None
-        self._cut_at: float | None = None  # when the last convoy left a backlog, if it did
 
     def run(self, budget: int) -> int:
         handled = super().run(budget)
@@ -71,8 +64,7 @@ class ConvoyCell(InlineServerCell):
         dependents, now, first = self.control.dependents, self.kernel.clock.monotonic, self._current
         if not journal.typed and (dependents or self.reentrant_calls() or server._quorate_jobs):
             return 0  # what that code sends leaves immediately, so it would overtake the casts that are held
-        stretch, self._cut_at = 1.0 if self._cut_at is None else _stretch(now() - self._cut_at), None
-        until, started, ahead = now() + stretch * TURN_S, len(dependents), deque[Any]()
+        until, started, ahead = now() + TURN_S, len(dependents), deque[Any]()
         self._ahead, dependents.not_before = ahead, partial(self._after_writes, journal)
         try:
             with nullcontext() if journal.typed else behind_writes(journal, detached):
@@ -85,10 +77,7 @@ class ConvoyCell(InlineServerCell):
                         last = outcome
                     elif not isinstance(outcome, CallRejected):
                         break
-                    if len(dependents) > started:
-                        break
-                    if len(ahead) >= stretch * AHEAD_LIMIT or now() > until:
-                        self._cut_at = now() if len(self.mailbox or ()) > AHEAD_LIMIT else None
+                    if len(dependents) > started or len(ahead) >= AHEAD_LIMIT or now() > until:
                         break
         finally:
             self._current, self._ahead, dependents.not_before = first, ahead or None, None

@@ -205,6 +205,32 @@ def test_nothing_is_sent_to_a_peer_that_is_closing_the_link() -> None:
     run_on("asyncio", main())
 
 
+def test_busy_links_do_not_lengthen_the_slices_of_each_other() -> None:
+    async def main() -> None:
+        b, *others = names_of("bacd")
+        clock, in_turn = ManualClock(), [0]
+        senders, right = [Knot(name, seeds=[b]) for name in others], Knot(b, clock=clock)
+
+        def handle(*_: object) -> None:
+            clock.skip(SLICE_S / 10)
+            in_turn[-1] += 1
+
+        right.recorder.on_received = handle
+        async with running(right, *senders):
+            for left in senders:
+                await left.until_linked(b)
+            for left in senders:
+                for _ in range(1000):
+                    left.links.send(b, Channel.SIGNALS, b"")
+            while sum(in_turn) < 3000:
+                clock.skip(0.02)  # other work in this turn
+                in_turn.append(0)
+                await turns(1)
+            assert max(in_turn) <= 4 * 32
+
+    run_on("asyncio", main())
+
+
 def test_a_busy_node_handles_more_messages_in_each_turn() -> None:
     """Otherwise, they would fall behind for ever."""
 

@@ -81,14 +81,14 @@ async def test_queued_calls_share_a_commit(bench, kind, keyed):
 
 @both
 @on_bench()
-async def test_a_backlog_that_has_waited_long_shares_a_larger_commit(bench, kind):
+async def test_a_long_backlog_is_saved_in_commits_of_a_limited_size(bench, kind):
     bench.database.down = True
     calls = await queued(bench, *[add] * 300)
     await asyncio.sleep(0.5)
     bench.database.down = False
     assert await outcomes(calls) == list(range(1, 301))
     assert await bench.stored() == {"cents": 300}
-    assert len(bench.database.written) == 2
+    assert len(bench.database.written) == 3
 
 
 @both
