@@ -99,7 +99,8 @@ def _blocks(
     previous: bytes | None = None
     with _refusing():
         while key_count > 0:
-            block = [_unpack_key(item) for item in next(records)]
+            shared: dict[object, Any] = {}
+            block = [_unpack_key(item, shared) for item in next(records)]
             if not block:
                 raise ValueError("a block has no keys")
             for item in block:
@@ -209,17 +210,20 @@ def _unpack_result(raw: Any) -> Remembered:
     succeeded, revision, items = raw
     if type(succeeded) is not bool:
         raise ValueError("a remembered result has the wrong types")
-    results = tuple([None if item is None else _unpack_key(item) for item in items])
+    results = tuple([None if item is None else _unpack_key(item, {}) for item in items])
     return TxnResult(succeeded, _integer(revision), results)
 
 
-def _unpack_key(raw: Any) -> KeyValue:
+def _unpack_key(raw: Any, shared: dict[object, Any]) -> KeyValue:
+    """Neighbours often have equal values and revisions, such as the partitions of a class. Those are kept once, in `shared`."""
     key, value, create_revision, mod_revision, version, session = raw
     if type(key) is not bytes or type(value) is not bytes:
         raise ValueError("a key's fields have the wrong types")
     if type(create_revision) is not int or type(mod_revision) is not int:
         raise ValueError("a key's revisions must be integers")
-    return KeyValue(key, value, create_revision, mod_revision, _integer(version), _integer(session))
+    share = shared.setdefault
+    created, changed = share(create_revision, create_revision), share(mod_revision, mod_revision)
+    return KeyValue(key, share(value, value), created, changed, _integer(version), _integer(session))
 
 
 def _integer(value: object) -> int:
