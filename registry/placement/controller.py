@@ -10,7 +10,7 @@ import logging
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from quorate.consensus import Put, Store, StoreError, unchanged
+from quorate.consensus import Compare, Op, Put, Store, StoreError, unchanged
 from quorate.core import ProcessNode, sleep
 from quorate.core.goals import reachable
 from quorate.hashing import Key, encode
@@ -42,14 +42,19 @@ class Controller:
         transport: SingletonTransport,
         *,
         clear: Callable[[bytes], Coroutine[Any, Any, None]],
+        release: Callable[[bytes], tuple[list[Compare], list[Op]] | None],
         max_moves: int,
         settle_s: float,
     ) -> None:
-        """`clear(name)` deletes what a removed singleton has left in the store."""
+        """`clear(name)` deletes what a removed singleton has left in the store.
+
+        `release(name)` is the transaction that an orphan gets instead of an assignment, if it needs no owner.
+        """
         self._store = store
         self._directory = directory
         self._transport = transport
         self._clear = clear
+        self._release = release
         self._codec = node.kernel.codec
         self._clock = node.runtime.clock
         self._planner = Planner(self._to_plan, max_moves=max_moves, settle_s=settle_s)
@@ -153,7 +158,8 @@ class Controller:
         try:
             while self._store.leads():
                 await asyncio.sleep(0)  # let the watches deliver what was written
-                while len(self._writing) >= WRITING:
+                # A plan from a directory that is far behind would be made again, and would delay the directory.
+                while len(self._writing) >= WRITING or self._directory.far_behind:
                     await sleep(self._clock, PAUSE_S)
                 now = self._clock.monotonic()
                 if self._behind:
@@ -208,9 +214,10 @@ class Controller:
         """Write an assignment. If that fails, or the plan was outdated, consider the singleton again later."""
         name, key = action.name, ASSIGNMENTS + action.name
         guard = [unchanged(WANTS + name, action.want_revision), unchanged(key, action.assigned_revision)]
-        put = Put(key, encode_assignment(self._codec, action.node))
+        release = self._release(name) if self._applies(action) and self._may_wait(name) else None
+        guards, then = release or ([], [Put(key, encode_assignment(self._codec, action.node))])
         try:
-            if not (await self._groups.txn(self._store.session.id, guard, [put])).succeeded:
+            if not (await self._groups.txn(self._store.session.id, guard + guards, then)).succeeded:
                 self._failed[name] = None
         except StoreError:
             self._failed[name] = None

@@ -32,7 +32,7 @@ SETTLE_S = 5.0  # so that a cluster in trouble recovers first
 ONE_IN = 500  # of all singletons may move between two nodes at a time, if that is more than `max_moves`
 PATIENCE_S = 3.0
 PARTITION_PATIENCE = 4  # times as long, because a partition may have to stop thousands of entities
-SLICE = 500  # singletons considered in one go: a few milliseconds
+SLICE = 200  # singletons considered in one go: a few milliseconds
 SLICE_NODES = 20  # with more nodes than this, a slice is smaller, because a choice may compare all nodes
 
 

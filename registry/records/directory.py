@@ -1,10 +1,13 @@
 """This node's copy of the singleton records in the store, decoded and kept up to date by watches.
 
 It is a cache; the store is the authority. It keeps nothing of a released partition (`singletons/vacancy.py`).
+
+Changes are applied in order, some in each turn of the loop. The end of a session can queue those of ten thousand partitions. Callers
+must not wait for all of them, so meanwhile the new owner of a partition without one is read ahead.
 """
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import takewhile
 from typing import Protocol, TypeVar
@@ -42,6 +45,7 @@ log = logging.getLogger("quorate.registry")
 
 T = TypeVar("T")
 FORGET_S = 3600.0  # after a node has left: long after its states have expired. Random names never come back
+FAR_BEHIND = 500  # waiting changes
 FAILED_S = 600.0  # of failed starts, before a singleton has failed: longer than the restart of a database
 
 
@@ -97,6 +101,8 @@ class Directory:
         self._next_known = 0
         self._next_as_of = float("-inf")
         self._backlog = Backlog(clock)
+        self._overtaking = Backlog(clock)
+        self._ahead: dict[bytes, int] = {}  # keys that were read ahead, and up to which revision
         self._watches: list[Watch] = []
 
     @property
@@ -109,6 +115,11 @@ class Directory:
         """Whether the listener has heard of everything that this node's copy of the store contains."""
         return self._listener is not None and self._backlog.empty
 
+    @property
+    def far_behind(self) -> bool:
+        """Whether very many changes are still to be reported, as after the end of a large node's session."""
+        return self._backlog.size >= FAR_BEHIND
+
     def open(self) -> None:
         """Read this node's copy of the store, and follow its changes from now on."""
         self._follow(WANTS, self._want)
@@ -116,6 +127,7 @@ class Directory:
         self._follow(ASSIGNMENTS, self._place)
         self._follow(OWNERS, self._owner)
         self._follow(FAILURES, self._failure)
+        self._watches.append(self._store.watch(OWNERS, self._overtake))
 
     def _follow(self, prefix: bytes, take: Callable[[bytes, KeyValue | None, int], None]) -> None:
         """Call `take(name, item, revision)` for each record with this prefix, and for each change."""
@@ -126,10 +138,31 @@ class Directory:
 
         def changed(event: Event) -> None:
             self.version += 1
-            take(event.key.removeprefix(prefix), event.now, event.revision)
+            if event.revision > self._ahead.get(event.key, 0):
+                take(event.key.removeprefix(prefix), event.now, event.revision)
 
         self._backlog.add(found, self._store.peek_range(prefix).value)
         self._watches.append(self._store.watch(prefix, partial(self._backlog.add, changed)))
+
+    def _overtake(self, events: Sequence[Event]) -> None:
+        if self.far_behind and self._listener is not None:
+            names = (event.key.removeprefix(OWNERS) for event in events if event.now is not None)
+            self._overtaking.add(self._read_ahead, filter(is_partition, names))
+
+    def _read_ahead(self, name: bytes) -> None:
+        """The successor of an owner that lives keeps its place, because a move depends on each change."""
+        store, known = self._store, self.owners.get(name)
+        item, place = store.peek(OWNERS + name).value, store.peek(ASSIGNMENTS + name).value
+        if item is None or place is None:
+            return
+        if known is not None:
+            member = store.peek(member_key(known.node)).value
+            if known.fence >= item.mod_revision or (member is not None and member.session == known.session):
+                return
+        self.version += 1
+        self._ahead.update({item.key: item.mod_revision, place.key: place.mod_revision})
+        self._owner(name, item, item.mod_revision)  # first, or its host would try to acquire it
+        self._place(name, place, place.mod_revision)
 
     def listen(self, listener: DirectoryListener) -> None:
         """Report everything that is known to the listener, and then every change. Must be called once."""
@@ -159,6 +192,7 @@ class Directory:
             if node not in self.members:
                 self.hosts.pop(node, None)
         if self.up_to_date:
+            self._ahead.clear()
             self.known_revision = max(self.known_revision, self._next_known)
             self.known_as_of = max(self.known_as_of, self._next_as_of)
             self._next_known = self._store.status().revision
@@ -199,10 +233,14 @@ class Directory:
         return self._store.peek(RELEASES).value is not None and not self.has_old_nodes()
 
     def is_orphan(self, name: bytes) -> bool:
-        """Whether this is a partition of entities without an owner, and the node to which it is assigned has left."""
-        if name in self.owners or name not in self.places or not is_partition(name) or holds_singletons(name):
+        """Whether this is a partition of entities without an owner, and the node to which it is assigned has left.
+
+        This node's copy of the store decides, because the end of that node's ownerships may still be waiting here.
+        """
+        if name not in self.places or not is_partition(name) or holds_singletons(name):
             return False
-        return self._store.peek(member_key(self.places[name][0])).value is None
+        keys = member_key(self.places[name][0]), OWNERS + name
+        return all(self._store.peek(key).value is None for key in keys)
 
     def spec(self, name: bytes) -> SingletonSpec | None:
         """The spec of a singleton or a partition, unless it is removed."""

@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 
-from quorate.core import Clock, sleep
+from quorate.core import Backlog, Clock, sleep
 from quorate.core.goals import reachable
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import partition_named
@@ -35,6 +35,7 @@ class Demand:
         self._awaited: set[bytes] = set()  # partitions that were released, until their messages are sent
         self._starting: set[bytes] = set()
         self._unused = Expiries(clock, transport.submit, FREE_AFTER_S, self._free_unused)
+        self._backlog = Backlog(clock)
         self.unsent: set[bytes] = set()  # all names whose messages wait on this node
 
     def changed(self, name: bytes, waiting: int) -> None:
@@ -46,6 +47,11 @@ class Demand:
                 self._unused.add(name)
             return
         self.unsent.add(name)
+        self._look(name)
+
+    def _look(self, name: bytes) -> None:
+        if name not in self.unsent:
+            return
         if (name in self._awaited and name in self._starting) or not self._needs_start(name):
             return
         self._awaited.add(name)
@@ -67,7 +73,10 @@ class Demand:
             self._starting.remove(name)
 
     def tick(self) -> None:
+        """An owner's session may have ended long before its route hears of that, behind thousands of others."""
         self._unused.tick()
+        if self._backlog.empty:
+            self._backlog.add(self._look, sorted(self.unsent - self._starting))
 
     def _free_unused(self, name: bytes) -> None:
         if self._directory.is_released(name) and not self._free(name):

@@ -11,7 +11,7 @@ from math import inf
 from typing import Self
 
 from quorate.consensus import Delete, Put, StoreError, absent, unchanged
-from quorate.core import sleep, timeout
+from quorate.core import sleep, slices, timeout
 from quorate.core.goals import reachable
 from quorate.registry.records.keys import (
     ASSIGNMENTS,
@@ -43,7 +43,7 @@ READ_S = 2.0  # for the store to say whether another node can take over
 SAVE_S = 0.0002  # what saving one of many objects takes
 LOOK_EACH_S = 0.00005  # the pause between two looks, for each object: many times what looking takes
 CAST_ROUNDS = 8  # of casts that cause further casts, because that may never end
-LOOKED_AT_ONCE = 300  # objects, in one turn of the loop
+LOOKED_AT_ONCE, NAMED_AT_ONCE = 300, 1000  # objects, in one turn of the loop
 
 
 async def drain(host: Host, demand: Demand, deadline_s: float) -> DrainReport:
@@ -61,7 +61,8 @@ async def drain(host: Host, demand: Demand, deadline_s: float) -> DrainReport:
     left = [name for name in here if name not in host.moved or name in host.releases]
     parked = [name for name in parking.names() if name not in here]  # from before the drain
     await _stay_for_others(site, deadline)
-    return DrainReport(len(here) - len(left), tuple(map(decode_name, left + parked)))
+    names = [decode_name(name) async for some in slices(left + parked, NAMED_AT_ONCE) for name in some]
+    return DrainReport(len(here) - len(left), tuple(names))
 
 
 class Drain:

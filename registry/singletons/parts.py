@@ -48,6 +48,7 @@ from .host import Host
 from .member_record import MemberRecord
 from .old_owners import OldOwners
 from .released import Released
+from .vacancy import orphan_release
 
 log = logging.getLogger("quorate.registry")
 
@@ -108,7 +109,14 @@ class Parts:
         self.catalog = Catalog(self.host.site, self.host.shards)
         self.record = record(self.host)
         self.controller = Controller(
-            node, store, directory, transport, clear=self.wants.clear, max_moves=max_moves, settle_s=settle_s
+            node,
+            store,
+            directory,
+            transport,
+            clear=self.wants.clear,
+            release=partial(orphan_release, self.host.site),
+            max_moves=max_moves,
+            settle_s=settle_s,
         )
         self._session_watch = store.session.subscribe(self._session_changed)
         self._leader_watch = store.subscribe_leader(lambda leader: self.controller.members_changed())

@@ -10,11 +10,14 @@ messages return to their routers, in order. Then one transaction ends the owners
 A partition is released while its spec says so and it has no assignment. Earlier releases see an ordinary spec, so their listings are
 complete, and their controllers assign it. Writing the plain spec starts it: for a message (`routing/demand.py`), or for any other reason
 (`released.py`). A needless start is always harmless. Fences are revisions, so they keep growing.
+
+The leader releases a partition whose node has left, unless anything in it may be due. Its next owner would only find nothing to do.
+The history stays, so a later owner asks for a state that the node may have parked, and that node starts the partition for it.
 """
 
 from math import inf
 
-from quorate.consensus import Delete, Get, Op, Put, unchanged
+from quorate.consensus import Compare, Delete, Get, Op, Put, absent, unchanged
 from quorate.registry.custody.keeper import Keeper
 from quorate.registry.custody.tenure import Tenure
 from quorate.registry.records.keys import (
@@ -48,6 +51,18 @@ def may_vacate(keeper: Keeper, tenure: Tenure) -> bool:
         return False
     allowed = site.directory.allows_releases() and tenure.lease.valid()
     return allowed and tenure.is_settled() and tenure.shard.idle_s() > NEAR_RESTS * rest_s
+
+
+def orphan_release(site: Site, name: bytes) -> tuple[list[Compare], list[Op]] | None:
+    """The transaction that releases an orphan, or None if that needs an owner. The caller guards its spec and its assignment."""
+    directory, stores = site.directory, site.stores
+    if stores.has_hints(name) or stores.has_reminders(name) or name in directory.failures:
+        return None
+    if not directory.allows_releases():
+        return None
+    history = unchanged(HISTORIES + name, revision_of(site.store.peek(HISTORIES + name).value))
+    released = Put(WANTS + name, encode_released(site.codec, directory.wants[name], b""))
+    return [absent(OWNERS + name), absent(HAS_HINTS + name), history], [released, Delete(ASSIGNMENTS + name)]
 
 
 def _class_has_history(site: Site, name: bytes) -> bool:

@@ -11,7 +11,7 @@ import pytest
 
 import quorate
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.records.keys import OWNERS, encode_name, entities_partition, partition_of
+from quorate.registry.records.keys import OWNERS, WANTS, encode_name, entities_partition, partition_of
 
 TRIP_S = 0.03
 
@@ -183,8 +183,10 @@ def test_after_a_kill_the_partitions_that_callers_wait_for_go_first():
             await sim.run_for(5)
             fences = {name: one.mod_revision for name, one in owners(sim).items()}
             last = max(fences[entities_partition("tally", encode_name(key))] for key in called)
-            assert len(fences) == 905
-            assert sum(fence <= last for fence in fences.values()) <= 400
+            assert len(fences) == len(sim.node("n1").singletons.partitions()) == 10
+            specs = sim.node("n1").store.peek_range(WANTS).value
+            assert len(specs) == 905
+            assert sum(one.mod_revision <= last for one in specs) <= 400
 
     simulate(main)
 

@@ -196,6 +196,42 @@ def test_a_draining_node_releases_entities_that_rest():
     run(steps)
 
 
+@pytest.mark.parametrize("store", ["sql", "raft"])
+@pytest.mark.parametrize("reminds", [None, Lasting, Plain])
+def test_a_partition_of_a_dead_node_starts_only_if_it_may_have_something_due(store, reminds):
+    async def steps(sim):
+        kind = reminds or Lasting
+        await call(sim, "n1", kind.add, 1, kind=kind)
+        if reminds:
+            await call(sim, "n1", kind.add_later, 2, 6, kind=kind)
+        [owner] = owners(sim)
+        other = other_than(sim, owner)
+        sim.kill(owner)
+        await sim.run_for(7)
+        assert bool(owners(sim, other)) == bool(reminds)
+        assert (await stored(sim, other, kind))[-1] == (2 if reminds else 1)
+        await call(sim, other, kind.add, 3, kind=kind)
+
+    run(steps, store)
+
+
+@pytest.mark.long
+def test_a_parked_state_starts_a_partition_that_was_released_without_its_owner():
+    async def steps(sim):
+        await call(sim, "n1", Notes.add, 1, kind=Notes)
+        [owner] = owners(sim)
+        other = other_than(sim, owner)
+        sim.isolate(owner)
+        await sim.run_for(90)
+        assert owners(sim, other) == []
+        sim.heal()
+        await sim.run_for(5)
+        assert sim.node(owner).singletons.parked() == 0
+        assert await call(sim, other, Notes.add, 2, kind=Notes) == [1, 2]
+
+    run(steps, "raft")
+
+
 @pytest.mark.parametrize("drain_s", [None, 10])
 def test_a_cast_to_a_released_partition_leaves_before_its_node_stops(drain_s):
     async def steps(sim):
