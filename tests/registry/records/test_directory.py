@@ -1,7 +1,5 @@
 """A node's cache of the store, while the end of a session has queued more changes than callers can wait for."""
 
-import asyncio
-
 import pytest
 
 from quorate.consensus import Put
@@ -18,6 +16,7 @@ from quorate.registry.records.singleton_records import (
     encode_owner,
     encode_spec,
 )
+from tests.support import turns
 
 NAMES = [encode_name(PartitionName(kind, number)) for kind in "ab" for number in range(2 * FAR_BEHIND)]
 
@@ -44,7 +43,7 @@ def owned(codec, name, store):
 
 async def turns_until(condition):
     while not condition():
-        await asyncio.sleep(0)
+        await turns(1)
 
 
 @pytest.mark.long
