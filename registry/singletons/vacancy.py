@@ -11,8 +11,8 @@ A partition is released while its spec says so and it has no assignment. Earlier
 complete, and their controllers assign it. Writing the plain spec starts it: for a message (`routing/demand.py`), or for any other reason
 (`released.py`). A needless start is always harmless. Fences are revisions, so they keep growing.
 
-The leader releases a partition whose node has left, unless anything in it may be due. Its next owner would only find nothing to do.
-The history stays, so a later owner asks for a state that the node may have parked, and that node starts the partition for it.
+The leader releases a partition whose node has left, if its next owner would find nothing to do: nothing may be due in it, and the
+leader knows that its class parks no states. The history stays, because the node may have had another version of the class.
 """
 
 from math import inf
@@ -55,10 +55,10 @@ def may_vacate(keeper: Keeper, tenure: Tenure) -> bool:
 
 def orphan_release(site: Site, name: bytes) -> tuple[list[Compare], list[Op]] | None:
     """The transaction that releases an orphan, or None if that needs an owner. The caller guards its spec and its assignment."""
-    directory, stores = site.directory, site.stores
-    if stores.has_hints(name) or stores.has_reminders(name) or name in directory.failures:
+    directory, stores, kind = site.directory, site.stores, site.kind_of(name)
+    if kind is None or kind._quorate_hands_over or not directory.allows_releases():
         return None
-    if not directory.allows_releases():
+    if stores.has_hints(name) or stores.has_reminders(name) or name in directory.failures:
         return None
     history = unchanged(HISTORIES + name, revision_of(site.store.peek(HISTORIES + name).value))
     released = Put(WANTS + name, encode_released(site.codec, directory.wants[name], b""))

@@ -183,7 +183,7 @@ def test_after_a_kill_the_partitions_that_callers_wait_for_go_first():
             await sim.run_for(5)
             fences = {name: one.mod_revision for name, one in owners(sim).items()}
             last = max(fences[entities_partition("tally", encode_name(key))] for key in called)
-            assert len(fences) == len(sim.node("n1").singletons.partitions()) == 10
+            assert len(fences) == len(sim.node("n1").singletons.partitions()) == 15
             specs = sim.node("n1").store.peek_range(WANTS).value
             assert len(specs) == 905
             assert sum(one.mod_revision <= last for one in specs) <= 400

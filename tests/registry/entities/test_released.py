@@ -216,16 +216,16 @@ def test_a_partition_of_a_dead_node_starts_only_if_it_may_have_something_due(sto
 
 
 @pytest.mark.long
-def test_a_parked_state_starts_a_partition_that_was_released_without_its_owner():
+def test_a_partition_of_a_lost_node_gets_an_owner_if_a_state_may_be_parked():
     async def steps(sim):
         await call(sim, "n1", Notes.add, 1, kind=Notes)
         [owner] = owners(sim)
         other = other_than(sim, owner)
         sim.isolate(owner)
-        await sim.run_for(90)
-        assert owners(sim, other) == []
+        await sim.run_for(8)
+        assert any(owners(sim, other))
         sim.heal()
-        await sim.run_for(5)
+        await sim.run_for(10)
         assert sim.node(owner).singletons.parked() == 0
         assert await call(sim, other, Notes.add, 2, kind=Notes) == [1, 2]
 
