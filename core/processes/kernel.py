@@ -22,6 +22,7 @@ from quorate.core.runtime.ports import Clock
 from quorate.core.runtime.safe_logger import LimitedLogger, SafeLogger, Summaries
 from quorate.core.runtime.timers import MessageTimer
 from quorate.core.scheduling.call_context import check_cycle, current_call_chain
+from quorate.core.scheduling.output_gate import when_due
 from quorate.core.scheduling.scheduler import Scheduler
 from quorate.core.scheduling.task_driver import TaskCache
 from quorate.core.scheduling.tracing import Tracer
@@ -591,7 +592,7 @@ class Kernel:
             except EncodeError:
                 self.codec.encode(message)  # its error names the part of the message
                 raise
-        act = partial(self._send_late, to, message)
+        act = when_due(partial(self._send_late, to), message)
         if type(to) is not Pid or to.node != self.name:
             return MessageTimer(self.clock, delay_s, act)
         if self.find(to) is not None:

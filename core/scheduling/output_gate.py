@@ -3,6 +3,7 @@
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, Protocol
 
 
@@ -23,6 +24,27 @@ class OutputGate(Protocol):
 
 
 OUTPUT_GATE: ContextVar[OutputGate | None] = ContextVar("quorate_output_gate", default=None)
+
+
+def when_due(send: Callable[[Any], object], message: object) -> Callable[[], object]:
+    """Return the action of a timer that sends a message. If a gate holds the message, it leaves when it is both due and let through."""
+    is_due, passed = False, list[object]()
+
+    def let_through(copy: object) -> None:
+        passed.append(copy)
+        if is_due:
+            send(copy)
+
+    def fire() -> None:
+        nonlocal is_due
+        is_due = True
+        if passed:
+            send(passed[0])
+
+    # A call may overtake a timer, so the gate is not told the receiver.
+    if (gate := OUTPUT_GATE.get()) is None or not gate.holds(fire, let_through, (message,), {}):
+        return partial(send, message)
+    return fire
 
 
 @contextmanager

@@ -128,7 +128,7 @@ class Durable(Singleton[Any], Generic[Model]):
     * `state` is an instance of the model, and is changed in place. It is loaded before `take_over`.
     * Each message is one transaction, and so are `take_over` and callbacks such as `handle_info`. Any error undoes it, and the
       object goes on. Attributes other than `state` are not undone. See `quorate.commit` for a commit midway.
-    * `cast`, `send`, `publish` and `retire` take effect with the commit.
+    * `cast`, `send`, `send_after`, `publish` and `retire` take effect with the commit.
     * While a message has changes, a call raises `RuntimeError`, unless its method is `@idempotent`.
     * `run`, jobs, tasks and `@reentrant` methods read what is committed. They change it in a `quorate.transaction()`.
     * Arguments and replies are copies, also on one node.

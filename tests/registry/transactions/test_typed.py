@@ -118,6 +118,11 @@ async def test_plain_messages_leave_after_the_commit_or_never(bench, sender):
         getattr(self, sender).send(ear.pid, 1)
         getattr(self, sender).send_nowait(ear.pid, 2)
         await getattr(self, sender).send_patiently(ear.pid, 3)
+        getattr(self, sender).send_after(0, ear.pid, 4)
+        getattr(self, sender).send_after(2, ear.pid, 5)
+        cancelled = getattr(self, sender).send_after(2, ear.pid, 6)
+        await asyncio.sleep(1)
+        cancelled.cancel()
         with pytest.raises(RuntimeError, match="overtake"):
             await ear.call(Ear.heard)
         if fails:
@@ -125,9 +130,12 @@ async def test_plain_messages_leave_after_the_commit_or_never(bench, sender):
 
     with pytest.raises(Refusal):
         await bench.do(tell, True)
+    await asyncio.sleep(2)
     assert await ear.call(Ear.heard) == []
     await bench.do(tell, False)
-    assert await ear.call(Ear.heard) == [1, 2, 3]
+    assert await ear.call(Ear.heard) == [1, 2, 3, 4]
+    await asyncio.sleep(1.1)
+    assert await ear.call(Ear.heard) == [1, 2, 3, 4, 5]
 
 
 @on_bench(Typed)
