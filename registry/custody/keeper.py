@@ -18,14 +18,16 @@ from quorate.core import DecodeError, Pid, Subject, backoff_s, sleep, slices, ti
 from quorate.core.goals import reachable
 from quorate.registry.logs import log_about
 from quorate.registry.placement.choice import version_order
-from quorate.registry.records.keys import ASSIGNMENTS, HISTORIES, OWNERS, decode_name
+from quorate.registry.records.keys import ASSIGNMENTS, HISTORIES, OWNERS, WANTS, decode_name
 from quorate.registry.records.parking import ParkedState, Parking
 from quorate.registry.records.singleton_records import (
     CHECKPOINT_BYTES,
     STATE_BYTES,
     History,
     OwnerRecord,
+    decode_spec,
     encode_assignment,
+    encode_spec,
 )
 from quorate.registry.routing.bulk import Bulk, WithState, large_states
 from quorate.registry.routing.messages import NoParkedState, ParkedStateOffer, ParkedStateRequest
@@ -333,7 +335,7 @@ class Keeper:
 
     async def _save_latest(self, name: bytes) -> None:
         """Make a parked state the checkpoint, as an owner does that begins with it and is stopped immediately."""
-        histories, checkpoint = self.histories, self.histories.checkpoint(name)
+        histories, checkpoint, codec = self.histories, self.histories.checkpoint(name), self.site.codec
         try:
             for parked in self.parking.of(name)[-1:]:
                 ended = histories.of(name).ended(revision := revision_of(checkpoint))
@@ -343,7 +345,12 @@ class Keeper:
                         histories.put(name, ended.without((parked.fence, *parked.holds)), ended.fence, None),
                         histories.put_checkpoint(name, parked.fence, parked.data),
                     ]
+                    want = self.site.store.peek(WANTS + name).value
                     guards = [absent(OWNERS + name), *histories.as_known(name)]
+                    guards.append(unchanged(WANTS + name, revision_of(want)))
+                    if want is not None and self.site.directory.released_hint(name) is not None:
+                        # Only an owner gives the states of a partition their own records, which listings read.
+                        then.append(Put(want.key, encode_spec(codec, decode_spec(codec, want))))
                     reachable("custody: a node without a disk saves a parked state before it stops")
                     if (await self.site.store.txn(guards, then, urgent=True)).succeeded:
                         self.parking.remove(name, parked.fence)

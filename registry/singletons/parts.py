@@ -114,7 +114,7 @@ class Parts:
             directory,
             transport,
             clear=self.wants.clear,
-            release=partial(orphan_release, self.host.site),
+            release=partial(orphan_release, self.host.keeper),
             max_moves=max_moves,
             settle_s=settle_s,
         )

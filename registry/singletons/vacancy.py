@@ -17,7 +17,8 @@ leader knows that its class parks no states. The history stays, because the node
 
 from math import inf
 
-from quorate.consensus import Compare, Delete, Get, Op, Put, absent, unchanged
+from quorate.consensus import Compare, Delete, Get, KeyValue, Op, Put, absent, unchanged
+from quorate.core import DecodeError
 from quorate.registry.custody.keeper import Keeper
 from quorate.registry.custody.tenure import Tenure
 from quorate.registry.records.keys import (
@@ -34,7 +35,12 @@ from quorate.registry.records.keys import (
     encode_name,
     partition_named,
 )
-from quorate.registry.records.singleton_records import OwnerRecord, decode_owner, encode_released
+from quorate.registry.records.singleton_records import (
+    OwnerRecord,
+    decode_checkpoint,
+    decode_owner,
+    encode_released,
+)
 from quorate.registry.shards.lease import revision_of
 from quorate.registry.shards.site import Site
 from quorate.registry.states.hints import Hint
@@ -53,16 +59,29 @@ def may_vacate(keeper: Keeper, tenure: Tenure) -> bool:
     return allowed and tenure.is_settled() and tenure.shard.idle_s() > NEAR_RESTS * rest_s
 
 
-def orphan_release(site: Site, name: bytes) -> tuple[list[Compare], list[Op]] | None:
+def orphan_release(keeper: Keeper, name: bytes) -> tuple[list[Compare], list[Op]] | None:
     """The transaction that releases an orphan, or None if that needs an owner. The caller guards its spec and its assignment."""
+    site = keeper.site
     directory, stores, kind = site.directory, site.stores, site.kind_of(name)
     if kind is None or kind._quorate_hands_over or not directory.allows_releases():
         return None
     if stores.has_hints(name) or stores.has_reminders(name) or name in directory.failures:
         return None
-    history = unchanged(HISTORIES + name, revision_of(site.store.peek(HISTORIES + name).value))
+    if _has_states(site, keeper.histories.checkpoint(name)):
+        return None
+    guards = [absent(OWNERS + name), absent(HAS_HINTS + name), *keeper.histories.as_known(name)]
     released = Put(WANTS + name, encode_released(site.codec, directory.wants[name], b""))
-    return [absent(OWNERS + name), absent(HAS_HINTS + name), history], [released, Delete(ASSIGNMENTS + name)]
+    return guards, [released, Delete(ASSIGNMENTS + name)]
+
+
+def _has_states(site: Site, checkpoint: KeyValue | None) -> bool:
+    """Whether the checkpoint of a partition has states that an owner has to save in their own records, or cannot be read."""
+    if checkpoint is None:
+        return False
+    try:
+        return decode_checkpoint(site.codec, checkpoint).data != site.encode_state({}, "states")
+    except DecodeError:
+        return True
 
 
 def _class_has_history(site: Site, name: bytes) -> bool:

@@ -11,6 +11,7 @@ from quorate.consensus import Delete
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.keys import RELEASES
 from quorate.registry.routing.delivery_machine import Delivery
+from quorate.registry.shards.site import Site
 from quorate.registry.singletons import host, old_clients
 from quorate.registry.singletons.vacancy import KEEP_HISTORY
 from tests.registry.states.support import Database
@@ -230,6 +231,32 @@ def test_a_partition_of_a_lost_node_gets_an_owner_if_a_state_may_be_parked():
         assert await call(sim, other, Notes.add, 2, kind=Notes) == [1, 2]
 
     run(steps, "raft")
+
+
+@pytest.mark.long
+def test_a_state_that_is_saved_into_a_released_partition_is_listed(monkeypatch):
+    async def steps(sim):
+        await call(sim, "n1", Notes.add, 1, kind=Notes)
+        [owner] = owners(sim)
+        other = other_than(sim, owner)
+        with monkeypatch.context() as patch:  # the leader has a version without `hand_over`
+            kind_of = Site.kind_of
+            patch.setattr(
+                Site,
+                "kind_of",
+                lambda site, name: kind_of(site, name) if site.node.name == sim.full(owner) else Cart,
+            )
+            sim.isolate(owner)
+            await sim.run_for(8)
+            assert owners(sim, other) == []
+        stop = asyncio.create_task(sim.stop(owner))
+        await sim.run_for(3)
+        sim.heal()
+        await stop
+        await sim.run_for(RELEASED_S)
+        assert (await sim.start(other, sim.node(other).entities(Notes).show("x"))).state == [1]
+
+    run(steps)
 
 
 @pytest.mark.parametrize("drain_s", [None, 10])
