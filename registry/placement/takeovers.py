@@ -3,7 +3,8 @@
 There may be tens of thousands. If all were assigned together, every queue of the other nodes would be seconds long. So each node
 gets only `AT_ONCE` at a time. A caller does not wait here, because it appoints an owner itself (`singletons/appointments.py`).
 
-Those without work are released instead (`singletons/vacancy.py`), at the same pace. A node that stops releases or assigns them itself (`singletons/exodus.py`).
+Those without work are released instead (`singletons/vacancy.py`), at the same pace.
+A node that stops releases or assigns them itself (`singletons/exodus.py`).
 """
 
 from collections import Counter, OrderedDict
