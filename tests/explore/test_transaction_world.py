@@ -17,8 +17,8 @@ EDITS = {
     "the turn is not passed on": (TYPED, "if self.turns and not at:", "if False:", "waits for ever"),
     "an undo that keeps the changes": (
         TYPED,
-        "for part in list(work.before):",
-        "for part in ():",
+        "for part, data in since.before.items():",
+        "for part, data in ():",
         "uncommitted",
     ),
     "an effect of a refused write": (TYPED, "write.effects = []", "pass", "before it is stored"),
