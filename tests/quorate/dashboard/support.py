@@ -21,6 +21,9 @@ class Ledger(Singleton[int], name="Ledger"):
     async def post(self) -> None:
         await self.checkpoint(1)
 
+    async def post_tomorrow(self) -> None:
+        await self.set_reminder(self.post, after_s=86_400)
+
     def crash(self) -> None:
         raise ValueError("as asked")
 

@@ -265,8 +265,8 @@ async def test_pages_and_filters_cover_all_singletons_whatever_their_kind(
 @operated
 async def test_partitions_are_never_called_singletons(sim: Simulation, operator: Operator) -> None:
     await operator.start("ledger", on="b")
-    for key in range(12):
-        await sim.start(VIEWER, sim.node(VIEWER).entity(Ledger, key).call(Ledger.post))
+    for key in range(12):  # without a reminder, a partition would be released instead of moving
+        await sim.start(VIEWER, sim.node(VIEWER).entity(Ledger, key).call(Ledger.post_tomorrow))
     await sim.run_for(10)
     now = await operator.data()
     had = next(row["partitions"] for row in now["nodes"] if row["node"] == sim.full("b"))
