@@ -24,15 +24,17 @@ from .segments import (
     require_synced,
     require_unsynced_tail,
     require_whole,
-    scan,
+    scan_of,
     segment_number,
     segment_path,
+    valid_records,
 )
 from .shape import LogShape, require_successor
 
 logger = logging.getLogger(__name__)
 
 CHUNK_BYTES = 1024 * 1024
+TURN_BYTES = 128 * 1024  # of records, which are decoded in one turn of the loop
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +78,7 @@ async def read_log(disk: Disk, dir_id: bytes, *, must_exist: bool, marks: bool =
     if numbers:
         if numbers[-1] < end.number:
             raise _missing(reader, end.number)
-        last = reader.scan(numbers[-1])
+        last = await reader.scan(numbers[-1])
         if last.number != end.number and last.header is None:
             # A crash between the creation of a segment and the sync of its header leaves this.
             require_unsynced_tail(last, reader.where(last.number))
@@ -94,13 +96,13 @@ async def read_log(disk: Disk, dir_id: bytes, *, must_exist: bool, marks: bool =
         )
     following: Scan | None = None
     for number in run:
-        found = following or reader.scan(number)
+        found = following or await reader.scan(number)
         if number == end.number:
             require_synced(found, end.size_bytes, reader.where(number))
         following = None
         if number != run[-1]:
-            following = last if last and last.number == number + 1 else reader.scan(number + 1)
-        reader.replay(found, following)
+            following = last if last and last.number == number + 1 else await reader.scan(number + 1)
+        await reader.replay(found, following)
         await asyncio.sleep(0)
     return reader.out
 
@@ -148,6 +150,11 @@ async def _write_anew(disk: Disk, path: str, size_bytes: int) -> None:
     disk.rename(path + ".tmp", path)
 
 
+async def _pace(record: Record) -> None:
+    if record.offset // TURN_BYTES != record.end // TURN_BYTES:
+        await asyncio.sleep(0)
+
+
 def _last_run(numbers: list[int]) -> list[int]:
     """The consecutive numbers at the end. The others belong to segments whose removal a crash has undone."""
     first = len(numbers) - 1
@@ -168,15 +175,19 @@ class _Reader:
     def where(self, number: int) -> str:
         return self._disk.describe(segment_path(number))
 
-    def scan(self, number: int) -> Scan:
+    async def scan(self, number: int) -> Scan:
         file = self._disk.open(segment_path(number))
         try:
             data = file.read(0, file.size())
         finally:
             file.close()
-        return scan(data, number, self._dir_id, self.where(number))
+        records: list[Record] = []
+        for record in valid_records(data, number, self._dir_id, self.where(number)):
+            records.append(record)
+            await _pace(record)
+        return scan_of(data, number, self._dir_id, records)
 
-    def replay(self, found: Scan, following: Scan | None) -> None:
+    async def replay(self, found: Scan, following: Scan | None) -> None:
         """Apply one segment. `following` is the next one, or None after the last."""
         where = self.where(found.number)
         if following is None:
@@ -193,6 +204,7 @@ class _Reader:
                 self._apply(record)
             except (ValueError, DecodeError) as error:
                 raise self._corrupt(found.number, record.offset, str(error)) from error
+            await _pace(record)
         self.out.segments.append(SealedSegment(found.number, self.out.shape.last, found.end))
         self.out.last_number, self.out.last_bytes = found.number, found.end
 

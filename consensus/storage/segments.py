@@ -19,6 +19,7 @@ Synced records are never cut off while there is evidence for them.
 """
 
 import struct
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from crc32c import crc32c
@@ -101,22 +102,27 @@ def encode_start(dir_id: bytes, header: SegmentHeader) -> bytes:
 
 def scan(data: bytes, number: int, dir_id: bytes, where: str) -> Scan:
     """Read a segment without judging it. Raises `NewerFormat`."""
+    return scan_of(data, number, dir_id, list(valid_records(data, number, dir_id, where)))
+
+
+def valid_records(data: bytes, number: int, dir_id: bytes, where: str) -> Iterator[Record]:
+    """The header's record, and those that follow it, up to the first that does not verify. Raises `NewerFormat`."""
     framing = Framing.of(dir_id, number, 0)
-    records: list[Record] = []
-    header: SegmentHeader | None = None
-    end = 0
-    if _preamble_holds(data, where):
-        first = framing.decode(data, PREAMBLE_BYTES)
-        header = _read_header(first, number)
-        if header is not None and first is not None:
-            end = first.end
-            while (record := framing.decode(data, end)) and record.open_count == header.open_count:
-                records.append(record)
-                end = record.end
+    record = framing.decode(data, PREAMBLE_BYTES) if _preamble_holds(data, where) else None
+    if (header := _read_header(record, number)) is not None:
+        while record is not None and record.open_count == header.open_count:
+            yield record
+            record = framing.decode(data, record.end)
+
+
+def scan_of(data: bytes, number: int, dir_id: bytes, valid: Sequence[Record]) -> Scan:
+    """The result of `scan`, for a caller that has collected the `valid_records` itself."""
+    header, end = (_read_header(valid[0], number), valid[-1].end) if valid else (None, 0)
     evidence = 0
     if end < len(data):
+        framing = Framing.of(dir_id, number, 0)
         evidence = _evidence_behind(data, end, framing, header.open_count if header else None)
-    return Scan(number, len(data), header, tuple(records), end, evidence)
+    return Scan(number, len(data), header, tuple(valid[1:]), end, evidence)
 
 
 def require_whole(found: Scan, expected_bytes: int, where: str) -> None:
