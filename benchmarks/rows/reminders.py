@@ -9,7 +9,7 @@ from typing import ClassVar
 
 import quorate
 from benchmarks.copies import Copier
-from benchmarks.fleet import keys_by_partition
+from benchmarks.fleet import forget_turns, keys_by_partition
 from benchmarks.harness import Figure, Round, Row, Target
 from benchmarks.peers import postgres
 from benchmarks.site import TINY, Site, Worker
@@ -108,6 +108,7 @@ async def _burst(nodes: list[Worker], count: int, url: str) -> list[float]:
     for node in nodes:
         await node.run(forget_rung)
     at = await nodes[0].run(fill, count, url)
+    await nodes[0].run(forget_turns)  # of the copying
     await asyncio.sleep(at - time.time())
     for node in nodes:
         await node.run(begin_calls)

@@ -267,7 +267,7 @@ class Connection(asyncio.Protocol):
         """Pass frames to the sink for some milliseconds, then write its replies. The rest follows in the next turns."""
         assert self._parser is not None and self._sink is not None
         parser, sink, counters = self._parser, self._sink, self._counters
-        ends_at = self._clock.monotonic() + URGENT * SLICE_S * share
+        ends_at = self._clock.monotonic() + SLICE_S * share
         self.soon = self._after_read.append
         try:
             while True:

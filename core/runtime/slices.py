@@ -17,19 +17,19 @@ T = TypeVar("T")
 
 AT_ONCE = 100  # items per turn of the loop: a few milliseconds
 SLICE_S = 0.002  # for one job in one turn, if turns are short
-URGENT = 3  # the urgency of jobs on which everything else depends
+URGENT = 4  # the urgency of jobs on which everything else depends
 _NORMAL_TURN_S = 0.05  # slices grow once a turn takes longer ...
-_MAX_SHARE = 5.0  # ... up to this many times
+_MAX_SHARE = 5.0  # ... up to this many times the urgency
 
 
 def fair_share(waited_s: float, *, urgency: int = 1) -> float:
-    """The factor by which a job may exceed its usual slice now, from 1 to 5.
+    """The factor by which a job may exceed its usual slice now, from 1 to 5 times its `urgency`.
 
     `waited_s` is how long the job has waited for this turn. On a busy node, turns are long, because many jobs do their
     part in each. A job that did no more than usual would then get hardly any time, and fall behind. The part of a job with a
-    higher `urgency` grows faster.
+    higher `urgency` grows earlier. Even that is only a sixth of the turn, or the slices of several jobs would keep each other long.
     """
-    return min(_MAX_SHARE, max(1.0, urgency * waited_s / _NORMAL_TURN_S))
+    return min(urgency * _MAX_SHARE, max(1.0, urgency * waited_s / _NORMAL_TURN_S))
 
 
 class slices(Generic[T]):

@@ -111,7 +111,7 @@ class Applier:
         """Apply for the time of one slice. It is longer if this turn was scheduled long ago, at `since`."""
         now = self._clock.monotonic()
         share = 1.0 if since is None else fair_share(now - since, urgency=URGENT)
-        room, ends_at = int(APPLY_SLICE * share), now + URGENT * SLICE_S * share
+        room, ends_at = int(APPLY_SLICE * share), now + SLICE_S * share
         self._scheduled = True  # entries that a callback passes in meanwhile only join those that wait
         try:
             while not self._stopped and (self._waiting or self.machine.sweeping):
