@@ -52,6 +52,7 @@ log = logging.getLogger("quorate.registry")
 ROUND_S = 0.2
 ASK_S = 2.0  # for the reply of a replica
 SILENT_S = 30.0  # for which a replica that has sent no page is asked last
+FIRST_PAGES = 50  # that a node checks before it is ready. It checks the others one in a round, because a large file takes minutes
 # Services of a node.
 _PROGRESS, _PAGE, _KEYS = "quorate.states.progress", "quorate.states.page", "quorate.states.keys"
 
@@ -116,6 +117,7 @@ class VoterStates:
         self._problem = ""  # of the last attempt to keep it up
         self.why_restart = ""  # that problem, if only a restart can cure it
         self._unchecked: bytes | None = b""  # the first key whose row has not been read since the start
+        self._checked_pages = 0
         self._journal_bytes, self._measured_at = 0, -inf
         if database is not None:
             self._node.kernel.services[_PROGRESS] = partial(self._serve, database, replica.read_progress)
@@ -248,10 +250,13 @@ class VoterStates:
 
     def why_not_current(self) -> str:
         """Why this node should have a current replica but has none, as a text for users; or ""."""
-        if self._database is None or (self._is_current() and self._unchecked is None):
+        if self._database is None or (self._is_current() and not self._checks_first_pages()):
             return ""
-        doing = "it is catching up" if self._unchecked is None else f"it is checking {replica.FILE}"
+        doing = f"it is checking {replica.FILE}" if self._checks_first_pages() else "it is catching up"
         return f"it has no current replica of the states: {self._problem or doing}"
+
+    def _checks_first_pages(self) -> bool:
+        return self._unchecked is not None and self._checked_pages < FIRST_PAGES
 
     def _is_current(self) -> bool:
         return self._progress.is_current(self._replicas.floor())
@@ -280,7 +285,7 @@ class VoterStates:
             await sleep(self._clock, ROUND_S)
 
     async def _advance(self, database: Database, cluster: bytes) -> bool:
-        """Apply the journal. If rows are missing or unchecked, also copy or check a page, and return True. Raises `OSError`."""
+        """Apply the journal. If rows are missing or unchecked, also copy or check a page. True: go on now. Raises `OSError`."""
         floor, records = self._replicas.floor(), self._store.peek_range(RECORDS).value
         mark = await database.run(lambda rows: replica.apply(rows, cluster, floor, records))
         self._progress = mark.progress()
@@ -298,14 +303,15 @@ class VoterStates:
         return True
 
     async def _check_page(self, database: Database, cluster: bytes) -> bool:
-        """Check the next unchecked rows. Returns whether there are more."""
+        """Check the next unchecked rows. Returns whether more should follow immediately."""
         if (start := self._unchecked) is None:
             return False
         page = await database.run(lambda rows: replica.check_page(rows, cluster, start))
         if page is None:  # the replica is not whole yet
             return False
         self._unchecked = page.rest
-        return page.rest is not None
+        self._checked_pages += 1
+        return self._checks_first_pages()
 
     def _serve(self, database: Database, read: Callable[..., Any], request: Request) -> None:
         async def reply() -> None:

@@ -16,7 +16,7 @@ from quorate.cli.backup import _restore
 from quorate.cli.failures import CommandFailed
 from quorate.consensus import KeyValue, Overloaded
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.states import journal, replica
+from quorate.registry.states import journal, replica, voters
 from quorate.registry.states.journal import FLOOR, RECORDS, Progress
 from quorate.registry.states.port import Changes
 from quorate.registry.states.voters import VoterStates
@@ -476,6 +476,29 @@ def test_a_voter_gives_all_rows_of_an_old_file_checksums_before_it_is_ready(tmp_
     run(main())
     with closing(sqlite3.connect(file)) as database:
         assert database.execute("SELECT crc != ? FROM rows", (replica.NO_CRC,)).fetchall() == [(True,)]
+
+
+@pytest.mark.long
+def test_a_voter_with_a_large_file_is_ready_before_it_finds_damage_in_the_last_rows(tmp_path, monkeypatch):
+    monkeypatch.setattr(voters, "FIRST_PAGES", 1)
+    name, check_page = f"a@127.0.0.1:{free_port()}", replica.check_page
+
+    async def main():
+        async with voter(name, tmp_path) as node:
+            await node.ready()
+            await states_of(node).save(b"owner", b"", Fence(0, 1, 0), {})
+            await states_of(node).save(b"owner", b"", Fence(0, 1, 0), {b"%d" % n: b"1" for n in range(6)})
+            await trimmed(node)
+        with closing(sqlite3.connect(tmp_path / replica.FILE)) as database, database:
+            database.execute("UPDATE rows SET value = x'00' WHERE key = (SELECT max(key) FROM rows)")
+        monkeypatch.setattr(replica, "check_page", lambda *args: None if args[-1] else check_page(*args))
+        async with voter(name, tmp_path) as node:
+            await until(lambda: node.health().ready)
+            monkeypatch.setattr(replica, "check_page", check_page)
+            await until(lambda: "move states.db* away" in node.health().why)
+            assert not node.health().ready
+
+    run(main())
 
 
 @pytest.mark.slow
