@@ -9,10 +9,10 @@ from typing import Any, Protocol
 
 from quorate.core import Backlog, Clock, Timer
 
-LEAST, MOST = 8, 64  # items that are under way
+LEAST, MOST = 4, 64  # items that are under way
 AT_A_TURN = 8  # of one timetable, so that they can share their writes
 HELD_S = 0.25  # after which an item no longer counts, so that a busy object cannot hold up the others
-LATE_S = 0.01  # a timer that is later shows a busy loop
+LATE_S = 0.005  # a timer that is later shows a busy loop
 SOON_S = 0.001
 
 

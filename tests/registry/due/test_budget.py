@@ -67,7 +67,7 @@ def test_timetables_share_a_limit_that_shrinks_while_the_loop_is_busy():
         crowd = Crowd(*[50] * 100)
         assert await crowd.next_round() == MOST
         crowd.clock.late_s = 2 * LATE_S
-        assert [await crowd.next_round() for _ in range(4)] == [MOST / 2, MOST / 4, LEAST, LEAST]
+        assert [await crowd.next_round() for _ in range(5)] == [MOST / 2, MOST / 4, MOST / 8, LEAST, LEAST]
         crowd.clock.late_s = 0.0
         assert [await crowd.next_round() for _ in range(MOST)][-1] == MOST
 
