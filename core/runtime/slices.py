@@ -90,6 +90,13 @@ class Backlog:
         if not self._running:
             self._run()
 
+    def add_soon(self, act: Callable[[T], object], items: Iterable[T]) -> None:
+        """Like `add`, but nothing runs before the next turn. Use it where `act` would only queue its work, whose time would not count."""
+        if queued := deque[object](items):
+            self._runs.append((act, queued))
+            self.size += len(queued)
+            self._await_turn()
+
     def _run(self, share: float = 1.0) -> None:
         self._running = True
         before = self._left
@@ -106,7 +113,11 @@ class Backlog:
             if not items:
                 self._runs.popleft()
         self._running = False
-        if not self._waiting and self._left < before:
+        if self._left < before:
+            self._await_turn()
+
+    def _await_turn(self) -> None:
+        if not self._waiting:
             self._waiting = True
             loop = asyncio.get_running_loop()
             loop.call_soon(self._next_turn, self._clock.monotonic(), context=Context())

@@ -34,7 +34,7 @@ class Expiries:
     def tick(self) -> None:
         """Call this periodically."""
         due = takewhile(self._is_due, islice(self._times, AT_A_TICK))
-        self._backlog.add(partial(self._submit, self._expire), list(due))
+        self._backlog.add_soon(partial(self._submit, self._expire), list(due))
 
     def _is_due(self, name: bytes) -> bool:
         return self._times.get(name, inf) <= self._now()

@@ -722,20 +722,20 @@ class Router:
                     proxy.tell(proxy.route.tick)
                     return
 
-        self._backlog.add(partial(self.transport.submit, notify), self.unsettled.values())
+        self._backlog.add_soon(partial(self.transport.submit, notify), self.unsettled.values())
 
     def tick(self) -> None:
         """Called periodically. The routes take turns."""
         known = [name for name, since in self._unsure.items() if since < self.directory.known_as_of]
         for name in known:
             del self._unsure[name]
-        self._backlog.add(lambda name: self.transport.submit(self.want_changed, name), known)
+        self._backlog.add_soon(lambda name: self.transport.submit(self.want_changed, name), known)
         for name in list(islice(self.unsettled, AT_A_TICK)):
             proxy = self.unsettled.pop(name)
             proxy.tell(proxy.route.tick)
         now = self.clock.monotonic()
         due = list(takewhile(lambda name: self.removed[name] <= now, self.removed))
-        self._backlog.add(lambda name: self.transport.submit(self._free, name), due)
+        self._backlog.add_soon(lambda name: self.transport.submit(self._free, name), due)
         self.demand.tick()
 
     def _free(self, name: bytes) -> None:

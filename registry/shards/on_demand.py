@@ -31,7 +31,7 @@ from .message import Message
 from .shard import SAVED, Keys, Shard
 from .sleepers import Sleepers
 
-LOOK_S = 10.0  # between two searches for idle entities, at most
+LOOK_S = 10.0  # after its idle time, within which an entity is stopped
 LEAST_LOOK_S = 0.1
 REST_S = 10.0  # without an entity, before a partition is released; or `idle_after_s`, if that is shorter
 LEAST_REST_S = 1.0  # since its last message, also in a drain: a partition in use moves faster than it starts
@@ -257,14 +257,15 @@ class OnDemand(Keys):
         self.shard.site.stops.add(self._stop_idle, list(self.shard.active.values()))
 
     def _look_later(self, wait_s: float) -> None:
-        self._timer = self.shard.site.clock.call_later(max(min(LOOK_S, wait_s), LEAST_LOOK_S), self._look)
+        self._timer = self.shard.site.clock.call_later(max(wait_s, LEAST_LOOK_S), self._look)
 
     def _look(self) -> None:
         idle_s, self._timer = self.shard.kind.idle_after_s, None
         if idle_s is not None and self._used:
             until = self._now() - idle_s
             idle = [key for key, at in islice(self._used.items(), STOPPED_AT_ONCE) if at <= until]
-            self._look_later(idle_s if len(idle) < STOPPED_AT_ONCE else 0.0)
+            oldest_s = next(iter(self._used.values())) - until  # until it can be idle
+            self._look_later(max(min(LOOK_S, idle_s), oldest_s) if len(idle) < STOPPED_AT_ONCE else 0.0)
             self._stop_if_idle(idle)
 
     def _stop_if_idle(self, keys: list[bytes]) -> None:

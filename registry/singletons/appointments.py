@@ -8,11 +8,12 @@ store, as after a move. Whatever is unusual is left to the three: a pin, a faile
 So is a host that does not reply to a probe. It may have died, and a call that was sent there would fail instead of waiting.
 """
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from quorate.consensus import Put, StoreError, absent, unchanged
-from quorate.core import DecodeError
+from quorate.core import Backlog, DecodeError
 from quorate.registry.placement.chooser import Chooser
 from quorate.registry.records.keys import (
     ASSIGNMENTS,
@@ -39,6 +40,7 @@ from quorate.registry.shards.site import Site
 from .transactions import Transactions
 
 ATTEMPTS = 2  # the leader's assignment may come between the first look and its transaction
+AT_A_TURN = 16  # of the loop. Each takes about half a millisecond, and a crowd of callers may need thousands
 
 
 class Appointments:
@@ -57,10 +59,14 @@ class Appointments:
         self._add_want = add_want
         self._groups = TxnGroups(site.store, site.clock, site.task)  # those of the site may have a long queue
         self._chooser = Chooser(site.directory)
+        self._turns = Backlog(site.clock, AT_A_TURN)
         self._expected = 0  # see `expect`
 
     async def add_partition(self, name: bytes) -> bytes:
         """`Wants.add_partition`, for a partition that is needed now."""
+        turn = asyncio.Event()
+        self._turns.add(asyncio.Event.set, [turn])
+        await turn.wait()
         with suppress(StoreError, DecodeError):
             for _ in range(0 if holds_singletons(name) else ATTEMPTS):
                 if appointed := await self._appoint(name):

@@ -43,7 +43,7 @@ READ_S = 2.0  # for the store to say whether another node can take over
 SAVE_S = 0.0002  # what saving one of many objects takes
 LOOK_EACH_S = 0.00005  # the pause between two looks, for each object: many times what looking takes
 CAST_ROUNDS = 8  # of casts that cause further casts, because that may never end
-LOOKED_AT_ONCE, NAMED_AT_ONCE = 300, 1000  # objects, in one turn of the loop
+LOOKED_AT_ONCE, NAMED_AT_ONCE = 100, 1000  # objects, in one turn of the loop
 
 
 async def drain(host: Host, demand: Demand, deadline_s: float) -> DrainReport:

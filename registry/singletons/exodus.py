@@ -11,7 +11,7 @@ from collections import OrderedDict
 from contextlib import suppress
 
 from quorate.consensus import Put, StoreError, unchanged
-from quorate.core import sleep
+from quorate.core import sleep, slices
 from quorate.registry.placement.chooser import Chooser
 from quorate.registry.placement.takeovers import AT_ONCE, is_on_demand
 from quorate.registry.records.keys import ASSIGNMENTS, OWNERS
@@ -24,6 +24,7 @@ from quorate.registry.shards.shard import Shard
 from .host import Host
 
 STEP = 40  # partitions and entities that stop together
+RELEASED_AT_ONCE = 10  # partitions, in one turn of the loop
 LOOK_S = 0.001
 STORE_S = 0.005  # between two looks, while too many are under way
 STOP_S = 0.5  # for resting entities to stop, before their partition moves instead
@@ -81,8 +82,9 @@ class Exodus:
                 shards.append(self._waiting.popitem(last=False)[1])
                 size += 1 + len(shards[-1].active)
             await self._stop_entities([] if host.finishing else list(filter(_only_rests, shards)))
-            for shard in shards:
-                site.transport.submit(self._release, shard)
+            async for some in slices(shards, RELEASED_AT_ONCE):
+                for shard in some:
+                    site.transport.submit(self._release, shard)
         self._runs = False
 
     async def _announced(self) -> None:

@@ -150,7 +150,7 @@ def test_messages_that_take_long_to_handle_leave_time_to_others_and_all_arrive(
                     await turns(1)
             await right.until_alone()
             assert right.recorder.received_by[a, channel] == sent
-            assert max(in_turn[:-1]) == (4 if channel is Channel.SIGNALS else 16)
+            assert max(in_turn[:-1]) == (2 if channel is Channel.SIGNALS else 16)
 
     run_on(loop, main())
 
@@ -253,7 +253,7 @@ def test_a_busy_node_handles_more_messages_in_each_turn() -> None:
                 in_turn.append(0)
                 await turns(1)
             first, second, *_ = [count for count in in_turn if count]
-            assert (first, second) == (31, 91)
+            assert (first, second) == (11, 41)
 
     run_on("asyncio", main())
 

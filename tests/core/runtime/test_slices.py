@@ -38,6 +38,20 @@ def test_a_few_acts_are_done_immediately_and_what_they_add_comes_after_them() ->
     run(main())
 
 
+def test_acts_that_are_added_for_the_next_turn_keep_their_order():
+    async def main():
+        backlog, done = Backlog(ManualClock()), []
+        backlog.add_soon(done.append, range(AT_ONCE + 1))
+        assert not done and backlog.size == AT_ONCE + 1
+        await asyncio.sleep(0)
+        assert len(done) == AT_ONCE
+        backlog.add(done.append, [AT_ONCE + 1])
+        await asyncio.sleep(0)
+        assert done == list(range(AT_ONCE + 2))
+
+    run(main())
+
+
 def test_on_a_busy_node_each_turn_does_more_so_that_the_backlog_keeps_its_share_of_the_time() -> None:
     async def main() -> None:
         clock = ManualClock()
