@@ -58,7 +58,10 @@ async def join(host: Host, exports: str, count: int, options: dict[str, Any]) ->
 
 
 async def await_health(host: Host) -> None:
-    await until(lambda: host.node.health().ready)
+    try:
+        await until(lambda: host.node.health().ready)
+    except TimeoutError:
+        raise RuntimeError(f"{host.node.name} is not ready: {host.node.health().why}") from None
 
 
 async def leave(host: Host) -> float:
