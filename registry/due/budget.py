@@ -1,6 +1,6 @@
 """One limit on all that a node begins because its time has come, so that calls go first.
 
-Timetables take turns. The limit halves while the turns of the event loop are long, and grows again while they are short.
+Timetables take turns. The limit halves while the turns of the event loop are long, and slowly grows again while they are short.
 """
 
 from collections.abc import Sequence
@@ -9,7 +9,8 @@ from typing import Any, Protocol
 
 from quorate.core import Backlog, Clock, Timer
 
-LEAST, MOST = 4, 64  # items that are under way
+LEAST, MOST = 2, 64  # items that are under way
+GROWTH = 0.125  # of the limit, for each punctual timer
 AT_A_TURN = 8  # of one timetable, so that they can share their writes
 HELD_S = 0.25  # after which an item no longer counts, so that a busy object cannot hold up the others
 LATE_S = 0.005  # a timer that is later shows a busy loop
@@ -30,7 +31,7 @@ class Budget:
     def __init__(self, clock: Clock, backlog: Backlog) -> None:
         self._clock = clock
         self._backlog = backlog
-        self._limit = MOST
+        self._limit = float(MOST)
         self._askers: dict[Asker, None] = {}  # in the order of their turns
         self._under_way: dict[object, float] = {}  # until when they count; the oldest first
         self._timer: Timer | None = None
@@ -49,7 +50,7 @@ class Budget:
         now = self._clock.monotonic()
         self._under_way = {item: until for item, until in self._under_way.items() if now < until}
         granted: list[tuple[Asker, Sequence[object]]] = []
-        while self._askers and (free := self._limit - len(self._under_way)) > 0:
+        while self._askers and (free := int(self._limit) - len(self._under_way)) > 0:
             asker = next(iter(self._askers))
             del self._askers[asker]
             if items := asker.take(min(free, AT_A_TURN)):
@@ -65,7 +66,7 @@ class Budget:
             return
         now = self._clock.monotonic()
         at = now + SOON_S
-        if len(self._under_way) >= self._limit:
+        if len(self._under_way) >= int(self._limit):
             at = max(at, next(iter(self._under_way.values())))
         if at < self._looks_at:
             if self._timer is not None:
@@ -74,6 +75,6 @@ class Budget:
 
     def _look(self) -> None:
         busy = self._clock.monotonic() - self._looks_at > LATE_S
-        self._limit = max(LEAST, self._limit // 2) if busy else min(MOST, self._limit + 1)
+        self._limit = max(LEAST, self._limit / 2) if busy else min(MOST, self._limit + GROWTH)
         self._timer, self._looks_at = None, inf
         self._grant()

@@ -10,7 +10,7 @@ from quorate import Singleton
 from quorate.core import Backlog
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.due import budget
-from quorate.registry.due.budget import HELD_S, LATE_S, LEAST, MOST, Budget
+from quorate.registry.due.budget import GROWTH, HELD_S, LATE_S, LEAST, MOST, Budget
 from quorate.registry.due.timetable import Timetable
 from quorate.registry.objects import reminder_stock
 from quorate.registry.states.owned import Owned
@@ -67,9 +67,9 @@ def test_timetables_share_a_limit_that_shrinks_while_the_loop_is_busy():
         crowd = Crowd(*[50] * 100)
         assert await crowd.next_round() == MOST
         crowd.clock.late_s = 2 * LATE_S
-        assert [await crowd.next_round() for _ in range(5)] == [MOST / 2, MOST / 4, MOST / 8, LEAST, LEAST]
+        assert [await crowd.next_round() for _ in range(6)] == [32, 16, 8, 4, LEAST, LEAST]
         crowd.clock.late_s = 0.0
-        assert [await crowd.next_round() for _ in range(MOST)][-1] == MOST
+        assert [await crowd.next_round() for _ in range(int(MOST / GROWTH))][-1] == MOST
 
     simulate(main)
 
