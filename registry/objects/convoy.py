@@ -28,7 +28,9 @@ from quorate.registry.transactions.journal import STALLED, Journal
 from quorate.registry.transactions.outputs import behind_writes
 
 AHEAD_LIMIT = 100  # messages behind the first
-AHEAD_S = 0.01  # longer than a turn of the run queue, because the object then waits several turns for its commit
+AHEAD_S = (
+    0.01  # longer than a turn of the run queue, because the object then waits several turns for its commit
+)
 
 
 class ConvoyCell(InlineServerCell):

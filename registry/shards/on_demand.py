@@ -21,6 +21,7 @@ from quorate.registry.errors import ClaimLost, DoesNotStart
 from quorate.registry.logs import failure_text
 from quorate.registry.outbox.protocol import CONFIRM
 from quorate.registry.outbox.stored import confirms
+from quorate.registry.records.keys import PARTITIONS, partition_named
 from quorate.registry.routing.messages import DELETE, RECONCILE
 
 from .activation import Activation, HandOverTooSlow
@@ -265,8 +266,12 @@ class OnDemand(Keys):
             until = self._now() - idle_s
             idle = [key for key, at in islice(self._used.items(), STOPPED_AT_ONCE) if at <= until]
             oldest_s = next(iter(self._used.values())) - until  # until it can be idle
-            self._look_later(max(min(LOOK_S, idle_s), oldest_s) if len(idle) < STOPPED_AT_ONCE else 0.0)
+            self._look_later(max(self._period_s(idle_s), oldest_s) if len(idle) < STOPPED_AT_ONCE else 0.0)
             self._stop_if_idle(idle)
+
+    def _period_s(self, idle_s: float) -> float:
+        """Each partition has its own, or those that began together would always stop their entities in one wave."""
+        return min(LOOK_S, idle_s) * (1 - partition_named(self.shard.lease.name).number / PARTITIONS / 2)
 
     def _stop_if_idle(self, keys: list[bytes]) -> None:
         """Those that are not at rest are looked at again later."""

@@ -64,7 +64,7 @@ class Crowd:
 
 def test_timetables_share_a_limit_that_shrinks_while_the_loop_is_busy():
     async def main():
-        crowd = Crowd(*[50] * 100)
+        crowd = Crowd(*[400] * 100)
         assert await crowd.next_round() == MOST
         crowd.clock.late_s = 2 * LATE_S
         assert [await crowd.next_round() for _ in range(6)] == [32, 16, 8, 4, LEAST, LEAST]
