@@ -21,7 +21,7 @@ from .profile import Profile
 
 log = SafeLogger("quorate.process")
 
-TURN_S = 0.005  # a longer turn ends at the next tick of the loop monitor ...
+TURN_S = 0.01  # a longer turn ends at the next tick of the loop monitor ...
 UNTIMED = 32  # ... or after so many more messages
 DEPTH_LIMIT = 10  # for nested calls that are handled in their callers' turns
 

@@ -18,6 +18,7 @@ from typing import Any
 
 from quorate.core import CalleeExited, CallRejected, Request
 from quorate.core.processes.status import ALIVE
+from quorate.core.scheduling.scheduler import TURN_S
 from quorate.core.scheduling.task_driver import Steps
 from quorate.core.scheduling.withheld import Withheld
 from quorate.core.servers.inline_cell import InlineServerCell
@@ -28,9 +29,6 @@ from quorate.registry.transactions.journal import STALLED, Journal
 from quorate.registry.transactions.outputs import behind_writes
 
 AHEAD_LIMIT = 100  # messages behind the first
-AHEAD_S = (
-    0.01  # longer than a turn of the run queue, because the object then waits several turns for its commit
-)
 
 
 class ConvoyCell(InlineServerCell):
@@ -66,7 +64,7 @@ class ConvoyCell(InlineServerCell):
         dependents, now, first = self.control.dependents, self.kernel.clock.monotonic, self._current
         if not journal.typed and (dependents or self.reentrant_calls() or server._quorate_jobs):
             return 0  # what that code sends leaves immediately, so it would overtake the casts that are held
-        until, started, ahead = now() + AHEAD_S, len(dependents), deque[Any]()
+        until, started, ahead = now() + TURN_S, len(dependents), deque[Any]()
         self._ahead, dependents.not_before = ahead, partial(self._after_writes, journal)
         try:
             with nullcontext() if journal.typed else behind_writes(journal, detached):
