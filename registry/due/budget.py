@@ -12,7 +12,7 @@ from quorate.core import Backlog, Clock, Timer
 LEAST, MOST = 2, 64  # items that are under way
 GROWTH = 0.125  # of the limit, for each punctual timer
 AT_A_TURN = 8  # of one timetable, so that they can share their writes
-HELD_S = 0.25  # after which an item no longer counts, so that a busy object cannot hold up the others
+HELD_S = 0.02  # after which an item no longer counts, so that neither a busy object nor a busy application holds up the others
 LATE_S = 0.005  # a timer that is later shows a busy loop
 SOON_S = 0.001
 

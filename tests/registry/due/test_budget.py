@@ -62,7 +62,21 @@ class Crowd:
         return len(self.begun)
 
 
-def test_timetables_share_a_limit_that_shrinks_while_the_loop_is_busy():
+def test_on_a_loop_that_is_always_busy_slow_items_still_begin_at_a_steady_rate():
+    async def main():
+        crowd = Crowd(*[400] * 10)
+        crowd.clock.late_s = 2 * LATE_S
+        await asyncio.sleep(3)
+        before = len(crowd.begun)
+        await asyncio.sleep(1)
+        assert 50 < len(crowd.begun) - before < 100
+
+    simulate(main)
+
+
+def test_timetables_share_a_limit_that_shrinks_while_the_loop_is_busy(monkeypatch):
+    monkeypatch.setattr("quorate.registry.due.budget.HELD_S", 1.0)
+
     async def main():
         crowd = Crowd(*[400] * 100)
         assert await crowd.next_round() == MOST
@@ -77,7 +91,7 @@ def test_timetables_share_a_limit_that_shrinks_while_the_loop_is_busy():
 def test_neither_a_crowd_nor_items_that_hang_hold_up_another_timetable():
     async def main():
         crowd = Crowd(1000)
-        await crowd.next_round()
+        await asyncio.sleep(HELD_S / 2)
         other = crowd.add(1)
         await asyncio.sleep(HELD_S)
         assert other in [item.timetable for item in crowd.begun]
