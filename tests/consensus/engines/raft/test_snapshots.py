@@ -421,6 +421,6 @@ def test_entries_that_take_long_to_apply_leave_time_to_others() -> None:
         while sum(in_turn) < 100:
             await turns(1)
             in_turn.append(0)
-        assert 10 < max(in_turn) < 20 and not failures
+        assert max(in_turn) in (5, 6) and not failures
 
     run_virtual(main())
