@@ -6,18 +6,16 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from quorate.core import Links, ProcessNode, RealNetwork, real_runtime
+from quorate.core import Links, ProcessNode, real_runtime
+from tests.core.links import support
 
 COOKIE = "a cookie for tests"
 Handlers = dict[str, Callable[[Any], Awaitable[object]]]
 
 
 async def free_port() -> int:
-    """Return a port of 127.0.0.1 that is free at this moment."""
-    server = await RealNetwork().create_server(asyncio.Protocol, "127.0.0.1", 0)
-    server.close()
-    await server.wait_closed()
-    return server.port()
+    """Return a port of 127.0.0.1 that is free at this moment, and that no outgoing connection can take."""
+    return support.free_port()
 
 
 @contextmanager
