@@ -17,7 +17,7 @@ from benchmarks.worker import LIMIT_S, Host, for_each
 MANY, FEW = 1_000_000, 10_000
 DUE_S = 86_400
 LEASE_S = 3.0  # of the default preset
-CALLS_PER_S, VOTERS_CALLS_PER_S = 200, 40
+CALLS_PER_S = 200
 NEW_WORKERS = 5
 COPIERS = 4
 AGAIN_S = 0.05
@@ -104,12 +104,12 @@ async def _new_worker(fleet: Fleet, tries: int) -> list[float]:
     return [median(values) for values in zip(*found, strict=True)]
 
 
-async def _kill_and_deploy(fleet: Fleet, calls_per_s: float) -> list[float]:
+async def _kill_and_deploy(fleet: Fleet) -> list[float]:
     await fleet.caller.run(check_samples)
     victim = await fleet.leader()
     killed = await fleet.kill(victim)
     answered = await fleet.caller.run(await_answers)
-    async with fleet.calling(calls_per_s) as calls:
+    async with fleet.calling(CALLS_PER_S) as calls:
         await fleet.replace(victim)
         await fleet.deploy()
     await fleet.caller.run(check_samples)
@@ -127,8 +127,7 @@ async def _among(site: Site, store: StoreName, count: int) -> Round:
         )
         await fleet.forget_troubles()
         new_worker = await _new_worker(fleet, min(NEW_WORKERS, site.size.rounds))
-        calls_per_s = VOTERS_CALLS_PER_S if store == "voters" else CALLS_PER_S
-        events = await _kill_and_deploy(fleet, calls_per_s) if count == MANY else []
+        events = await _kill_and_deploy(fleet) if count == MANY else []
         return [*new_worker, *await fleet.finish(), *events]
 
     return figures
@@ -171,7 +170,6 @@ def rows() -> list[Row]:
         _row(
             "voters",
             "Raft",
-            'As `million-postgres`, on three voters with `states="voters"`. The new worker is a member, so it copies no states. '
-            f"The deploy has only {VOTERS_CALLS_PER_S} writes a second, because a voter that misses about 4,000 copies all states.",
+            'As `million-postgres`, on three voters with `states="voters"`. The new worker is a member, so it copies no states.',
         ),
     ]
