@@ -77,8 +77,8 @@ def next_floor(
 ) -> int:
     """How far the floor may be raised. `replicas` are all nodes with the log; None for those that have not replied.
 
-    It never passes what a majority of the voters have in whole replicas. It passes another replica, which then has to
-    copy everything, only as far as is needed to keep the journal half empty.
+    It never passes what a majority of the voters have in whole replicas. It passes another replica, which then depends
+    on the others, only as far as is needed to keep the journal half empty.
     """
     held = sorted(one.position if (one := replicas.get(name)) and one.whole else 0 for name in voters)
     safe = held[(len(held) - 1) // 2] if held else 0

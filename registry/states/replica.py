@@ -2,8 +2,9 @@
 
 Each function is one transaction. The database itself says how far it is, so a crash between two of them does no harm.
 
-A replica below the floor begins again with the first page of another one. It then alternates between storing a page
-and applying the journal up to the position of that page. So a copy may take longer than the journal reaches back.
+A replica below the floor applies the tail of another one (`tail.py`). If no tail reaches back that far, it begins again with the
+first page of another one. It then alternates between storing a page and applying the journal up to the position of that page.
+So a copy may take longer than the journal reaches back.
 
 SQLite has no checksums. So each row has one, which is checked when the row is read. The mark has one too, which also covers the
 sum of those of the rows. That sum and the structure of the file are checked when it is opened, which finds missing and old rows.
@@ -28,6 +29,7 @@ from quorate.consensus.engines.sql.sqlite_connection import (
 )
 from quorate.registry.records.keys import sized
 
+from . import tail
 from .journal import Progress, after, changes_of, prefix_of
 
 T = TypeVar("T")
@@ -49,6 +51,7 @@ CREATE TABLE IF NOT EXISTS mark (
 CREATE TABLE IF NOT EXISTS total AS SELECT 0 AS crcs;
 CREATE TRIGGER IF NOT EXISTS row_added AFTER INSERT ON rows BEGIN UPDATE total SET crcs = crcs + NEW.crc; END;
 {_ROW_REMOVED};
+{tail.SCHEMA};
 COMMIT;
 """
 # Rows of the first format have this until `check_page` reads them. It must not be 0 or -1, which an erased sector would yield.
@@ -233,7 +236,10 @@ def apply(database: Connection, cluster: bytes, floor: int, journal: Sequence[Ke
                 database.execute("DELETE FROM rows WHERE key = ?", (prefix + part,))
             else:
                 _write_rows(database, [(prefix + part, value)])
-    return write_mark(database, mark._replace(position=records[-1].mod_revision)) if records else mark
+    if not records:
+        return mark
+    tail.keep(database, cluster, mark.position, records)
+    return write_mark(database, mark._replace(position=records[-1].mod_revision))
 
 
 def read_page(database: Connection, cluster: bytes, floor: int, prefix: bytes, start: bytes) -> Page | None:
@@ -320,6 +326,7 @@ def restore_file(source: Path, target: Path, floor: int, journal: Sequence[KeyVa
             with new:  # until this commits, the copy is of the old cluster, so no node uses it
                 if not apply(new, read_mark(new, None).cluster, floor, journal).progress().is_current(floor):
                     raise OSError(f"{source} has changed")
+                new.execute("DELETE FROM tail")
                 write_mark(new, mark)
     except sqlite3.Error as error:
         raise OSError(f"cannot copy {source} to {target}: {error}") from error

@@ -20,7 +20,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
-from typing import Any
+from typing import Any, cast
 
 from quorate.consensus import (
     KEY_LIMIT_BYTES,
@@ -34,13 +34,22 @@ from quorate.consensus import (
     StoreError,
     unchanged,
 )
-from quorate.core import BackgroundTasks, ProcessNode, QuorateError, TooLarge, node_itself, sleep, timeout
+from quorate.core import (
+    BackgroundTasks,
+    NoProcess,
+    ProcessNode,
+    QuorateError,
+    TooLarge,
+    node_itself,
+    sleep,
+    timeout,
+)
 from quorate.core.goals import reachable
 from quorate.core.processes.calls import Request
 from quorate.registry.records.keys import sized, too_long
 from quorate.registry.records.txn_groups import TxnGroups
 
-from . import journal, replica
+from . import journal, replica, tail
 from .guarded import Guarded, commit_all
 from .journal import CLUSTER, FENCES, FLOOR, RECORDS, Progress
 from .port import Changes, Erasure, Fence, StateWrite, stale
@@ -55,6 +64,7 @@ SILENT_S = 30.0  # for which a replica that has sent no page is asked last
 FIRST_PAGES = 50  # that a node checks before it is ready. It checks the others one in a round, because a large file takes minutes
 # Services of a node.
 _PROGRESS, _PAGE, _KEYS = "quorate.states.progress", "quorate.states.page", "quorate.states.keys"
+_TAIL = "quorate.states.tail"
 
 
 @dataclass(eq=False)
@@ -85,20 +95,51 @@ class Replicas:
 
     async def page(self, floor: int, prefix: bytes, start: bytes, service: str = _PAGE) -> Page:
         """A page of any replica that is at or above `floor`. Raises `OSError`."""
-        node, names = self.node, self.keepers()
-        now = node.runtime.clock.monotonic()
-        self._silent = {name: until for name, until in self._silent.items() if now < until}
-        for name in sorted(names, key=lambda n: (n in self._silent, n != node.name, not node.is_linked(n))):
+        for name in self._best_first():
             if reply := await self._ask(name, service, floor, prefix, start):
                 return Page(*reply)
             reachable("states: a replica has sent no page, so another is asked")
-            self._silent[name] = now + SILENT_S
-        raise OSError(f"none of {', '.join(names)} has replied with a current replica of the states")
+            self._ask_last(name)
+        raise self._none_current()
+
+    async def records_after(self, position: int) -> tail.Records:
+        """A page of another replica's tail. Empty if those that reply do not have it. Raises `OSError` if none replies."""
+        replied = False
+        for name in self._best_first():
+            if name != self.node.name:
+                if records := await self._ask(name, _TAIL, position):
+                    return cast("tail.Records", records)
+                if records is None:
+                    self._ask_last(name)
+                replied |= records is not None
+        if not replied:
+            raise self._none_current()
+        return []
+
+    def _best_first(self) -> list[str]:
+        node = self.node
+        now = node.runtime.clock.monotonic()
+        self._silent = {name: until for name, until in self._silent.items() if now < until}
+        return sorted(
+            self.keepers(), key=lambda n: (n in self._silent, n != node.name, not node.is_linked(n))
+        )
+
+    def _ask_last(self, name: str) -> None:
+        self._silent[name] = self.node.runtime.clock.monotonic() + SILENT_S
+
+    def _none_current(self) -> OSError:
+        return OSError(
+            f"none of {', '.join(self.keepers())} has replied with a current replica of the states"
+        )
 
     async def _ask(self, name: str, service: str, *args: object) -> Any:
-        with suppress(QuorateError):
+        """The reply, or None. It is empty if the node lacks the service: it has no replica, or is too old."""
+        try:
             return await self.node.kernel.call(node_itself(name), service, (self.cluster(), *args), {}, ASK_S)
-        return None
+        except NoProcess:
+            return ()
+        except QuorateError:
+            return None
 
 
 class VoterStates:
@@ -123,6 +164,7 @@ class VoterStates:
             self._node.kernel.services[_PROGRESS] = partial(self._serve, database, replica.read_progress)
             self._node.kernel.services[_PAGE] = partial(self._serve, database, replica.read_page)
             self._node.kernel.services[_KEYS] = partial(self._serve, database, replica.read_keys)
+            self._node.kernel.services[_TAIL] = partial(self._serve, database, tail.read)
             self._tasks.start(self._keep_up(database))
             self._tasks.start(self._keep_trimming())
 
@@ -205,7 +247,7 @@ class VoterStates:
         await self._write(owner, fence, journal.encode_record(sized(owner), None))
 
     async def close(self) -> None:
-        for service in (_PROGRESS, _PAGE, _KEYS):
+        for service in (_PROGRESS, _PAGE, _KEYS, _TAIL):
             self._node.kernel.services.pop(service, None)
         await self._tasks.close()
         if self._database is not None:
@@ -285,11 +327,13 @@ class VoterStates:
             await sleep(self._clock, ROUND_S)
 
     async def _advance(self, database: Database, cluster: bytes) -> bool:
-        """Apply the journal. If rows are missing or unchecked, also copy or check a page. True: go on now. Raises `OSError`."""
+        """Apply the journal. Then take a page of what is missing, or check one. True: go on now. Raises `OSError`."""
         floor, records = self._replicas.floor(), self._store.peek_range(RECORDS).value
         mark = await database.run(lambda rows: replica.apply(rows, cluster, floor, records))
         self._progress = mark.progress()
         if mark.position < floor:
+            if await self._catch_up(database, mark):
+                return True
             mark = Mark(cluster, floor, rest=b"")  # the old rows stay until another replica has replied
         if mark.rest is None:
             return await self._check_page(database, cluster)
@@ -301,6 +345,15 @@ class VoterStates:
             log.info("%s copies the states from another node", self._node.name)
         await database.run(lambda rows: replica.store_page(rows, mark, page))
         return True
+
+    async def _catch_up(self, database: Database, mark: Mark) -> bool:
+        """Apply a page of the records that have left the journal. False if the rows must be copied instead."""
+        if not mark.position or mark.rest is not None:
+            return False
+        if records := tail.as_journal(await self._replicas.records_after(mark.position)):
+            reachable("states: a replica catches up with the tail of another")
+            await database.run(lambda rows: replica.apply(rows, mark.cluster, mark.position, records))
+        return bool(records)
 
     async def _check_page(self, database: Database, cluster: bytes) -> bool:
         """Check the next unchecked rows. Returns whether more should follow immediately."""

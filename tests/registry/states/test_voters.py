@@ -16,7 +16,7 @@ from quorate.cli.backup import _restore
 from quorate.cli.failures import CommandFailed
 from quorate.consensus import KeyValue, Overloaded
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.states import journal, replica, voters
+from quorate.registry.states import journal, replica, tail, voters
 from quorate.registry.states.journal import FLOOR, RECORDS, Progress
 from quorate.registry.states.port import Changes
 from quorate.registry.states.voters import VoterStates
@@ -34,6 +34,8 @@ LIMIT = 20  # records
 def small(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(journal, "LIMIT_BYTES", LIMIT * journal.RECORD_BYTES)
     monkeypatch.setattr(replica, "PAGE_ROWS", 2)
+    monkeypatch.setattr(tail, "LIMIT_BYTES", 4 * LIMIT * 2 * tail.ROW_BYTES)
+    monkeypatch.setattr(tail, "PAGE_RECORDS", 5)
 
 
 class Writer:
@@ -154,7 +156,7 @@ def test_every_acknowledged_change_survives_crashes_cuts_and_new_disks(seed: int
 
 
 @pytest.mark.parametrize("store", ["raft", pytest.param("pysyncobj", marks=pytest.mark.long)])
-def test_a_replica_below_the_floor_copies_while_writes_go_on_and_is_not_ready_before(store: str) -> None:
+def test_a_replica_behind_all_tails_copies_while_writes_go_on_and_is_not_ready_before(store: str) -> None:
     if store == "pysyncobj":
         pytest.importorskip("pysyncobj")
 
@@ -165,7 +167,7 @@ def test_a_replica_below_the_floor_copies_while_writes_go_on_and_is_not_ready_be
             await sim.run_for(1)
             sim.crash("n3")
             await quiet.attempt(b"", {b"%d" % number: b"x" for number in range(300)})
-            await writer.write(3 * LIMIT)
+            await writer.write(6 * LIMIT)
             sim.restart("n3")
             reasons = set()
             while not (health := (await sim.up("n3")).health()).ready:
@@ -175,6 +177,56 @@ def test_a_replica_below_the_floor_copies_while_writes_go_on_and_is_not_ready_be
             await check_each_replica(sim, writer, quiet)
 
     simulate(main)
+
+
+@pytest.mark.parametrize(
+    "trouble", ["none", "one is down", "one tail is damaged", "both tails are damaged", "both are too old"]
+)
+def test_a_replica_below_the_floor_copies_only_if_no_other_has_what_it_missed(trouble, caplog):
+    async def main():
+        async with cluster() as sim:
+            writer = Writer(sim, "m")
+            await writer.write(5)
+            await sim.run_for(1)
+            position = replica.read_mark(sim.disk("n3").database(), None).position
+            sim.crash("n3")
+            await writer.write(2 * LIMIT)
+            await sim.run_for(1)
+            assert journal.floor_in(sim.node("m").store.peek(FLOOR).value) > position
+            for short in ("n1", "n2") if "both" in trouble else ("n1",):
+                if "damaged" in trouble:
+                    sim.disk(short).database().executescript("UPDATE tail SET records = x'90'")
+                elif "old" in trouble:
+                    del sim.node(short).kernel.services[voters._TAIL]
+                elif "down" in trouble:
+                    sim.crash(short)
+            caplog.clear()
+            with caplog.at_level("INFO", "quorate.registry"):
+                await until_ready(sim, "n3")
+            assert ("copies the states" in caplog.text) == ("both" in trouble)
+            await check_each_replica(sim, writer)
+
+    simulate(main)
+
+
+def test_a_tail_is_bounded_and_is_not_read_across_a_gap_or_for_another_cluster():
+    records = [
+        KeyValue(b"", journal.encode_record(b"\1", {b"%d" % part: b"x"}), revision, revision, 1)
+        for revision in range(2, 1000, 2)
+        for part in range(2)
+    ]
+    with closing(sqlite3.connect(":memory:")) as database:
+        database.executescript(replica.SCHEMA)
+        for end in range(2, len(records) + 1, 2):
+            replica.apply(database, b"c", 0, records[:end])
+        (kept,) = database.execute("SELECT count(*) FROM tail").fetchone()
+        assert 2 * LIMIT < kept < tail.LIMIT_BYTES / tail.ROW_BYTES
+        assert tail.read(database, b"c", 2) == []
+        assert tail.as_journal(tail.read(database, b"c", 980)) == records[980:986]  # whole revisions
+        assert tail.read(database, b"other", 980) == []
+        database.execute("DELETE FROM tail WHERE revision = 984")
+        assert tail.as_journal(tail.read(database, b"c", 980)) == records[980:982]
+        assert tail.read(database, b"c", 982) == []
 
 
 def test_a_restarted_voter_is_ready_only_when_it_has_read_all_its_rows(
@@ -264,7 +316,9 @@ def test_a_read_raises_if_only_stale_and_empty_replicas_are_left() -> None:
             await writer.write(2 * LIMIT)
             for short in ("n1", "n2"):
                 sim.crash(short)
-                sim.disk(short).database().executescript("DROP TABLE mark; DROP TABLE rows; DROP TABLE total")
+                sim.disk(short).database().executescript(
+                    "DROP TABLE mark; DROP TABLE rows; DROP TABLE total; DROP TABLE tail"
+                )
             for short in sim.keepers:
                 sim.restart(short)
             await sim.run_for(10)
@@ -315,7 +369,9 @@ def test_a_copy_from_changing_replicas_is_exact_whenever_it_is_whole(seed: int) 
 
         own, other = draw.sample(databases, 2)
         mark = replica.apply(own, b"c", floor, records[floor : revision - draw.randrange(3)])
-        if mark.position < floor:
+        if mark.position < floor and mark.rest is None and draw.random() < 0.5:
+            replica.apply(own, b"c", mark.position, tail.as_journal(tail.read(other, b"c", mark.position)))
+        elif mark.position < floor:
             mark = replica.Mark(b"c", floor, rest=b"")
         if mark.rest is not None and (page := replica.read_page(other, b"c", mark.position, b"", mark.rest)):
             replica.store_page(own, mark, page)
