@@ -62,17 +62,27 @@ class slices(Generic[T]):
 class Backlog:
     """Actions that wait for their turn. If none are waiting, `add` runs the first ones immediately.
 
-    However often `add` is called, one turn of the loop runs at most `at_once` actions, and takes little more than `SLICE_S`.
+    However often `add` is called, one turn of the loop runs at most `at_once` actions, and takes little more than `slice_s`.
     On a busy node, both limits grow (see `fair_share`).
     """
 
-    __slots__ = ("_at_once", "_clock", "_ends_at", "_left", "_running", "_runs", "_waiting", "size")
+    __slots__ = (
+        "_at_once",
+        "_clock",
+        "_ends_at",
+        "_left",
+        "_running",
+        "_runs",
+        "_slice_s",
+        "_waiting",
+        "size",
+    )
 
-    def __init__(self, clock: Clock, at_once: int = AT_ONCE) -> None:
+    def __init__(self, clock: Clock, at_once: int = AT_ONCE, slice_s: float = SLICE_S) -> None:
         self.size = 0  # the number of actions that wait
         self._clock = clock
         self._runs: deque[tuple[Callable[..., object], deque[object]]] = deque()
-        self._at_once = at_once
+        self._at_once, self._slice_s = at_once, slice_s
         self._left = at_once  # actions that may still run in this turn
         self._ends_at = 0.0  # the time limit of this turn
         self._running = False
@@ -101,7 +111,7 @@ class Backlog:
         self._running = True
         before = self._left
         if not self._waiting:  # the first run in this turn
-            self._ends_at = self._clock.monotonic() + SLICE_S * share
+            self._ends_at = self._clock.monotonic() + self._slice_s * share
         while self._runs and self._left:
             act, items = self._runs[0]
             while items and self._left:

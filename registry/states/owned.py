@@ -43,10 +43,11 @@ from quorate.consensus import (
     unchanged,
 )
 from quorate.consensus.engines.sql.port import DatabaseProblem
-from quorate.core import Backoff, Clock, DecodeError, Subject, TooLarge, sleep, timeout
+from quorate.core import Backlog, Backoff, Clock, DecodeError, Subject, TooLarge, sleep, timeout
 from quorate.core.goals import reachable
+from quorate.core.scheduling.scheduler import TURN_S
 from quorate.registry.errors import ClaimLost, StaleFence, StateUnavailable
-from quorate.registry.records.batcher import Batcher
+from quorate.registry.records.batcher import UNDER_WAY, Batcher
 from quorate.registry.records.keys import (
     HAS_HINTS,
     IN_USE,
@@ -131,6 +132,8 @@ class Stores:
         self.homes = Homes(store, clock, task, self.reminders, states)
         self._batches: dict[Home, Batcher[Owned, Batch]] = {}
         self._report_at = -inf
+        # The end of a save sends its replies. It gets as much time as the run queue, or a busy node would save less than it runs.
+        self._ends = Backlog(clock, UNDER_WAY * BATCH_OWNERS, TURN_S)
 
     @property
     def states(self) -> States:
@@ -163,15 +166,17 @@ class Stores:
         owners, writes = batch
         try:
             async with timeout(self.clock, ATTEMPT_S):
-                results = list(zip(owners, await save_all(writes) if writes else (), strict=True))
+                results = list(zip(owners, writes, await save_all(writes) if writes else (), strict=True))
         except (Exception, asyncio.CancelledError) as error:
             for owner, write in zip(owners, writes, strict=True):
                 owner.batch_failed(write, error)
             if not isinstance(error, Exception):
                 raise
         else:
-            for (owner, stored), write in zip(results, writes, strict=True):
-                owner.batch_ended(write, stored=stored)
+            if len(results) == 1:  # a lone save has a budget of calls
+                _end_write(results[0])
+            else:
+                self._ends.add(_end_write, results)
 
     def needs_index(self, name: bytes) -> bool:
         """Whether this is a partition of entities, and its state store cannot list them."""
@@ -265,6 +270,11 @@ class _Operation:
 
 
 Batch = tuple[list["Owned"], list[StateWrite]]
+
+
+def _end_write(result: "tuple[Owned, StateWrite, bool]") -> None:
+    owner, write, stored = result
+    owner.batch_ended(write, stored=stored)
 
 
 def _next_batch(waiting: "deque[Owned]") -> Batch:
