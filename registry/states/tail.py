@@ -1,6 +1,7 @@
 """The tail of a replica: the last records that it has applied. With them, another replica below the floor catches up.
 
 The journal is short, because each node holds it in memory. Without a tail, a restart under load would mean a copy of all rows.
+Records that all replicas have applied are forgotten, so a tail is long only while one of them is away.
 
 The tail is only a shortcut, so it may have gaps: after a copy, or where 0.3.0 has applied records, which ignores this table.
 Each row names the revision before it, and its checksum covers the cluster. Reading ends at a gap, or at a row that is not intact.
@@ -40,6 +41,11 @@ def keep(database: Connection, cluster: bytes, position: int, records: Sequence[
     database.executemany("INSERT INTO tail VALUES (?, ?, ?, ?, ?)", rows)
     oldest = "SELECT revision FROM tail WHERE end_bytes > ? ORDER BY revision LIMIT 1"
     database.execute(f"DELETE FROM tail WHERE revision < ({oldest})", (end_bytes - LIMIT_BYTES,))
+
+
+def forget(database: Connection, position: int) -> None:
+    """All replicas have applied the records up to `position`."""
+    database.execute("DELETE FROM tail WHERE revision <= ?", (position,))
 
 
 def read(database: Connection, cluster: bytes, position: int) -> Records:

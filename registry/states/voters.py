@@ -60,6 +60,7 @@ log = logging.getLogger("quorate.registry")
 
 ROUND_S = 0.2
 ASK_S = 2.0  # for the reply of a replica
+TAIL_S = 1.0  # between two looks at what all replicas have applied
 SILENT_S = 30.0  # for which a replica that has sent no page is asked last
 FIRST_PAGES = 50  # that a node checks before it is ready. It checks the others one in a round, because a large file takes minutes
 # Services of a node.
@@ -166,6 +167,7 @@ class VoterStates:
             self._node.kernel.services[_KEYS] = partial(self._serve, database, replica.read_keys)
             self._node.kernel.services[_TAIL] = partial(self._serve, database, tail.read)
             self._tasks.start(self._keep_up(database))
+            self._tasks.start(self._keep_tail_short(database))
             self._tasks.start(self._keep_trimming())
 
     # The port
@@ -354,6 +356,19 @@ class VoterStates:
             reachable("states: a replica catches up with the tail of another")
             await database.run(lambda rows: replica.apply(rows, mark.cluster, mark.position, records))
         return bool(records)
+
+    async def _keep_tail_short(self, database: Database) -> None:
+        """The tail also has the values of deleted states, so it keeps only what some replica may lack."""
+        forgotten = 0
+        while True:
+            await sleep(self._clock, TAIL_S)
+            if self._progress.position > forgotten:
+                found = await self._replicas.progress(self._replicas.keepers())
+                position = min((one.position if one else 0 for one in found.values()), default=0)
+                if position > forgotten:
+                    with suppress(OSError):  # `_keep_up` reports a file that has failed
+                        await database.run(partial(tail.forget, position=position))
+                        forgotten = position
 
     async def _check_page(self, database: Database, cluster: bytes) -> bool:
         """Check the next unchecked rows. Returns whether more should follow immediately."""

@@ -209,6 +209,28 @@ def test_a_replica_below_the_floor_copies_only_if_no_other_has_what_it_missed(tr
     simulate(main)
 
 
+def test_a_tail_keeps_only_what_a_replica_lacks():
+    async def main():
+        async with cluster() as sim:
+
+            def kept():
+                return sim.disk("n1").database().execute("SELECT count(*) FROM tail").fetchone()[0]
+
+            writer = Writer(sim, "m")
+            await writer.write(5)
+            await sim.run_for(2 * voters.TAIL_S)
+            assert kept() == 0
+            sim.crash("n3")
+            await writer.write(5)
+            await sim.run_for(2 * voters.TAIL_S)
+            assert kept() == 5
+            await until_ready(sim, "n3")
+            await sim.run_for(2 * voters.TAIL_S)
+            assert kept() == 0
+
+    simulate(main)
+
+
 def test_a_tail_is_bounded_and_is_not_read_across_a_gap_or_for_another_cluster():
     records = [
         KeyValue(b"", journal.encode_record(b"\1", {b"%d" % part: b"x"}), revision, revision, 1)
