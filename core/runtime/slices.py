@@ -112,19 +112,21 @@ class Backlog:
         before = self._left
         if not self._waiting:  # the first run in this turn
             self._ends_at = self._clock.monotonic() + self._slice_s * share
-        while self._runs and self._left:
-            act, items = self._runs[0]
-            while items and self._left:
-                self._left -= 1
-                self.size -= 1
-                act(items.popleft())
-                if self._clock.monotonic() > self._ends_at:
-                    self._left = 0
-            if not items:
-                self._runs.popleft()
-        self._running = False
-        if self._left < before:
-            self._await_turn()
+        try:
+            while self._runs and self._left:
+                act, items = self._runs[0]
+                while items and self._left:
+                    self._left -= 1
+                    self.size -= 1
+                    act(items.popleft())
+                    if self._clock.monotonic() > self._ends_at:
+                        self._left = 0
+                if not items:
+                    self._runs.popleft()
+        finally:  # a bug in one action must not stop the others
+            self._running = False
+            if self._left < before:
+                self._await_turn()
 
     def _await_turn(self) -> None:
         if not self._waiting:

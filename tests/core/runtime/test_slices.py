@@ -6,7 +6,7 @@ import pytest
 
 from quorate.core import SLICE_S
 from quorate.core.runtime.slices import AT_ONCE, Backlog, slices
-from tests.support import ManualClock, run
+from tests.support import ManualClock, run, turns
 
 
 def test_acts_are_done_in_order_with_some_in_each_turn_of_the_loop() -> None:
@@ -112,5 +112,17 @@ def test_each_slice_has_its_own_turn_of_the_loop(count, sizes) -> None:
         assert [len(some) for some in seen] == sizes
         assert [item for some in seen for item in some] == list(range(count))
         assert len(turns) == count // 3
+
+    run(main())
+
+
+def test_an_action_that_raises_does_not_stop_the_backlog():
+    async def main():
+        backlog, done = Backlog(ManualClock()), []
+        with pytest.raises(ZeroDivisionError):
+            backlog.add(lambda number: done.append(1 // number), [0, 1])
+        backlog.add(done.append, [2])
+        await turns()
+        assert done == [1, 2] and backlog.empty
 
     run(main())
