@@ -113,6 +113,21 @@ async def member_bytes_per_s(host: Host, members: int) -> float:
     return await asyncio.to_thread(per_member)  # the simulation has a loop of its own
 
 
+async def database_rows_per_s(host: Host, members: int) -> float:
+    async def rows() -> float:
+        async with Simulation(nodes=members, store="sql", start=False) as sim:
+            for name in sim.names:
+                sim.restart(name)
+                await sim.up(name)
+            await sim.run_for(3.0)
+            before = sim.database.statements + sim.database.beats_read
+            await sim.run_for(2.0)
+            assert all(map(sim.ready, sim.names))
+            return (sim.database.statements + sim.database.beats_read - before) / 2.0 / members
+
+    return await asyncio.to_thread(simulate, rows)
+
+
 def _with_memory(nodes: Sequence[Worker], speed: Round) -> Round:
     """The memory is read before the first round, because rounds may add to it."""
     megabytes: list[float] = []
@@ -155,6 +170,10 @@ async def _scrapes(site: Site, count: int) -> Round:
 
 async def _members(site: Site, count: int) -> Round:
     return (await site.worker()).bind(member_bytes_per_s, count)
+
+
+async def _database_members(site: Site, count: int) -> Round:
+    return (await site.worker()).bind(database_rows_per_s, count)
 
 
 async def _entity_starts(site: Site) -> Round:
@@ -201,6 +220,13 @@ def rows() -> list[Row]:
             [Figure(f"Traffic for each of {10 * MEMBERS:,} idle members", "bytes/s")],
             "Simulated. The traffic of the cluster, less that of its three voters alone, divided by the members.",
             *_tenfold(_members, MEMBERS),
+            rounds=1,
+        ),
+        Row(
+            "many-members-sql",
+            [Figure("The database's work for each of 300 idle members", "/s", Target(most=1.5))],
+            "Simulated. Each statement counts as one, and so does each beat that it reads.",
+            *_tenfold(_database_members, 30),
             rounds=1,
         ),
         Row(

@@ -99,6 +99,7 @@ class DatabaseServer:
         self.notifies = notifies
         self.tables = Tables(clock)
         self.statements = 0
+        self.beats_read = 0  # by those statements
         self.losses: list[Loss] = []
         self._troubles: list[Trouble] = []
         self._listeners: dict[SimLog, None] = {}
@@ -276,6 +277,7 @@ class SimLog:
 
     async def read(self, after: int, sessions: Sequence[SessionInfo]) -> View:
         ids = [session.id for session in sessions]
+        self._server.beats_read += len(ids)
         return await self._ask("read", lambda tables: tables.read(after, ids))
 
     async def append(self, era: int, mark: int, batch: bytes) -> int | None:

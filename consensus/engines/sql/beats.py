@@ -4,12 +4,17 @@ A holder numbers its keepalives, and counts one once the database has that beat.
 shown a session's beat, and one that *began* a lifetime after `t` shows the same. Then each keepalive that was confirmed before
 the second read was sent before `t`. So the holder has given the session up, and no late confirmation brings it back (points 1
 and 6 of `sessions.py`). No lock and no clock of the database is needed.
+
+Only the holders of the oldest sessions, the *watchers*, read all beats. The others read those of the watchers, and all only while
+none of these is renewed. So the work of the database grows with the number of nodes, and not with its square.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from math import inf
 
 from quorate.consensus.store import SessionInfo
+
+WATCHERS = 5
 
 
 class Beats:
@@ -20,9 +25,24 @@ class Beats:
 
     def __init__(self) -> None:
         self._seen: dict[int, tuple[int, float]] = {}  # by session: its beat, and since when
+        self._renewed: set[int] = set()  # those whose beat has changed while they were read
         self._is_new = True
         self.due = inf
         self.silent: set[int] = set()
+
+    def to_read(self, sessions: Sequence[SessionInfo], own: int, now: float) -> Sequence[SessionInfo]:
+        """Which of all `sessions`, oldest first, the holder of the session `own` has to read."""
+        watchers = sessions[:WATCHERS]
+        if any(one.id == own for one in watchers) or not any(self._is_awake(one, now) for one in watchers):
+            return sessions
+        return (
+            [*watchers, *(one for one in sessions[WATCHERS:] if one.id in self.silent)]
+            if self.silent
+            else watchers
+        )
+
+    def _is_awake(self, session: SessionInfo, now: float) -> bool:
+        return session.id in self._renewed and now < self._seen[session.id][1] + session.ttl_s / 2
 
     def expired(
         self, sessions: Iterable[SessionInfo], beats: Mapping[int, int], began_at: float, ended_at: float
@@ -38,6 +58,9 @@ class Beats:
                 late.append(session.id)
             else:
                 self.due = min(self.due, since + session.ttl_s)
+        self._renewed = {
+            one for one, seen in self._seen.items() if one in self._renewed or before.get(one, seen) != seen
+        }
         if self._is_new:
             self._is_new, self.silent = False, set(self._seen)
         elif self.silent:

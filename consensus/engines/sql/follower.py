@@ -66,15 +66,16 @@ class Follower:
         await copy.apply([Row(n, copy.era, mark, batch)])
         return True
 
-    async def read(self, cluster: bytes) -> list[int]:
-        """Apply the log to its end. Returns the sessions that have expired, or whose holders are dead."""
+    async def read(self, cluster: bytes, own: int = 0) -> list[int]:
+        """Apply the log to its end. Returns sessions that have expired, or whose holders are dead. `own` is that of this node."""
         if self._in_doubt:  # reading its row would acknowledge it; a later commit makes it durable
             reachable("sql: a write in doubt is made durable before it is read")
             await self._add(*batch_of(()))
         loaded = None
         while True:
             copy = self._aside or self.copy
-            asked, began_at = copy.machine.sessions(), self._clock.monotonic()
+            began_at = self._clock.monotonic()
+            asked = self.beats.to_read(copy.machine.sessions(), own, began_at)
             view = await self._ask(self._database.read(copy.n, asked))
             ended_at = self._clock.monotonic()
             self._require_cluster(cluster, view)

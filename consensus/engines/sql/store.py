@@ -291,7 +291,7 @@ class SqlStore(StoreClient):
             if not self._cluster:
                 await self._join()
             self._read_due = self._clock.monotonic() + self._idle_s
-            ended = await self._follower.read(self._cluster)
+            ended = await self._follower.read(self._cluster, self.session.id)
         self._read_at = self._clock.monotonic()
         self._read_due = min(self._read_due, self._follower.beats.due)
         if ended:
