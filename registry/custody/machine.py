@@ -9,8 +9,8 @@ So a parked state counts at most once, and is deleted only after it was taken in
 An owner that begins with a state that is too large for the store parks it first, as the *interim* state of its own ownership. If it
 dies, that is what it has left. Its node offers it only if the list shows that no checkpoint of that ownership has followed.
 
-`Custody` is the side of an owner, and `tenure.py` its shell. The functions below it are the side of a node that has such states, and
-`keeper.py` is their shell.
+`Custody` is the side of an owner, and `tenure.py` its shell. It leaves the choice between a restart and a merge to
+`shards/reconciliation.py`. The functions below it are the side of a node that has such states, and `keeper.py` is their shell.
 """
 
 from collections.abc import Callable, Container, Iterable, Sequence
@@ -21,8 +21,8 @@ from quorate.core.goals import reachable
 from quorate.registry.records.parking import ParkedState
 from quorate.registry.records.singleton_records import History, Missing
 from quorate.registry.routing.messages import ParkedStateOffer, StateTransfer
+from quorate.registry.shards.reconciliation import NOT_KNOWN, Common, Leftover, Merge, NoBase, Restart, decide
 
-NOT_KNOWN = b""  # no encoded state is empty
 # How long a state waits for that of a later owner, which may contain it: its node is away, or back.
 AWAY_S, BACK_S = 20.0, 1.0
 OVERLAP = "this state contains an earlier one that the owner may have too, and it is not known what they have in common"
@@ -40,18 +40,6 @@ class Refuse:
     """The state cannot be merged before those of the ownerships `first`, if at all: ask for these."""
 
     first: tuple[int, ...]
-
-
-@dataclass(frozen=True, slots=True)
-class Restart:
-    """Nothing was done here, so begin again with the state."""
-
-
-@dataclass(frozen=True, slots=True)
-class Merge:
-    """Merge what the state has beyond `base`. Then: `merged` or `not_merged`."""
-
-    base: bytes | None
 
 
 @dataclass(slots=True, eq=False)
@@ -105,7 +93,7 @@ class Custody:
     def offered(
         self, offer: ParkedStateOffer, history: History, now: float, members: Container[str], *, used: bool
     ) -> Wait | Refuse | Restart | Merge:
-        """A node offers a state. `members` are the nodes with a session."""
+        """A node offers a state. `members` are the nodes with a session. After a `Merge`: `merged` or `not_merged`."""
         missing = history.find(offer.fence)
         if missing is None or offer.fence in self.expired or offer.fence in self.holds:
             return Wait()  # its node will see in the store what has become of it
@@ -119,21 +107,25 @@ class Custody:
             since = self._postponed.setdefault(offer.fence, now)
             if now - since < (BACK_S if all(node in members for node in later) else AWAY_S):
                 return Wait()
-        base = _last_checkpoint(offer, missing)
+        left, common = _leftover(offer, missing), list[Common]()
         earlier = [fence for fence in offer.holds if fence in missing.before]
         lacking = tuple([fence for fence in earlier if not self._has(fence, history)])
         if len(lacking) < len(earlier):
             reachable("custody: an offered state contains one that the owner has")
             # The owner must have all that `shared` contains. A forgotten state may never have been taken in.
             certain = all(fence in self.holds or history.knows(fence) for fence in earlier)
-            base = offer.shared if certain and not lacking else NOT_KNOWN
+            common.append(
+                Common(left.last_checkpoint, offer.shared if certain and not lacking else NOT_KNOWN)
+            )
         unused = not used and self.began == missing.base
-        if base != offer.state and unused and self.may_begin_with(offer, missing, history):
-            return Restart()
-        if base == NOT_KNOWN and self.alone:
-            return Refuse(lacking)
-        self._merging += (offer,)
-        return Merge(base or None)
+        decision = decide(left, common, may_replace=unused and self.may_begin_with(offer, missing, history))
+        if isinstance(decision, NoBase):
+            if self.alone:
+                return Refuse(lacking)
+            decision = Merge(None)
+        if isinstance(decision, Merge):
+            self._merging += (offer,)
+        return decision
 
     def merging(self, fence: int | None) -> ParkedStateOffer | None:
         """The offer that is being merged, if it has the state of this ownership."""
@@ -151,7 +143,7 @@ class Custody:
             if not any(self._has(fence, history) for fence in offer.holds if fence in missing.before):
                 shared = offer.state
             elif offer.state == offer.shared:  # it has added nothing
-                shared = _last_checkpoint(offer, missing) or self.none
+                shared = _leftover(offer, missing).last_checkpoint or self.none
         self._take(held_by(offer), shared)
 
     def not_merged(self, offer: ParkedStateOffer) -> None:
@@ -191,8 +183,8 @@ class Custody:
         return fence in self.holds or not (history.lacks(fence) or fence in self.expired)
 
 
-def _last_checkpoint(offer: ParkedStateOffer, missing: Missing) -> bytes | None:
-    return offer.checkpoint if missing.base <= offer.revision else offer.in_doubt
+def _leftover(offer: ParkedStateOffer, missing: Missing) -> Leftover:
+    return Leftover(offer.state, offer.checkpoint, offer.in_doubt, landed=missing.base > offer.revision)
 
 
 def held_by(found: Found) -> tuple[int, ...]:

@@ -29,12 +29,13 @@ from quorate.registry.shards.activation import Handed
 from quorate.registry.shards.by_key import INTERRUPTED
 from quorate.registry.shards.lease import RETRY_S, GuardedRecord, Lease, Write
 from quorate.registry.shards.policy import policy_of
+from quorate.registry.shards.reconciliation import Merge, Restart
 from quorate.registry.shards.shard import Shard
 
 from .histories import EXPIRY_S
 from .inquiry import Inquiry
 from .keeper import WRITE_AGAIN_S, Keeper
-from .machine import OVERLAP, Custody, Found, Merge, Refuse, Restart, newer_states
+from .machine import OVERLAP, Custody, Found, Refuse, newer_states
 
 
 class Tenure:

@@ -32,8 +32,8 @@ from quorate.registry.records.keys import (
 )
 from quorate.registry.records.singleton_records import decode_owner
 from quorate.registry.shards.by_key import state_in
+from quorate.registry.shards.ledger import waits_for
 from quorate.registry.shards.lifecycle import MAY_SAVE, Stage
-from quorate.registry.shards.merges import waits_for
 from quorate.registry.shards.shard import Shard
 from quorate.registry.shards.site import Site
 from quorate.registry.states.owned import LOAD_S, reminders_of

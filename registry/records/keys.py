@@ -19,7 +19,7 @@
     sq/<name>  a command waits to change those records    in the session of the command's node
     sn/<name>  empty; a write gives a partition a new fence  in the session of the owner's node
     se/<name>  the checkpoints of the entities in a partition, each with its own key after a zero byte;
-               also the states that wait for their `reconcile` (see `shards/merges.py`)
+               also the states that wait for their `reconcile` (see `shards/ledger.py`)
     si/<class> the name under which its entities are kept durable; see `placement/identities.py`
     sr/...     renamed classes and types                  durable; see `renames.py`
     su/<name>  fences of the first release's states       durable; see `unlisted.py`

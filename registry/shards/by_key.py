@@ -11,11 +11,12 @@ import asyncio
 import logging
 from collections.abc import Coroutine, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import islice
-from typing import Any, NamedTuple
+from typing import Any
 from weakref import WeakValueDictionary
 
-from quorate.consensus import KeyValue, OutcomeUnknown, StoreError
+from quorate.consensus import KeyValue, OutcomeUnknown, Put, StoreError
 from quorate.core import Caller, NoProcess, TooLarge, sleep, timeout
 from quorate.core.goals import reachable
 from quorate.registry.errors import ClaimLost
@@ -26,7 +27,9 @@ from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
 
 from .activation import Activation, Handed
 from .lease import GuardedRecord, Write
-from .merges import FENCE_BYTES, Held, Merges, fence_bytes, fence_in
+from .ledger import FENCE_BYTES, Left, decide_without_base, fence_bytes, fence_in
+from .merges import Merges
+from .reconciliation import Merge, Restart
 from .shard import SAVED, Holder, Shard
 
 SAVED_AT_ONCE = 50
@@ -35,30 +38,11 @@ SOON_S = 0.02  # how often to look whether something has ended
 INTERRUPTED = (
     "%s was stopped in the middle of a message, so its changes since its last checkpoint are dropped"
 )
+USED_SINCE = "%s was used since, so the state that was left is dropped; define reconcile() to merge it"
 OVERLAP = (
     "the state that %s left on %s cannot be merged, because it contains an earlier one that a later owner merges too. "
     "Its checkpoints are kept, and its other changes are dropped. It was %.10000r"
 )
-
-
-class Left(NamedTuple):
-    """A state that the ownership `fence` could not save, based on the record of `revision`. It travels as a list.
-
-    The fields after `is_saved` are only for classes that define `reconcile`. `run` is the fence of the activation on `node`, and `base`
-    and `doubt` are its last confirmed checkpoint and a later one. An `interrupted` state has its own field, so that no earlier version saves it.
-    It `holds` the merges that the store has not confirmed, each with the fields of `Held`.
-    """
-
-    state: bytes | None
-    revision: int
-    fence: int
-    is_saved: bool = False  # the store has an equal one
-    run: int = 0
-    node: str = ""
-    base: bytes | None = None
-    doubt: bytes | None = None
-    interrupted: bytes | None = None
-    holds: Sequence[Sequence[Any]] = ()
 
 
 def state_in(item: KeyValue | None) -> bytes | None:
@@ -81,7 +65,7 @@ class StatesByKey:
         self._doubted: dict[bytes, GuardedRecord] = {}  # those of which a write may still be carried out late
         self._adopting: set[bytes] = set()
         self._recovering: set[bytes] = set()  # see `blocks`
-        self._merges = Merges(shard, holder) if shard.kind._quorate_reconciles else None
+        self._merges = Merges(shard) if shard.kind._quorate_reconciles else None
 
     # Records
 
@@ -137,9 +121,9 @@ class StatesByKey:
     def first(self, activation: Activation) -> tuple[object, bool]:
         left = self._left.get(key := activation.key)
         if self._merges is not None:
-            self._merges.held.pop(key, None)
+            self._merges.ledger.held.pop(key, None)
             for run, *_ in left.holds if left is not None else ():
-                self._merges.hold(key, run)
+                self._merges.ledger.hold(key, run)
         data = state_in(activation.record.last) if left is None else left.state
         return None if data is None else self._shard.site.decode_state(data), left is not None
 
@@ -152,12 +136,12 @@ class StatesByKey:
     async def save(self, activation: Activation, state: object, merged: int | None) -> None:
         data = None if state is None else self._shard.site.encode_state(state, "checkpoint")
         if merged and self._merges is not None:
-            self._merges.hold(activation.key, merged)
+            self._merges.ledger.hold(activation.key, merged)
         await self._save(activation.key, data)
 
     async def _save(self, key: bytes, data: bytes | None) -> None:
         """Save the memory of an object. That supersedes what it has handed over before."""
-        await self._write(key, data, runs=() if self._merges is None else self._merges.runs_in(key))
+        await self._write(key, data, runs=() if self._merges is None else self._merges.ledger.runs_in(key))
         self._left.pop(key, None)
 
     async def delete(self, key: bytes, fence: int) -> None:
@@ -187,7 +171,12 @@ class StatesByKey:
         def change() -> Write | None:
             if based_on not in (None, record.revision):
                 return None
-            also = () if merges is None else merges.with_write(key, record.last, runs, retires=retires)
+            also: Sequence[Put] = ()
+            if merges is not None:
+                fence, may_lack = self._lease.fence, self._holder.may_lack()
+                also = merges.ledger.with_write(
+                    key, record.last, runs, fence, retires=retires, may_lack=may_lack
+                )
             paths[1:] = [put.key for put in also]
             if state is None and not (traced or key in self._doubted or self._holder.may_lack()):
                 return Write(None, also)
@@ -252,7 +241,7 @@ class StatesByKey:
         doubt = None if record.doubt is None else (record.doubt.value or b"")[FENCE_BYTES:]
         node, holds = (
             self._lease.site.node.name,
-            [list(one) for one in self._merges.held.get(activation.key, ())],
+            [list(one) for one in self._merges.ledger.held.get(activation.key, ())],
         )
         return left._replace(
             run=activation.fence, node=node, base=state_in(record.last), doubt=doubt, holds=holds
@@ -364,45 +353,37 @@ class StatesByKey:
         shard, record, merges = self._shard, self._for_writing(key), self._merges if left.run else None
         if left.state is None and not shard.kind._quorate_hands_over:
             return  # left by a version that took the lack of `hand_over` for a deletion
-        if merges is not None and merges.is_needless(key, left.run):
+        if merges is not None and merges.ledger.is_needless(key, left.run):
             return
         if merges is None and record.doubt is None and left.state == state_in(record.last):
             return
-        # By whom the states were taken in that it holds, although its owner has not recorded that. 0: by nobody yet.
-        takers = {} if merges is None else {Held(*one): merges.taken_by(key, one[0]) for one in left.holds}
-        twice = {one: by for one, by in takers.items() if by is not None and not 0 < by <= left.fence}
-        runs = [run for run in (left.run, *[one.run for one in twice]) if run]
-        may_replace = key in self._adopting and left.interrupted is None and not any(twice.values())
+        decide = decide_without_base if merges is None else partial(merges.ledger.decide, key)
         try:
-            if may_replace and await self._write(key, left.state, runs=runs, based_on=left.revision):
-                reachable("partitions: a state that was left is saved by a later owner")
-                return
-            if merges is not None:
-                await self._add_merge(merges, key, record, left, list(twice))
-            elif not left.is_saved:  # otherwise the later owner began with that state
-                reachable("partitions: a state that was left is dropped, because the object was used since")
-                text = (
-                    "%s was used since, so the state that was left is dropped; define reconcile() to merge it"
-                )
-                shard.log(key).log(level, text, shard.describe(key))
+            if (
+                key in self._adopting
+            ):  # a write in doubt may be one of the state's own, and decides about its base
+                async with record.lock():
+                    await record.settle(self._lease)
+            if decide(left, record.last, unused=key in self._adopting) == Restart():
+                runs = () if merges is None else merges.ledger.runs_of(key, left)
+                if await self._write(key, left.state, runs=runs, based_on=left.revision):
+                    reachable("partitions: a state that was left is saved by a later owner")
+                    return
+            state, decision = left.interrupted or left.state, decide(left, record.last, unused=False)
+            if merges is None:
+                if not left.is_saved:  # otherwise the later owner began with that state
+                    reachable(
+                        "partitions: a state that was left is dropped, because the object was used since"
+                    )
+                    shard.log(key).log(level, USED_SINCE, shard.describe(key))
+            elif not isinstance(decision, Merge):
+                shard.log(key).error(OVERLAP, shard.describe(key), left.node, state)
+            elif decision.base != state:
+                reachable("partitions: a state that was left waits for reconcile")
+                await merges.add(key, record, left, decision.base)
         except TooLarge as error:
             text = "%s was left with a state that cannot be saved: %s"
             shard.log(key).error(text, shard.describe(key), error)
-
-    async def _add_merge(
-        self, merges: Merges, key: bytes, record: GuardedRecord, left: Left, twice: list[Held]
-    ) -> None:
-        """Have `reconcile` called with a state. Its base has to contain those that would count `twice`."""
-        landed = left.doubt is not None and merges.last_revision(key, record.last, left.fence) > left.revision
-        state, base = left.interrupted or left.state, (left.doubt or None) if landed else left.base
-        for one in twice:
-            if one.base != base:
-                self._shard.log(key).error(OVERLAP, self._shard.describe(key), left.node, state)
-                return
-            base = one.state
-        if state != base:
-            reachable("partitions: a state that was left waits for reconcile")
-            await merges.add(key, record, Parked(state, left.run, left.node, base, bool(left.interrupted)))
 
 
 def _entries(cargo: Any) -> dict[bytes, Left]:

@@ -411,10 +411,45 @@ MUTANTS = (
     ),
     Mutant(
         "a checkpoint in doubt never taken for the base",
-        "custody/machine.py",
-        "offer.checkpoint if missing.base <= offer.revision else offer.in_doubt",
-        "offer.checkpoint",
+        "shards/reconciliation.py",
+        "self.in_doubt if self.landed else self.checkpoint",
+        "self.checkpoint",
         first="custody/test_machine.py::test_each_change_counts_once[a_checkpoint_in_doubt_has_landed]",
+    ),
+    Mutant(
+        "an overwritten checkpoint whose revision is not noted",
+        "shards/ledger.py",
+        "fence_in(present) < fence and may_lack",
+        "False",
+        first="../explore/test_partition_world.py::test_each_change_counts_once[two owners]",
+    ),
+    Mutant(
+        "an entity's state that replaces a later checkpoint",
+        "shards/ledger.py",
+        " and left.revision == revision_of(present)",
+        "",
+        first="../explore/test_partition_world.py::test_each_change_counts_once[two owners]",
+    ),
+    Mutant(
+        "an entity's state that returns after its retire",
+        "shards/ledger.py",
+        " or (self._number(_RETIRED, 0, key) or 0) >= run",
+        "",
+        first="../explore/test_partition_world.py::test_each_change_counts_once[two owners]",
+    ),
+    Mutant(
+        "a state that two owners have merged left out of the base",
+        "shards/ledger.py",
+        "[Common(one.base, one.state) for one in twice]",
+        "[]",
+        first="../explore/test_partition_world.py::test_each_change_counts_once[three owners]",
+    ),
+    Mutant(
+        "a waiting state not marked by the state that contains it",
+        "shards/ledger.py",
+        "[left.run, *[one.run for one in self._held_twice(key, left)]]",
+        "[left.run]",
+        first="../explore/test_partition_world.py::test_each_change_counts_once[three owners]",
     ),
 )
 

@@ -33,10 +33,10 @@ from quorate.registry.records.parking import ParkedState, Parking
 from quorate.registry.records.singleton_records import History, Missing
 from quorate.registry.routing.messages import ParkedStateOffer
 from quorate.registry.shards.activation import Activation, Handed
-from quorate.registry.shards.by_key import Left, StatesByKey
+from quorate.registry.shards.by_key import StatesByKey
 from quorate.registry.shards.fences import Fences
+from quorate.registry.shards.ledger import Left, fence_in
 from quorate.registry.shards.lifecycle import DELETED
-from quorate.registry.shards.merges import fence_in
 from quorate.registry.shards.policy import ON_DEMAND
 from quorate.registry.shards.shard import Shard
 from quorate.registry.shards.site import Site

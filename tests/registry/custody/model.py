@@ -16,11 +16,12 @@ from quorate.core import Pid
 from quorate.registry.custody import machine
 from quorate.registry.custody.histories import Histories
 from quorate.registry.custody.keeper import REFUSALS_LIMIT, offer_of
-from quorate.registry.custody.machine import Custody, Fate, Found, Merge, Refuse, Restart
+from quorate.registry.custody.machine import Custody, Fate, Found, Refuse
 from quorate.registry.records.members import Member
 from quorate.registry.records.parking import ParkedState
 from quorate.registry.records.singleton_records import History, Missing
 from quorate.registry.routing.messages import ParkedStateOffer, StateTransfer
+from quorate.registry.shards.reconciliation import Merge, Restart
 
 NODES = "abc"
 HOST = Pid("a@h:1", 1, 1)
