@@ -48,6 +48,13 @@ class Members:
         found = [self._read(item) for item in self._store.peek_range(MEMBERS).value]
         return sorted((member for member in found if member is not None), key=lambda member: member.node)
 
+    def names(self) -> list[str]:
+        """The names of `now`, without the time to decode the records."""
+        return [
+            item.key[len(MEMBERS) :].decode(errors="replace")
+            for item in self._store.peek_range(MEMBERS).value
+        ]
+
     def get(self, node: str) -> Member | None:
         """The member with this name, as this node last knew."""
         return self._read(self._store.peek(member_key(node)).value)

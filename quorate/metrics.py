@@ -53,6 +53,8 @@ GAUGES = {
     "mailboxes_over_limit": "The number of processes whose mailbox has reached its limit.",
     "session_left_seconds": "For how long the session is certainly alive without another keepalive.",
     "linked_nodes": "The number of nodes that the node has a link with.",
+    "link_relayed": "1 if the link to the peer goes through another node, because the direct way is cut.",
+    "link_cut": "1 for each member that the node cannot link with, not even through another node.",
     "singletons": "The number of singletons in the cluster.",
     "singletons_owned": "The number of singletons and partitions that the node owns.",
     "singletons_unowned": "The number of singletons and partitions without an owner that are neither paused nor failing.",
@@ -302,10 +304,14 @@ def _pool_samples(pool: PoolStatus) -> Iterator[_Sample]:
 
 def _link_samples(node: Node) -> Iterator[_Sample]:
     members = node.singletons.survey.directory.members
+    for peer in node.cut_links():
+        if not is_runner(members.get(peer)):
+            yield _Sample("link_cut", 1, {"peer": peer})
     for peer, link in node.link_stats().items():
         if is_runner(members.get(peer)):  # each has a new name, so their series would pile up
             continue
         yield _Sample("clock_skew_seconds", link.skew_s, {"peer": peer})
+        yield _Sample("link_relayed", bool(link.via), {"peer": peer})
         for lane, stats in (("control", link.control), ("signals", link.signals)):
             labels = {"peer": peer, "lane": lane}
             yield _Sample("lane_queued_bytes", stats.queued_bytes, labels)

@@ -336,6 +336,10 @@ class Node(ProcessNode):
         """The traffic on each link, by the name of its peer."""
         return self._part(self._layer).stats()
 
+    def cut_links(self) -> list[str]:
+        """The members that this node has failed to link with, directly and through others."""
+        return self._part(self._layer).cut()
+
     def admin_client(self, address: str) -> AdminClient:
         """A client with this node's credentials, which asks the node at `address` as the command line does.
 

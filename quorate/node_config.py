@@ -23,7 +23,7 @@ from quorate.registry.states.layout import TABLES
 from quorate.registry.states.tables import tables_of
 
 from .cluster_store import REPLICATED, Role, StoreSetup, features_of, listed_nodes, store_setup
-from .presets import Preset, times_of
+from .presets import Preset, preset_named, times_of
 from .topology.policy import Rule, Topology
 from .watchdog.keeper import require_watchable
 
@@ -151,7 +151,7 @@ class NodeConfig:
             _require_no_name_needed(setup, listens=policy.listens)
         elif store is None:
             _warn_if_store_ignored(name, setup)
-        times = times_of(_preset(preset))
+        times = times_of(preset_named(preset))
         if watchdog:
             require_watchable(setup, runtime, secured)
         timing = timing or times.timing
@@ -245,13 +245,6 @@ def _warn_if_store_ignored(name: str, setup: StoreSetup) -> None:
             "%s is a cluster of its own: a node with a name ignores %s. To use that store, pass it as store="
         )
         log.warning(text, name, STORE_VARIABLE)
-
-
-def _preset(preset: Preset | str) -> Preset:
-    try:
-        return Preset(preset)
-    except ValueError:
-        raise ConfigError(f"unknown preset {preset!r}: use local, lan or wan") from None
 
 
 def _keys(cookie: Cookie | None, file: str | Path | None, *, needed: bool) -> Keys | None:

@@ -4,7 +4,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from quorate.consensus import Timing
-from quorate.core import LinkConfig
+from quorate.core import ConfigError, LinkConfig
 
 
 class Preset(StrEnum):
@@ -21,6 +21,14 @@ class Times:
 
     timing: Timing
     links: LinkConfig
+
+
+def preset_named(preset: Preset | str) -> Preset:
+    """Raises `ConfigError`."""
+    try:
+        return Preset(preset)
+    except ValueError:
+        raise ConfigError(f"unknown preset {preset!r}: use local, lan or wan") from None
 
 
 def times_of(preset: Preset) -> Times:

@@ -109,3 +109,9 @@ def children_take_sigint() -> Iterator[None]:
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     yield
     signal.signal(signal.SIGINT, before)
+
+
+@pytest.fixture
+def no_relays(monkeypatch):
+    """One cut link separates its two nodes, as with `LinkConfig(relay=False)`."""
+    monkeypatch.setattr("quorate.core.links.endpoint.Endpoint.may_relay_to", lambda self, name: False)

@@ -19,8 +19,8 @@ from quorate.core.authentication.tls import TLSArgument, checked_tls
 from quorate.core.errors import CallTimeout, DecodeError, HandshakeFailed, LinkError, RemoteError, TooLarge
 from quorate.core.links.config import LinkConfig
 from quorate.core.links.connection import Connection
-from quorate.core.links.dialer import Abandoned, LaneDial
 from quorate.core.links.endpoint import Endpoint
+from quorate.core.links.lane_dial import Abandoned, LaneDial
 from quorate.core.runtime.ports import Runtime
 from quorate.core.runtime.timers import timeout
 from quorate.core.values.address import parse_seed

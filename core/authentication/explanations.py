@@ -24,6 +24,13 @@ _UNKNOWN_CA = (18, 19, 20, 21)  # OpenSSL's X509_V_ERR codes for a chain that en
 _BOTH = "use TLS on both sides (tls=, or --tls-cert, --tls-key and --tls-ca), or on neither"
 
 
+def dial_error(address: Address, error: Exception, limit_s: float) -> LinkError:
+    """Explain why a dial has failed that had `limit_s` seconds."""
+    if isinstance(error, TimeoutError):
+        return HandshakeFailed(f"{address} did not answer within {limit_s:g} s")
+    return error if isinstance(error, LinkError) else connect_error(address, error)
+
+
 def connect_error(address: Address, error: Exception) -> LinkError:
     """Explain why no connection to `address` could be made."""
     if isinstance(error, ConnectionRefusedError):
@@ -91,6 +98,10 @@ def handshake_error(address: Address, failed: Failed, *, after_tls: bool = False
             )
         case Refusal.OTHER_CLUSTER:
             return other_cluster(address)
+        case Refusal.NOTHING_LISTENS:
+            problem = LinkError(f"{address} cannot relay to a node that does not listen")
+            problem.refused = True
+            return problem
     return HandshakeFailed(f"the handshake with {address} failed: {failed.detail}")
 
 

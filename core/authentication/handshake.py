@@ -68,6 +68,8 @@ class Refusal(IntEnum):
     OTHER_CLUSTER = 6
     TOPOLOGY = 7
     MISNAMED = 8  # the dialer's certificate does not name the node that it claims to be
+    NOT_RELAYED = 9  # the acceptor may not, or cannot, reach the node that the dialer has asked for
+    NOTHING_LISTENS = 10  # at the address of that node
 
 
 class Failure(Enum):

@@ -32,6 +32,10 @@ class Ident:
     A dialer `claims` a peer of another cluster if its own cluster has a replica of the store under that peer's name.
     `left` is the id of a cluster that the sender has given up for its present one.
     With the store in a database, `eras` are those in which the sender has run. A node on a copy of it has none of them.
+
+    A node that `relays` carries connections of others, and accepts relayed links. A dialer asks it for that with `onward`, the name
+    of the node that it wants. To that node, it names the relay in `via`. A connection that `moves` replaces a relayed lane of the link
+    with the `token`.
     """
 
     name: str
@@ -51,6 +55,10 @@ class Ident:
     claims: bool = False
     left: bytes = b""
     eras: tuple[int, ...] = ()
+    relays: bool = False
+    onward: str = ""
+    via: str = ""
+    moves: bool = False
 
     def encode(self) -> bytes:
         """Return the message as bytes."""
@@ -73,6 +81,10 @@ class Ident:
                 **({"claims": True} if self.claims else {}),
                 **({"left": self.left} if self.left else {}),
                 **({"eras": list(self.eras)} if self.eras else {}),
+                **({"relays": True} if self.relays else {}),
+                **({"onward": self.onward} if self.onward else {}),
+                **({"via": self.via} if self.via else {}),
+                **({"moves": True} if self.moves else {}),
             }
         )
 
@@ -100,6 +112,10 @@ class Ident:
             claims=value.get("claims") is True,
             left=found if isinstance(found := value.get("left"), bytes) else b"",
             eras=_eras(value),
+            relays=value.get("relays") is True,
+            onward=_other_node(value, "onward"),
+            via=_other_node(value, "via"),
+            moves=value.get("moves") is True,
         )
 
 
@@ -108,6 +124,13 @@ def _text(value: dict[Any, Any], key: str) -> str:
     if not isinstance(text, str) or len(text) > _TEXT_LIMIT:
         raise DecodeError(f"{key!r} must be a text of at most {_TEXT_LIMIT} characters")
     return text
+
+
+def _other_node(value: dict[Any, Any], key: str) -> str:
+    name = _text(value, key) if key in value else ""
+    if not name.isprintable():
+        raise DecodeError(f"{key!r} must be the name of a node")
+    return name
 
 
 def _number(value: dict[Any, Any], key: str) -> int:

@@ -24,3 +24,4 @@ class LinkStats:
     signals: LaneStats
     skew_s: float | None  # by which the wall clock of the peer is ahead; None until that is measured
     missed_heartbeats: int  # in a row, from the peer
+    via: str = ""  # the node that relays the link

@@ -29,6 +29,7 @@ from .connection import Connection
 from .endpoint import Endpoint
 from .link import PROBE_BYTES, Link
 from .peer_table import PeerEntry, PeerPolicy, PeerTable
+from .relay import Relay
 
 log = logging.getLogger("quorate.links")
 
@@ -43,6 +44,7 @@ class Acceptor:
         self._peers = peers
         self._policy = policy
         self._clock = endpoint.runtime.clock
+        self.relay = Relay(endpoint)
         self._closed = False
         self._unfinished: dict[Connection, None] = {}  # in order of arrival
         self._waiting: dict[Connection, tuple[PeerEntry, Timer]] = {}  # first lanes that wait for the second
@@ -118,6 +120,7 @@ class Acceptor:
 
     def connection_closed(self, connection: Connection, reason: str) -> None:
         self._unfinished.pop(connection, None)
+        self.relay.closed(connection)
         waiting = self._waiting.pop(connection, None)
         if waiting is not None:
             entry, timer = waiting
@@ -160,10 +163,36 @@ class Acceptor:
         if why := self._endpoint.misnamed(connection, ident):
             self._warn_once(f"its certificate {why}")
             self._refuse(connection, Refusal.MISNAMED)
+        elif ident.onward:
+            self._relay(connection, ident)
+        elif ident.moves:
+            self._move(connection, ident, hello.lane)
         elif hello.lane is Lane.CONTROL:
             self._judge(connection, ident)
         else:
             self._join(connection, ident)
+
+    def _relay(self, connection: Connection, ident: Ident) -> None:
+        """Carry a connection from a node of this cluster to a member, if this node may link with both."""
+        endpoint, refusal = self._endpoint, self._policy.refusal(ident)
+        allowed = (
+            refusal is None and ident.cluster == endpoint.cluster and endpoint.may_relay_to(ident.onward)
+        )
+        if allowed and self.relay.carry(connection, ident.onward):
+            self._unfinished.pop(connection, None)  # the relay has its own limit
+        else:
+            self._refuse(connection, refusal or Refusal.NOT_RELAYED)
+
+    def _move(self, connection: Connection, ident: Ident, lane: Lane) -> None:
+        entry = self._peers.get(ident.name)
+        same = entry is not None and (entry.attempt.run, entry.attempt.token) == (ident.run, ident.token)
+        link = entry.link if entry is not None and same else None
+        if link is None or not link.may_move(lane):
+            self._refuse(connection, Refusal.DUPLICATE)
+            return
+        self._accept(connection)
+        if connection.is_open:
+            link.move(lane, connection)
 
     def _judge(self, connection: Connection, ident: Ident) -> None:
         """Accept or refuse a first lane. Called again after a probe."""

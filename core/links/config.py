@@ -47,6 +47,7 @@ class LinkConfig:
     handshakes_limit: int = 128  # accepted connections in their handshake; one more replaces the oldest
     clients_limit: int = 64  # command-line clients connected at the same time
     listen_host: str | None = None  # address to listen on, if not the host of the node's name: "0.0.0.0"
+    relay: bool = True  # False: this node neither relays links of others, nor has relayed links
 
     def __post_init__(self) -> None:
         if not 0 < self.heartbeat_s < self.heartbeat_timeout_s:

@@ -111,6 +111,7 @@ class Connection(asyncio.Protocol):
         )
         self.hybrid: HybridClock | None = None  # whose new values are sent before other frames
         self._stamped = 0
+        self._handshake_bytes = 0  # that were received
         self._next_turn = partial(asyncio.get_running_loop().call_soon, context=Context())
         self._after_read: list[Callable[[], object]] = []
         self.soon: Callable[[Callable[[], object]], object] = self._next_turn
@@ -141,13 +142,10 @@ class Connection(asyncio.Protocol):
     # -- asyncio.Protocol ----------------------------------------------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)
-        # Only uvloop's does. That of asyncio joins the pieces, or, in early releases of 3.12, never pauses the writer.
-        # A user's wrapper or subclass may depend on seeing each `write`.
-        self._gathers = type(transport).__module__ == "uvloop.loop"
+        self.use(cast(asyncio.Transport, transport))
         self._owner.connection_opened(self)
         if self._closing:  # closed before the transport was connected, or by the owner just now
-            self._transport.abort()
+            self.transport.abort()
             return
         remaining_s = self.handshake.deadline - self._clock.monotonic()
         self._timer = self._clock.call_later(max(0.0, remaining_s), self._expire)
@@ -202,6 +200,37 @@ class Connection(asyncio.Protocol):
         self.flush()
         self.on_writable()
 
+    # -- the transport -------------------------------------------------------------------------------------
+
+    @property
+    def transport(self) -> asyncio.Transport:
+        assert self._transport is not None
+        return self._transport
+
+    @property
+    def is_open(self) -> bool:
+        return not (self._closing or self._transport is None or self._transport.is_closing())
+
+    @property
+    def frame_bytes_received(self) -> int:
+        """What has arrived of the peer's `bytes_sent`."""
+        return self.bytes_received - self._handshake_bytes
+
+    def use(self, transport: asyncio.Transport) -> None:
+        """Write to this transport from now on."""
+        self._transport = transport
+        # Only uvloop's does. That of asyncio joins the pieces, or, in early releases of 3.12, never pauses the writer.
+        # A user's wrapper or subclass may depend on seeing each `write`.
+        self._gathers = type(transport).__module__ == "uvloop.loop"
+
+    def release(self) -> tuple[asyncio.Transport, bytes]:
+        """End after the handshake, but leave the transport open. Returns it, and what has arrived since the handshake."""
+        transport, held, reason = self.transport, b"".join(self._held), "its transport has another use"
+        self._begin_closing(reason)
+        self._transport = None
+        self._owner.connection_closed(self, reason)
+        return transport, held
+
     # -- the handshake -------------------------------------------------------------------------------------
 
     def certificate(self) -> dict[str, Any]:
@@ -220,6 +249,7 @@ class Connection(asyncio.Protocol):
             match event:
                 case Opened(rest=rest):
                     self._stop_timer()
+                    self._handshake_bytes = self.bytes_received - len(rest)
                     self._parser = FrameParser(1)  # a placeholder until `attach`; bytes are held meanwhile
                     if rest:
                         self._hold(rest)

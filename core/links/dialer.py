@@ -9,26 +9,17 @@ are dialled only because there is something to send are forgotten as soon as the
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Container, Iterable
+from collections.abc import AsyncIterator, Container, Coroutine, Iterable
 from contextlib import asynccontextmanager, suppress
 from contextvars import Context
 from dataclasses import replace
 from itertools import islice
+from typing import Any
 
-from quorate.core.authentication.explanations import connect_error, handshake_error, other_cluster
-from quorate.core.authentication.handshake import (
-    DialerHandshake,
-    Event,
-    Failed,
-    Identified,
-    Opened,
-    Refusal,
-    Role,
-    State,
-)
+from quorate.core.authentication.explanations import dial_error, other_cluster
+from quorate.core.authentication.handshake import Refusal
 from quorate.core.authentication.ident import Ident
 from quorate.core.errors import (
-    ConfigError,
     CookieMismatch,
     HandshakeFailed,
     LinkError,
@@ -42,11 +33,12 @@ from quorate.core.values.address import Address, NodeName
 from quorate.core.values.frames import Lane
 
 from .arbitration import Attempt, Outbound, judge_outbound
-from .connection import Connection
 from .endpoint import Endpoint
+from .lane_dial import Abandoned, LaneDial, RelayedDial
 from .link import Peer
 from .peer_table import PeerEntry, PeerPolicy, PeerTable
 from .target import Target
+from .ways import Ways
 
 log = logging.getLogger("quorate.links")
 
@@ -54,105 +46,12 @@ ABSENT_S = 5.0  # an unreachable peer may still be starting, so warnings wait fo
 NAMES_LIMIT = 4096  # of targets, beyond which none are learned from peers
 MENTIONED_LIMIT = 32  # concurrent dials of nodes that only other nodes have named
 _MENTIONED_REST_S = 30.0  # between dials of such a node, once it has been absent for long
+_FAILING_S = 30.0  # for which a peer counts as failing, although it is not dialled any more
 _DROPPED_LIMIT = 1000  # of dropped targets whose problems are remembered
-
-
-class Abandoned(Exception):
-    """The dial is not needed, because another attempt with the same peer takes precedence."""
 
 
 def forbidden_here(name: str) -> LinkForbidden:
     return LinkForbidden(f"the topology of this node does not allow a link with {name}")
-
-
-class LaneDial:
-    """One outgoing connection during its handshake, with a coroutine for each step."""
-
-    def __init__(self, endpoint: Endpoint, address: Address, lane: Lane, role: Role = Role.NODE) -> None:
-        loop = asyncio.get_running_loop()
-        self._endpoint = endpoint
-        self._address = address
-        self._identified: asyncio.Future[Ident] = loop.create_future()
-        self._opened: asyncio.Future[None] = loop.create_future()
-        self.connection = endpoint.dialled(self, lane, role)
-
-    async def identified(self) -> Ident:
-        """Connect, and return the identity of the peer. Raises `LinkError`, `OSError`."""
-        try:
-            await self._endpoint.runtime.network.create_connection(
-                lambda: self.connection,
-                self._address.host,
-                self._address.port,
-                ssl_context=self._endpoint.dial_context(),
-            )
-        except BaseException:
-            self.connection.not_made("the dial failed or was cancelled")
-            raise
-        return await self._identified
-
-    async def opened(self, ident: Ident) -> None:
-        """Send this node's identity, and return when the peer has accepted. Raises `LinkError`."""
-        handshake = self.connection.handshake
-        assert isinstance(handshake, DialerHandshake)
-        if handshake.state is State.DECIDING:  # otherwise it has failed since the peer identified itself
-            handshake.identify(ident)
-            self.connection.advance()
-        await self._opened
-
-    def abandon(self, reason: str) -> None:
-        """Close the connection, because another attempt with this peer takes precedence."""
-        self._fail(Abandoned(reason))
-        self.connection.abort(reason)
-
-    def forget(self) -> None:
-        """Clean up after the handshake, whether it succeeded or failed."""
-        self._endpoint.forget_dial(self.connection)
-        for future in (self._identified, self._opened):
-            if future.done() and not future.cancelled():
-                future.exception()
-            future.cancel()
-
-    def connection_opened(self, connection: Connection) -> None:
-        self._endpoint.opened(connection)
-
-    def connection_closed(self, connection: Connection, reason: str) -> None:
-        self._fail(HandshakeFailed(f"the handshake with {self._address} failed: {reason}"))
-        self._endpoint.closed(connection)
-
-    def handshake_event(self, connection: Connection, event: Event) -> None:
-        match event:
-            case Identified(ident=ident):
-                if error := self._name_error(connection, ident):
-                    self._fail(error)
-                    connection.abort("the peer may not have the name that it claims")
-                elif not self._identified.done():
-                    self._identified.set_result(ident)
-            case Opened():
-                if not self._opened.done():
-                    self._opened.set_result(None)
-            case Failed():
-                if event.refusal is Refusal.DUPLICATE:
-                    self._fail(Abandoned(event.detail))
-                elif self._endpoint.came_back(connection):
-                    self._fail(Abandoned(f"{self._address} leads back to this node"))
-                else:
-                    after_tls = self._endpoint.tls is not None and connection.handshake.peer_hello is None
-                    self._fail(handshake_error(self._address, event, after_tls=after_tls))
-                connection.close(event.detail)
-
-    def _name_error(self, connection: Connection, ident: Ident) -> LinkError | None:
-        try:
-            NodeName.parse(ident.name)  # first, because only a valid name is safe to log
-        except ConfigError as error:
-            return HandshakeFailed(f"{self._address} sent an invalid node name: {error}")
-        if why := self._endpoint.misnamed(connection, ident):
-            return TLSMismatch(f"the certificate of {self._address} {why}: that node needs one with its name")
-        return None
-
-    def _fail(self, error: Exception) -> None:
-        for future in (self._identified, self._opened):
-            if not future.done():
-                future.set_exception(error)
 
 
 class Dialer:
@@ -163,6 +62,7 @@ class Dialer:
         self._peers = peers
         self._policy = policy
         self._clock = endpoint.runtime.clock
+        self._ways = Ways(endpoint, peers)
         self._targets: dict[Address, Target] = {}
         self._tasks: dict[
             asyncio.Task[None], None
@@ -317,12 +217,27 @@ class Dialer:
         targets = (*(t for t in self._dropped.values() if t.last_logged), *self._targets.values())
         return [(t.address, t.problem) for t in targets if t.problem is not None]
 
+    def failing(self) -> Iterable[str]:
+        """Return the members whose last dial has failed, unless that was forbidden, is long ago, or was before their restart."""
+        since = self._clock.monotonic() - _FAILING_S
+        targets = (*(t for t in self._dropped.values() if t.heard_at > since), *self._targets.values())
+        failed = (t for t in targets if t.problem and not isinstance(t.problem, LinkForbidden))
+        creation_of = self._endpoint.creation_of
+        return [
+            t.name
+            for t in failed
+            if t.name and t.failed_creation and t.failed_creation == creation_of(t.name)
+        ]
+
     def _launch(self, target: Target) -> None:
-        target.task = asyncio.get_running_loop().create_task(
-            self._pursue(target), name=f"quorate dial {target.address}", context=Context()
-        )
-        self._tasks[target.task] = None
-        target.task.add_done_callback(self._tasks.pop)
+        target.task = self._start(self._pursue(target), target.address)
+
+    def _start(self, dialling: Coroutine[Any, Any, None], address: Address) -> asyncio.Task[None]:
+        loop = asyncio.get_running_loop()
+        task = loop.create_task(dialling, name=f"quorate dial {address}", context=Context())
+        self._tasks[task] = None
+        task.add_done_callback(self._tasks.pop)
+        return task
 
     # -- one target ----------------------------------------------------------------------------------------
 
@@ -443,6 +358,7 @@ class Dialer:
         if target.problem is None:
             target.failing_since = now
         target.problem, target.fresh = error, False
+        target.failed_creation = self._endpoint.creation_of(target.name)
         self._policy.not_reached(target.expected)
         absent = type(error) is LinkError
         if str(error) != target.last_logged and (not absent or now - target.failing_since >= ABSENT_S):
@@ -458,12 +374,8 @@ class Dialer:
         try:
             async with timeout(self._clock, self._endpoint.config.handshake_s):
                 return await self._dial_lanes(target, lanes)
-        except TimeoutError as error:
-            raise HandshakeFailed(
-                f"{target.address} did not answer within {self._endpoint.config.handshake_s:g} s"
-            ) from error
         except (OSError, UnicodeError) as error:  # UnicodeError: an invalid host name
-            raise connect_error(target.address, error) from error
+            raise dial_error(target.address, error, self._endpoint.config.handshake_s) from error
         finally:
             for lane in lanes:
                 lane.forget()
@@ -472,7 +384,8 @@ class Dialer:
         entry: PeerEntry | None = None
         up = False
         try:
-            control, ident = await self._reach(target, Lane.CONTROL, lanes)
+            control, ident = await self._ways.first_lane(target)
+            lanes.append(control)
             if self._endpoint.led and self._endpoint.belongs_elsewhere(ident.cluster):
                 with suppress(LinkError):  # the peer refuses, but learns that this cluster runs
                     await control.opened(
@@ -484,8 +397,15 @@ class Dialer:
             own = self._endpoint.ident(
                 token=entry.attempt.token, attempt=entry.attempt.number, lost=self._peers.lost(ident.name)
             )
+            own, ident = replace(own, via=control.via), replace(ident, via=control.via)
             await control.opened(own)
-            signals, again = await self._reach(target, Lane.SIGNALS, lanes)
+            signals = (
+                RelayedDial(self._endpoint, ident.name, Lane.SIGNALS, control.via)
+                if control.via
+                else LaneDial(self._endpoint, target.address, Lane.SIGNALS)
+            )
+            lanes.append(signals)
+            again = await signals.identified()
             if (again.name, again.creation, again.run) != (ident.name, ident.creation, ident.run):
                 raise HandshakeFailed(
                     f"the two connections to {target.address} reached different processes: "
@@ -496,6 +416,8 @@ class Dialer:
                 raise Abandoned("the peer closed it, or another attempt takes precedence")
             up = True
             self._policy.establish(entry, ident, control.connection, signals.connection)
+            if control.via and entry.link is not None and self._running:
+                self._start(self._ways.return_to_direct(entry.link, entry.attempt), target.address)
             return True
         finally:
             if not up:
@@ -503,11 +425,6 @@ class Dialer:
                     self._peers.free(entry)
                 for lane in lanes:
                     lane.connection.abort("the dial failed or was cancelled")
-
-    async def _reach(self, target: Target, lane: Lane, lanes: list[LaneDial]) -> tuple[LaneDial, Ident]:
-        dial = LaneDial(self._endpoint, target.address, lane)
-        lanes.append(dial)
-        return dial, await dial.identified()
 
     def _commit(self, target: Target, ident: Ident, lanes: list[LaneDial]) -> PeerEntry | None:
         """Enter this attempt in the peer table, right before this node identifies itself.

@@ -4,6 +4,7 @@ import asyncio
 import ssl
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from typing import Protocol
 
 from quorate.core.authentication.cookie import Keys
 from quorate.core.authentication.handshake import NONCE_BYTES, AcceptorHandshake, DialerHandshake, Hello, Role
@@ -17,6 +18,20 @@ from quorate.core.values.frames import Lane
 
 from .config import LinkConfig
 from .connection import Connection, ConnectionOwner, LinkCounters, Postponed
+
+
+class Membership(Protocol):
+    """The members of a node's cluster, as it last knew them."""
+
+    def names(self) -> list[str]: ...
+
+    def creation(self, name: str) -> int | None:
+        """That of a member. None if this is no member, or the topology does not allow a link with it."""
+        ...
+
+    def may_relay(self, name: str) -> bool:
+        """Whether it has a `creation`, and a version that can relay."""
+        ...
 
 
 @dataclass(slots=True)
@@ -38,6 +53,7 @@ class Endpoint:
     on_demand: bool = False
     description: bytes = b""
     tls: TLS | None = None
+    members: Membership | None = None
     awaits_cookie: bool = False  # meanwhile, `cookie` is one that no other node has
     counters: LinkCounters = field(default_factory=LinkCounters)
     rates: dict[tuple[str, Lane], Rate | None] = field(
@@ -75,7 +91,16 @@ class Endpoint:
             temporary=self.temporary,
             on_demand=self.on_demand,
             description=self.description,
+            relays=self.config.relay,
         )
+
+    def may_relay_to(self, name: str) -> bool:
+        """Whether this node may be the first end, or the relay, of a relayed connection to that one."""
+        return self.config.relay and self.creation_of(name) is not None
+
+    def creation_of(self, name: str | None) -> int | None:
+        """See `Membership.creation`."""
+        return None if self.members is None or name is None else self.members.creation(name)
 
     def belongs_elsewhere(self, cluster: bytes, eras: tuple[int, ...] = ()) -> bool:
         """Whether a peer with this cluster id and these eras, and this node, belong to different clusters."""

@@ -28,6 +28,7 @@ from .config import KIB
 from .connection import Connection
 from .endpoint import Endpoint
 from .heartbeat import SILENCE, Heartbeat, HeartbeatAction
+from .lane_move import LaneMove
 
 log = logging.getLogger("quorate.links")
 
@@ -93,7 +94,9 @@ class Link:
         clock, config = endpoint.runtime.clock, endpoint.config
         self.peer = peer
         self.over = False
+        self.via = ident.via  # the node that relays it
         self._control, self._signals = lanes
+        self._relayed = dict(zip(Lane, lanes, strict=True)) if ident.via else {}
         self._carriers = {
             channel.value: self._signals if channel.lane is Lane.SIGNALS else self._control
             for channel in Channel
@@ -212,8 +215,16 @@ class Link:
             of(self._control, self._control_counters, 0),
             of(self._signals, self.signals.counters, self.signals.queued_bytes),
             self._skew.skew_s,
-            0 if self._control.heard else self._hearts[Lane.CONTROL].missed(),
+            self._missed(),
+            self.via,
         )
+
+    def _missed(self) -> int:
+        return 0 if self._control.heard else self._hearts[Lane.CONTROL].missed()
+
+    def is_heard(self) -> bool:
+        """Whether the peer has missed at most one heartbeat."""
+        return self._missed() <= 1
 
     def send_names(self, payload: bytes) -> None:
         if self._peer_reason is None:
@@ -225,6 +236,20 @@ class Link:
         self._probes[token] = answered
         self._clock.call_later(self._config.probe_s, self._probes.pop, token, None)
         self._control.send(Internal.PROBE, token)
+
+    # -- a relayed link ------------------------------------------------------------------------------------
+
+    def relayed_lanes(self) -> list[Lane]:
+        return list(self._relayed)
+
+    def may_move(self, lane: Lane) -> bool:
+        return lane in self._relayed and self._relayed[lane].is_open and self._peer_reason is None
+
+    def move(self, lane: Lane, direct: Connection) -> None:
+        """Continue a relayed lane on the transport of a connection that has just finished its handshake."""
+        connection = self._relayed.pop(lane)
+        self.via = self.via if self._relayed else ""
+        LaneMove(connection, *direct.release())
 
     # -- a link that nobody needs --------------------------------------------------------------------------
 

@@ -34,7 +34,7 @@ from .acceptor import Acceptor
 from .config import LinkConfig
 from .connection import Connection, LinkCounters
 from .dialer import NAMES_LIMIT, Dialer, forbidden_here
-from .endpoint import Endpoint
+from .endpoint import Endpoint, Membership
 from .link import Handler, Link, Peer
 from .peer_table import PeerEntry, PeerTable
 
@@ -231,6 +231,7 @@ class Links:
         self._accepting.close(reason)
         for connection in list(self._endpoint.connections):
             connection.close(reason)
+        await self._accepting.relay.stop()
         await self._endpoint.all_closed()
 
     async def _listen(self) -> Server:
@@ -281,6 +282,14 @@ class Links:
     def problems(self) -> Mapping[str, LinkError]:
         """Return the last error for each address that this node cannot link to now."""
         return {str(address): problem for address, problem in self._dialing.problems()}
+
+    def cut(self) -> list[str]:
+        """Return the members that this node has failed to link with, directly and through others."""
+        return sorted({name for name in self._dialing.failing() if self.peer(name) is None})
+
+    def relayed_connections(self) -> int:
+        """Return how many connections this node carries for others: two for each link."""
+        return self._accepting.relay.carried
 
     def send(self, peer: str, channel: Channel, payload: bytes) -> bool:
         """Send one message. Returns True if it was queued; it is still lost if the link is.
@@ -393,6 +402,10 @@ class Links:
         """Which nodes keep the store of this node's cluster. One that runs in another cluster is told when it is dialled."""
         self._endpoint.replicas = frozenset(names)
 
+    def set_members(self, members: Membership) -> None:
+        """From now on, links with these nodes may be relayed, and this node relays to them."""
+        self._endpoint.members = members
+
     def set_left(self, cluster: bytes) -> None:
         """The id of a cluster that this node has given up. The nodes that are still in it are told in the handshake."""
         self._endpoint.left = cluster
@@ -444,7 +457,8 @@ class Links:
         self._peers.mark_up(entry, link)
         endpoint.counters.links_made += 1
         self._dialing.linked(peer)
-        log.info("%s: link to %s is up (creation %d)", self.name, peer.name, peer.creation)
+        way = f" through {link.via}" if link.via else ""
+        log.info("%s: link to %s is up%s (creation %d)", self.name, peer.name, way, peer.creation)
         awaited = self._awaited.pop(peer.name, None)
         refused = None if awaited is None else awaited.linked(link.signals)
         if refused is not None:

@@ -13,6 +13,7 @@ class Target:
         "address",
         "changed",
         "expected",
+        "failed_creation",
         "failing_since",
         "fresh",
         "heard_at",
@@ -39,6 +40,7 @@ class Target:
         self.name = expected
         self.problem: LinkError | None = None
         self.failing_since = 0.0  # while there is a problem
+        self.failed_creation: int | None = None  # of the member, when the last dial failed
         self.last_logged = ""  # the last problem that was logged
         self.settled = False  # the last link was up for long enough to restart the backoff
         self.waited_s = 0.0  # before the last dial
@@ -54,7 +56,7 @@ class Target:
     def resume(self, dropped: "Target") -> None:
         """Take over the problem of an earlier target with this address, so that it is not logged again."""
         self.problem, self.last_logged = dropped.problem, dropped.last_logged
-        self.failing_since = dropped.failing_since
+        self.failing_since, self.failed_creation = dropped.failing_since, dropped.failed_creation
 
     def trust(self) -> None:
         """Dial this target without waiting for others."""

@@ -5,6 +5,7 @@ simulation cannot replay them from a seed, so they contain no decisions of the l
 """
 
 import asyncio
+import inspect
 import math
 import os
 import random
@@ -16,12 +17,13 @@ import ssl
 import sys
 import tempfile
 import time
+from asyncio import sslproto
 from collections.abc import Callable, Generator
 from contextlib import ExitStack, contextmanager, suppress
 from contextvars import Context
 from functools import lru_cache, partial
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, cast
 from uuid import UUID as UUID  # noqa: PLC0414 -- exports the type alone; its module also draws random numbers
 from zoneinfo import ZoneInfo
 
@@ -331,6 +333,28 @@ class RealNetwork:
             _tune(connection)
             FORK_GUARD.add(connection.fileno())
         return transport
+
+
+async def start_tls(
+    transport: asyncio.Transport, protocol: asyncio.Protocol, context: ssl.SSLContext, host: str
+) -> asyncio.Transport:
+    """Begin TLS as a client, also inside other TLS. Raises `OSError`, and then the transport is closed."""
+    outer = getattr(transport, "_ssl_protocol", None)
+    if isinstance(outer, sslproto.SSLProtocol) and not inspect.signature(cast(Any, outer)._abort).parameters:
+        # In early releases of Python 3.11 and 3.12, each error of the inner layer would raise `TypeError` there.
+        cast(Any, transport)._force_close = lambda error: transport.abort()
+    secured = None
+    try:
+        with suppress(TypeError):  # a `Network` with transports of its own
+            secured = await asyncio.get_running_loop().start_tls(
+                transport, protocol, context, server_hostname=host
+            )
+    finally:
+        if secured is None:
+            transport.abort()
+    if secured is None or secured.is_closing():
+        raise ConnectionError("TLS could not be begun")
+    return secured
 
 
 def _tune(connection: Any) -> None:

@@ -336,16 +336,25 @@ class Episodes:
         caller = self._other_than(source, target)
         await self._call(caller, Diary.read)
         self._sim.cut(caller, target)
-        await self._ask_to_move(target)
-        await self._sim.run_for(CUT_S)
+        ends = [self._sim.host(name) for name in (caller, target)]
+        for host in ends:  # so that no third node can relay
+            host.deaf = True
+        try:
+            await self._ask_to_move(target)
+            await self._sim.run_for(CUT_S)
+        finally:
+            for host in ends:
+                host.deaf = False
         self._sim.heal()
         await self._call(caller, Diary.save, SECOND)
         return [FIRST, SECOND]
 
     async def unlinked(self) -> list[str]:
         """The singleton moves between nodes that share only the database."""
-        source, target = await self._begin()
-        self._sim.cut(source, target)
+        _, target = await self._begin()
+        for other in self._sim.names:
+            if other != target:
+                self._sim.cut(other, target)
         await self._move(target)
         return [FIRST]
 

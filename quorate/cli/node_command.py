@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import signal
 from collections.abc import AsyncIterator, Iterator
+from dataclasses import replace
 from typing import Any, cast
 
 from quorate.cluster_store import Role
@@ -23,6 +24,7 @@ from quorate.discovery import parse
 from quorate.loop import loop_factory
 from quorate.monitoring.checks import notify_systemd
 from quorate.node import Node
+from quorate.presets import preset_named, times_of
 from quorate.registry import DrainReport
 from quorate.topology import Topology
 
@@ -134,6 +136,7 @@ def _node(options: NodeOptions) -> Node:
         topology=_topology(options.topology),
         listen_host=options.listen_host,
         preset=options.preset,
+        links=None if options.relay else replace(times_of(preset_named(options.preset)).links, relay=False),
         watchdog=options.watchdog,
         join_only=options.join_only,
         moved=_moved(options.moved),

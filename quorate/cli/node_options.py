@@ -136,6 +136,9 @@ class NodeOptions:
             callback=cleaned,
         ),
     ] = "on-demand"
+    relay: Annotated[
+        bool, typer.Option(help="Let a third node carry a link that is cut, and carry such links for others.")
+    ] = True
     watchdog: Annotated[
         bool,
         typer.Option(

@@ -159,9 +159,9 @@ class Cluster:
         return waited_s if waited_s > STALLED_S else 0.0
 
     def connected(self, node: str, peer: str) -> bool:
-        """Whether neither of two nodes reports trouble with its link to the other."""
+        """Whether two nodes need no relay, and neither reports trouble with its link to the other."""
         pairs = (node, peer), (peer, node)
-        return all(
+        return (min(pairs) not in self._relayed()) and all(
             self.pulses.get(one, {}).get("hears", {}).get(other, "yes") == "yes" for one, other in pairs
         )
 
@@ -306,6 +306,11 @@ class Cluster:
             yield f"{len(lost) - LISTED} more lost", CRITICAL not in map(self.level, lost)
         for node, peers in self._unheard().items():
             yield f"{self.short(node)} does not hear {self.listed(peers)}", False
+        for (node, peer), via in list(self._relayed().items())[:LISTED]:
+            yield (
+                f"{self.short(node)} and {self.short(peer)} are linked only through {self.short(via)}",
+                False,
+            )
         for state in ("draining", "cordoned"):
             if state in by_state:
                 yield f"{self.listed(by_state[state])} {state}", True
@@ -320,6 +325,14 @@ class Cluster:
             if self.works(node)
         }
         return dict([(node, peers) for node, peers in found.items() if peers][:LISTED])
+
+    def _relayed(self) -> dict[tuple[str, str], str]:
+        """The relay of each pair of nodes that has one."""
+        return {
+            (min(node, peer), max(node, peer)): via
+            for node, pulse in self.pulses.items()
+            for peer, via in pulse.get("relayed", {}).items()
+        }
 
     def listed(self, nodes: Collection[str]) -> str:
         more = len(nodes) - LISTED

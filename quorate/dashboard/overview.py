@@ -311,9 +311,7 @@ class Overview:
         shown = _shown_nodes(cluster, query)
         rows = [cluster.row(node) for node in shown]
         hears = {
-            node: {peer: pulse["hears"].get(peer, "no link") for peer in shown if peer != node}
-            if pulse
-            else None
+            node: {peer: _heard(pulse, peer) for peer in shown if peer != node} if pulse else None
             for node in shown
             for pulse in [cluster.pulses.get(node)]
         }
@@ -451,6 +449,11 @@ def _searcher(cluster: Cluster) -> str:
 def _chosen(cluster: Cluster, query: Query) -> str | None:
     """The node of the query, which may be given by its short name."""
     return node_called(query.node, cluster.short_names)
+
+
+def _heard(pulse: Mapping[str, Any], peer: str) -> str:
+    heard: str = pulse["hears"].get(peer, "no link")
+    return "relayed" if heard == "yes" and peer in pulse.get("relayed", ()) else heard
 
 
 def _shown_nodes(cluster: Cluster, query: Query) -> list[str]:

@@ -17,11 +17,11 @@ BAR = 30  # columns
 ERROR_LINES = 8  # of a pool's error, below the table of all pools
 _STYLES = {
     "green": ("ok", "running", "scheduled", "ready", "yes"),
-    "yellow": ("warning", "moving", "starting", "waiting", "unknown", "retrying", "closed"),
+    "yellow": ("warning", "moving", "starting", "waiting", "unknown", "retrying", "closed", "relayed"),
     "red": ("critical", "failing", "failed", "late", "silent"),
 }
 _STYLE_OF = {word: style for style, words in _STYLES.items() for word in words}
-_HEARD = {"yes": "y", "silent": "X", "closed": "!", "no link": ".", "unknown": "?"}
+_HEARD = {"yes": "y", "relayed": "r", "silent": "X", "closed": "!", "no link": ".", "unknown": "?"}
 _MARKS = {"ok": "ok  ", "warning": "MIND", "critical": "STOP"}
 
 Row = Mapping[str, Any]
@@ -264,7 +264,9 @@ class Drawing:
             for row in data["rows"]
             if row["unreached"]
         )
-        yield Text("\nRow hears column (y yes, X silence, ! closed, . no link, ? no answer)", "dim")
+        yield Text(
+            "\nRow hears column (y yes, r relayed, X silence, ! closed, . no link, ? no answer)", "dim"
+        )
         grid = Table.grid(padding=(0, 1))
         grid.add_column(no_wrap=True)
         grid.add_row("", *(str(number % 10) for number in range(1, len(data["hears"]) + 1)), style="dim")

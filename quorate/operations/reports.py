@@ -122,6 +122,7 @@ class Reports:
             "runner": is_runner(self._survey.directory.members.get(self._node.name)),
             "vitals": self._vitals if with_vitals else {},
             "hears": self._hears(links),
+            "relayed": {peer: link.via for peer, link in links.items() if link.via},
             "skews": {peer: link.skew_s for peer, link in links.items() if link.skew_s is not None},
         }
 
@@ -136,7 +137,7 @@ class Reports:
             silent = why.startswith(SILENCE)
             if peer not in found and (self._links.dials(peer) or (silent and now - at < RECENT_S)):
                 found[peer] = "silent" if silent else "closed"
-        return found
+        return dict.fromkeys(self._links.cut(), "silent") | found
 
     async def _cluster(self) -> dict[str, Any]:
         """The members other than runners, the counts of singletons, and the last events."""

@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection
 
 from quorate.consensus import Watch
 from quorate.core import ConfigError, DecodeError, Links, pack, unpack
+from quorate.core.values.address import has_no_port
 from quorate.members import LABELS_LIMIT, Member, Members
 
 from .policy import NodeInfo, Rule, Topology
@@ -20,7 +21,7 @@ _MESH = "topology"  # the user of the links that are kept
 
 
 class TopologyKeeper:
-    """Implements `LinkPolicy` for the node `here`, which finds its cluster through `contacts`. Raises `ConfigError`."""
+    """Implements `LinkPolicy` and `Membership` for the node `here`, which finds its cluster through `contacts`. Raises `ConfigError`."""
 
     def __init__(self, topology: Topology, here: NodeInfo, contacts: Collection[str] = ()) -> None:
         if here.keeps_log and not topology.listed:
@@ -44,6 +45,7 @@ class TopologyKeeper:
     def start(self, links: Links, members: Members, replicas: Callable[[], Collection[str]]) -> None:
         """The store is open. `replicas()` are the nodes that keep its log."""
         self._members, self._replicas = members, replicas
+        links.set_members(self)
         if self._topology.keeps is not None:
             self._watch = members.monitor(lambda before, now: self._member_changed(links, before, now))
             for member in members.now():
@@ -70,6 +72,19 @@ class TopologyKeeper:
             return allowed
         member = None if self._members is None else self._members.get(name)
         return member is None or self._allows(self._listed(member))
+
+    def names(self) -> list[str]:
+        return [] if self._members is None else self._members.names()
+
+    def creation(self, name: str) -> int | None:
+        return None if (member := self._allowed(name)) is None else member.creation
+
+    def may_relay(self, name: str) -> bool:
+        return (member := self._allowed(name)) is not None and bool(member.library)
+
+    def _allowed(self, name: str) -> Member | None:
+        member = None if self._members is None or has_no_port(name) else self._members.get(name)
+        return member if member is not None and self._allows(self._listed(member)) else None
 
     def _allows(self, there: NodeInfo) -> bool:
         rule = self._topology.allows

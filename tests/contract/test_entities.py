@@ -336,6 +336,7 @@ def test_a_listing_outlasts_a_failover_and_names_the_partitions_that_do_not_answ
     on_client(story, Chat, states=database)
 
 
+@pytest.mark.usefixtures("no_relays")
 def test_the_stored_keys_of_an_owner_that_cannot_be_reached_come_before_the_error():
     async def story(sim, node):
         keys, found = list(range(10)), []

@@ -33,6 +33,33 @@ def scraped(collector: NodeCollector) -> dict[str, float]:
     }
 
 
+def test_a_link_is_shown_as_relayed_and_as_cut_once_no_node_can_relay_it():
+    async def main():
+        async with Simulation(nodes=3, store="sql", start=False) as sim:
+            for name in sim.names:
+                sim.configure(name, topology="full-mesh")
+                sim.restart(name)
+
+            async def troubles():
+                await sim.run_for(10)
+                samples = [
+                    one for family in NodeCollector(sim.node("n1")).collect() for one in family.samples
+                ]
+                return [
+                    (one.name, one.labels["peer"]) for one in samples if "_link_" in one.name and one.value
+                ]
+
+            assert await troubles() == []
+            sim.cut("n1", "n2")
+            assert await troubles() == [("quorate_link_relayed", sim.full("n2"))]
+            sim.cut("n3", "n2")
+            assert await troubles() == [("quorate_link_cut", sim.full("n2"))]
+            sim.heal()
+            assert await troubles() == []
+
+    simulate(main)
+
+
 def test_the_leader_shows_a_follower_that_falls_behind_and_each_node_its_readiness() -> None:
     async def main() -> None:
         async with Simulation() as sim:
@@ -42,7 +69,8 @@ def test_the_leader_shows_a_follower_that_falls_behind_and_each_node_its_readine
             late = next(name for name in sim.names if name != leader)
             first, second = (NodeCollector(sim.node(name)) for name in (leader, late))
             names = {name.split()[0].removesuffix("_total") for name in scraped(first)}
-            assert names == {*GAUGES, *COUNTERS} - {"memory_bytes", "disk_free_bytes"}  # not simulated
+            not_simulated = {"memory_bytes", "disk_free_bytes"}
+            assert names == {*GAUGES, *COUNTERS} - not_simulated - {"link_cut"}
             assert (
                 scraped(second).items() >= {"ready": 1, "store_has_leader": 1, "store_is_leader": 0}.items()
             )

@@ -196,6 +196,7 @@ function perNode(page, rows, field) {
 const HALF_GRID = 10; // nodes whose grid fits into half of the page
 const HEARD = {
   yes: ["✓", "ok", "hears it"],
+  relayed: ["↷", "warning", "only through another node"],
   silent: ["✕", "critical", "silence"],
   closed: ["!", "warning", "link closed, cannot reconnect"],
   "no link": ["·", "plain", "no link"],

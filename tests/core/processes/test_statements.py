@@ -18,6 +18,7 @@ from quorate.core import (
     Exit,
     ExitSignal,
     GenServer,
+    LinkConfig,
     NoProcess,
     Pid,
     Process,
@@ -155,7 +156,7 @@ class Theatre:
         await world.close()
 
     async def _in_cluster(self, act: Act) -> None:
-        async with Simulation(seed=4, nodes=["n1", "n2", "n3"]) as sim:
+        async with Simulation(seed=4, nodes=["n1", "n2", "n3"], links=LinkConfig(relay=False)) as sim:
             stage = Cluster(sim)
             await stage.linked(True)
             await act(stage)

@@ -139,13 +139,19 @@ async def test_a_cut_in_one_direction_is_in_the_grid_and_the_sentence(
     deaf, mute = [name for name in VOTERS if name != sim.leader()]
     await operator.read()
     sim.cut(mute, deaf, one_way=True)
-    for wait_s in (1.5, 60):  # while the link lasts, and long after
-        await sim.run_for(wait_s)
-        found = await operator.read("nodes")
-        hears = found["data"]["hears"]
-        assert hears[sim.full(deaf)][sim.full(mute)] == "silent"
-        assert hears[sim.full(mute)][sim.full(deaf)] in ("yes", "closed")
-        assert found["status"]["text"].endswith(f"{deaf} does not hear {mute}")
+    await sim.run_for(1.5)  # the link still lasts
+    found = await operator.read("nodes")
+    hears = found["data"]["hears"]
+    assert hears[sim.full(deaf)][sim.full(mute)] == "silent"
+    assert hears[sim.full(mute)][sim.full(deaf)] == "yes"
+    assert found["status"]["text"].endswith(f"{deaf} does not hear {mute}")
+    await sim.run_for(60)
+    found = await operator.read("nodes")
+    hears = found["data"]["hears"]
+    assert hears[sim.full(deaf)][sim.full(mute)] == hears[sim.full(mute)][sim.full(deaf)] == "relayed"
+    relay = sim.short(sim.node(deaf).link_stats()[sim.full(mute)].via)
+    assert found["status"]["text"].endswith(f"{deaf} and {mute} are linked only through {relay}")
+    assert found["status"]["level"] == "warning"
     sim.heal()
     await sim.run_for(10)
     assert (await operator.read("nodes"))["status"]["level"] == "ok"

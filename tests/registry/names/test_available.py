@@ -127,6 +127,7 @@ async def test_a_merge_is_repeated_after_a_lost_link_but_not_after_a_bug(
     assert "may be lost" in caplog.text
 
 
+@pytest.mark.usefixtures("no_relays")
 @simulated()
 async def test_the_conflict_between_two_nodes_that_cannot_link_waits_for_their_link(sim: Simulation) -> None:
     sim.cut("n1", "n3")

@@ -115,6 +115,7 @@ async def test_a_repeated_call_that_finds_no_owner_is_still_unknown(sim: Simulat
         await calling
 
 
+@pytest.mark.usefixtures("no_relays")
 @simulated(nodes=5, members=2)
 async def test_an_owner_that_cannot_be_reached_is_said_to_be_so(sim: Simulation) -> None:
     await owner(sim, "n4", "x")
@@ -236,6 +237,7 @@ async def test_the_last_casts_of_a_node_that_closes_are_sent_or_logged(
     assert await process.call(Box.read) == ["last"] and "the name 'nobody' was dropped" in caplog.text
 
 
+@pytest.mark.usefixtures("no_relays")
 @simulated(nodes=5, members=2)
 async def test_a_call_without_a_time_limit_ends_with_its_node(sim: Simulation) -> None:
     await owner(sim, "n4", "x")

@@ -1,0 +1,182 @@
+"""Chooses the way of a link: direct, or through a third node that reaches both ends (`relay.py`).
+
+The direct dial begins first. If it fails or stays unanswered, and the peer is a member, other members are asked to relay, one
+after the other. The first connection on which the peer identifies itself is used. The next dial goes on with those that were not asked.
+
+The node that has dialled a relayed link keeps dialling directly, and moves the lanes when that works twice in a row (`lane_move.py`).
+"""
+
+import asyncio
+import logging
+import ssl
+from collections.abc import Iterator
+from contextlib import suppress
+from contextvars import Context
+from dataclasses import dataclass, field, replace
+from itertools import chain, islice
+
+from quorate.core.authentication.explanations import dial_error
+from quorate.core.authentication.ident import Ident
+from quorate.core.errors import HandshakeFailed, LinkError
+from quorate.core.goals import reachable
+from quorate.core.runtime.timers import sleep, timeout
+from quorate.core.values.frames import Lane
+
+from .arbitration import Attempt
+from .endpoint import Endpoint
+from .lane_dial import Abandoned, LaneDial, RelayedDial
+from .link import Link
+from .peer_table import PeerTable
+from .target import Target
+
+log = logging.getLogger("quorate.links")
+
+RELAYS_ASKED = 4  # in one dial
+STEPS = 4  # in `LinkConfig.probe_s`. After each step without an answer, one more relay is asked
+STEPS_AFTER_FAILURE = 2  # of the direct dial, because calls to a dead node wait for them
+SEARCHES_LIMIT = 1000  # peers for which it is remembered who was asked
+
+Found = tuple[LaneDial, Ident]
+
+
+@dataclass(slots=True)
+class _Search:
+    """What the failed dials of one peer have tried."""
+
+    asked: set[str] = field(default_factory=set)
+    patient: bool = False  # the last one has given up a relay that may only have been slow
+
+
+class Ways:
+    """Those of one node."""
+
+    def __init__(self, endpoint: Endpoint, peers: PeerTable) -> None:
+        self._endpoint = endpoint
+        self._peers = peers
+        self._clock = endpoint.runtime.clock
+        self._searches: dict[str, _Search] = {}
+
+    async def first_lane(self, target: Target) -> Found:
+        """Connect the control lane, until the peer has identified itself. Raises what the direct dial has raised."""
+        direct, found = LaneDial(self._endpoint, target.address, Lane.CONTROL), None
+        dials = [direct]
+        try:
+            if target.name is not None and self._endpoint.members is not None:
+                found = await self._race(target.name, dials)
+            else:
+                found = direct, await direct.identified()
+            return found
+        finally:
+            for dial in dials:
+                if found is None or dial is not found[0]:
+                    dial.connection.abort("the dial failed or was cancelled")
+                    dial.forget()
+
+    async def _race(self, name: str, dials: list[LaneDial]) -> Found:
+        loop, step_s = asyncio.get_running_loop(), self._endpoint.config.probe_s / STEPS
+        under_way = {loop.create_task(dials[0].identified(), context=Context()): dials[0]}
+        search = self._searches.get(name) or _Search()
+        relays, patient, search.patient = self._relays(name, search), search.patient, False
+        failure: BaseException | None = None
+        ends_at = 0.0  # after the failure
+        try:
+            while True:
+                with suppress(TimeoutError):
+                    async with timeout(self._clock, step_s):
+                        await asyncio.wait(under_way, return_when=asyncio.FIRST_COMPLETED)
+                for task in [task for task in under_way if task.done()]:
+                    dial, error = under_way.pop(task), task.exception()
+                    if error is None and (not dial.via or task.result().relays):
+                        self._searches.pop(name, None)
+                        return dial, task.result()
+                    if error is not None and not dial.via:
+                        if not _may_be_cut(error):
+                            raise error
+                        failure, ends_at = error, self._clock.monotonic() + STEPS_AFTER_FAILURE * step_s
+                    elif failure is not None and isinstance(error, LinkError) and error.refused:
+                        raise failure  # the relay too finds that nothing listens
+                if failure is not None and not patient and self._clock.monotonic() >= ends_at:
+                    search.patient = bool(under_way)
+                    raise failure
+                # A node that has just joined may become known as a member only during the dial.
+                if self._endpoint.may_relay_to(name) and (via := next(relays, None)) is not None:
+                    dials.append(RelayedDial(self._endpoint, name, Lane.CONTROL, via))
+                    under_way[loop.create_task(dials[-1].identified(), context=Context())] = dials[-1]
+                elif failure is not None and not under_way:
+                    raise failure
+        finally:
+            for task in under_way:
+                task.cancel()
+            if under_way:
+                await asyncio.gather(*under_way, return_exceptions=True)
+
+    def _relays(self, to: str, search: _Search) -> Iterator[str]:
+        """The nodes to ask. Those that this node hears come first, each kind from a random one on."""
+        members = self._endpoint.members
+        assert members is not None
+        draw = self._endpoint.runtime.entropy.random()
+
+        def shuffled(names: list[str]) -> list[str]:
+            start = int(draw * len(names))
+            return names[start:] + names[:start]
+
+        links = {link.peer.name: link for link in self._peers.links()}
+        heard = shuffled([name for name, link in links.items() if not link.via and link.is_heard()])
+        unlinked = shuffled([name for name in members.names() if name not in links])
+        unheard = [name for name, link in links.items() if not link.via and not link.is_heard()]
+        others = [name for name in chain(heard, unlinked, unheard) if name not in (to, self._endpoint.name)]
+        others.sort(key=search.asked.__contains__)
+        self._searches[to] = search
+        if len(self._searches) > SEARCHES_LIMIT:
+            del self._searches[next(iter(self._searches))]
+        for name in islice(filter(members.may_relay, others), RELAYS_ASKED):
+            if name in search.asked:  # all were asked, so the search begins again
+                search.asked.clear()
+            search.asked.add(name)
+            yield name
+
+    async def return_to_direct(self, link: Link, attempt: Attempt) -> None:
+        """Move the lanes of a relayed link, as soon as its peer can be reached directly."""
+        endpoint, peer, via = self._endpoint, link.peer, link.via
+        warned = answered = False
+        while link.via and not link.over:
+            try:
+                async with timeout(self._clock, endpoint.config.handshake_s):
+                    for lane in link.relayed_lanes():
+                        await self._try(link, lane, attempt, moves=answered)
+                answered = True  # a move to a way that is cut again immediately would lose the link
+            except (OSError, UnicodeError, LinkError, Abandoned) as error:
+                answered = False
+                if not warned and not link.over and not isinstance(error, Abandoned):
+                    warned = True
+                    why = dial_error(peer.address, error, endpoint.config.handshake_s)
+                    log.warning(
+                        "%s: %s relays the link to %s, because %s", endpoint.name, via, peer.name, why
+                    )
+            if link.via:
+                await sleep(self._clock, endpoint.config.backoff_max_s)
+        if not link.via:
+            reachable("links: a relayed link returns to the direct way")
+            level = logging.WARNING if warned else logging.INFO
+            log.log(level, "%s: the link to %s is direct again", endpoint.name, peer.name)
+
+    async def _try(self, link: Link, lane: Lane, attempt: Attempt, *, moves: bool) -> None:
+        dial = LaneDial(self._endpoint, link.peer.address, lane)
+        try:
+            ident = await dial.identified()
+            if ident.run != attempt.run or not link.may_move(lane):
+                raise Abandoned("the link is over")
+            if moves:
+                await dial.opened(replace(self._endpoint.ident(token=attempt.token), moves=True))
+                if dial.connection.is_open and link.may_move(lane):
+                    link.move(lane, dial.connection)
+        finally:
+            dial.connection.abort("the lane has not moved")
+            dial.forget()
+
+
+def _may_be_cut(error: BaseException) -> bool:
+    """Whether a dial may have failed on its way. Otherwise the peer has answered, and would say the same to a relay."""
+    return type(error) is HandshakeFailed or (
+        isinstance(error, OSError) and not isinstance(error, ssl.SSLError)
+    )

@@ -1,0 +1,153 @@
+"""One link stays cut, and all nodes keep their sessions. Its two ends use each other through a third node."""
+
+import asyncio
+import random
+from contextlib import suppress
+
+import pytest
+
+import quorate
+from quorate.jepsen_like import Simulation, simulate
+
+NEWS = quorate.Topic(str, "news")
+
+
+class Counter(quorate.Durable, name="cut-counter"):
+    def add(self):
+        self.state["n"] = self.state.get("n", 0) + 1
+
+
+class Notebook(quorate.GenServer):
+    def __init__(self):
+        self.lines = []
+
+    def write(self, line):
+        self.lines.append(line)
+
+    def read(self):
+        return self.lines
+
+    async def count(self, to):
+        for number in range(to):
+            yield number
+
+
+def via(sim, here, there):
+    name = sim.node(here).link_stats()[sim.full(there)].via
+    return name and sim.short(name)
+
+
+@pytest.mark.parametrize(("store", "one_way"), [("raft", False), ("sql", True)])
+def test_calls_streams_entities_and_topics_work_across_a_cut_link(store, one_way):
+    async def main():
+        members = {"members": 2} if store == "raft" else {}
+        async with Simulation(seed=3, nodes=5, store=store, exports=[Counter, Notebook], **members) as sim:
+            here, there, heard = sim.node("n4"), sim.node("n5"), []
+
+            async def listen():
+                async with there.groups.subscribe(NEWS) as news:
+                    async for one in news:
+                        heard.append(one)  # noqa: PERF401 -- the test reads it meanwhile
+
+            async def use(when):
+                assert await here.groups.sync() == []
+                here.groups.publish(NEWS, when)
+                notebook = await here.start_on(there.name, Notebook)
+                async with notebook.stream(Notebook.count, 100) as numbers:
+                    assert [one async for one in numbers] == list(range(100))
+                await asyncio.gather(*(here.entity(Counter, key).call(Counter.add) for key in range(20)))
+
+            listening = sim.start("n5", listen())
+            await sim.run_for(2)
+            await sim.start("n4", use("before"))
+            sim.cut("n4", "n5", one_way=one_way)
+            await sim.run_for(7 if one_way else 4)
+            await sim.start("n4", use("during"))
+            assert heard == ["before", "during"] and via(sim, "n4", "n5") == via(sim, "n5", "n4") != ""
+            sim.crash(via(sim, "n4", "n5"))
+            await sim.run_for(12)
+            await sim.start("n4", use("after the relay's death"))
+            assert len(heard) == 3
+            listening.cancel()
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 7))])
+def test_the_return_to_the_direct_way_loses_nothing_and_fires_no_monitor(seed):
+    async def main():
+        async with Simulation(seed=seed, nodes=5, members=2, exports=[Notebook]) as sim:
+            here, draw, events = sim.node("n4"), random.Random(seed), []
+            for voter in ("n1", "n2", "n3"):  # so the direct way overtakes the relay
+                for link in (sim.link(voter, "n5"), sim.link("n4", voter)):
+                    link.latency_s = draw.uniform(0.005, 0.03)
+            sim.cut("n4", "n5")
+
+            async def write():
+                notebook = await here.start_on(sim.full("n5"), Notebook)
+                here.on_nodes(events.append)
+                assert via(sim, "n4", "n5")
+                sim.heal()
+                count = direct = 0
+                while direct < 50:
+                    notebook.cast(Notebook.write, count)
+                    count, direct = count + 1, direct + (not via(sim, "n4", "n5"))
+                    await asyncio.sleep(draw.uniform(0, 0.01))
+                assert await notebook.call(Notebook.read) == list(range(count))
+
+            await sim.start("n4", write())
+            await sim.run_for(1)
+            assert not events and not via(sim, "n5", "n4")
+            assert not any(sim.node(name)._layer.relayed_connections() for name in sim.names)
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("rule", ["the ends may not link", "no other may link with the callee", "too old"])
+def test_a_relay_obeys_the_topology_and_old_nodes_are_not_asked(rule, monkeypatch):
+    forbidden = {"the ends may not link": {"a", "b"}, "no other may link with the callee": {"c", "b"}}.get(
+        rule
+    )
+    if rule == "too old":
+        monkeypatch.setattr("quorate.topology.keeper.TopologyKeeper.may_relay", lambda self, name: False)
+
+    async def main():
+        async with Simulation(
+            seed=1, nodes=["a", "b", "c"], store="sql", exports=[Notebook], start=False
+        ) as sim:
+            for name in sim.names:
+                sim.configure(
+                    name, zone=name, topology=lambda here, there: {here.zone, there.zone} != forbidden
+                )
+                sim.restart(name)
+            for name in sim.names:
+                await (await sim.up(name)).ready()
+            await sim.run_for(1)
+            sim.cut("a", "b")
+            for _ in range(3):
+                with suppress(quorate.NotConnected, quorate.CallTimeout):
+                    await sim.start("a", sim.node("a").start_on(sim.full("b"), Notebook))
+                await sim.run_for(2)
+                assert sim.full("b") not in sim.node("a").nodes()
+            assert sim.node("a").cut_links() == ([] if rule == "the ends may not link" else [sim.full("b")])
+            await sim.run_for(40)  # nobody tries any more, so nobody knows
+            assert sim.node("a").cut_links() == []
+
+    simulate(main)
+
+
+def test_a_member_that_has_restarted_is_not_called_cut():
+    async def main():
+        async with Simulation(seed=1, nodes=3, store="sql", exports=[Notebook]) as sim:
+            await sim.run_for(1)
+            sim.kill("n3")
+            await sim.run_for(0.5)
+            with pytest.raises(quorate.NotConnected):
+                await sim.start("n2", sim.node("n2").start_on(sim.full("n3"), Notebook))
+            assert sim.node("n2").cut_links() == [sim.full("n3")]
+            sim.restart("n3")
+            await (await sim.up("n3")).ready(timeout_s=20)
+            await sim.run_for(1)
+            assert len(sim.node("n2").members()) == 3 and sim.node("n2").cut_links() == []
+
+    simulate(main)
