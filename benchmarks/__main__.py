@@ -15,6 +15,7 @@ from . import calls, evidence, report
 from .harness import TURN_LIMIT_MS, Result, Row, measure
 from .rows import (
     classes,
+    cuts,
     failover,
     first_calls,
     messages,
@@ -39,6 +40,7 @@ GROUPS: dict[str, Callable[[], list[Row]]] = {
     "remote": messages.remote_rows,
     "local": messages.local_rows,
     "failover": failover.rows,
+    "cuts": cuts.rows,
     "sql": sql.rows,
     "trips": first_calls.rows,
     "pools": pools.rows,

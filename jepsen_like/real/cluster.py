@@ -282,6 +282,10 @@ class RealCluster:
         """Cut all links of a machine, until `heal`. This replaces the other faults of the network."""
         await self.network.shape(dict.fromkeys(topology.all_of(name, self.network.nodes), Shape(cut=True)))
 
+    async def cut(self, a: str, b: str) -> None:
+        """Cut the link between two machines, until `heal`. This replaces the other faults of the network."""
+        await self.network.shape(dict.fromkeys([(a, b), (b, a)], Shape(cut=True)))
+
     async def heal(self) -> int:
         """End all faults of the network. Returns how many packets or chunks its cuts have blocked so far."""
         await self.network.shape({})

@@ -34,6 +34,8 @@ from quorate.jepsen_like.simulation import NodeDied, NodeIsDown, Simulation
 from quorate.jepsen_like.simulation.loop import current_group
 from quorate.jepsen_like.verdict import Verdict, judge
 
+from .bridges import BridgeProbe
+
 LOOK_S = 0.1
 LAGGED = "raft: a leader that lags steps down"  # a mark
 NO_FAULT = ("clock",)  # groups whose faults leave a node healthy
@@ -44,12 +46,15 @@ DELAYS = ("link-slow-reader", "link-bandwidth", "link-latency", "cpu-slow")  # o
 class MajorityProbe:
     """Runs concurrently with the clients of one run. Only nodes that are untouched for `settle_s` get writes."""
 
-    def __init__(self, sim: Simulation, nemesis: Nemesis, timing: Timing) -> None:
+    def __init__(
+        self, sim: Simulation, nemesis: Nemesis, timing: Timing, bridges: BridgeProbe | None = None
+    ) -> None:
         self.bound_s = 10.0 * timing.election_s + 3.0 * timing.session_ttl_s
         self.dead_s = 10.0 * timing.election_s + 3.0 * timing.busy_ttl_s
         self.settle_s = 2.0 * timing.election_s
         self.patience_s = 5.0 * timing.election_s
         self._sim = sim
+        self._bridges = bridges  # it looks at the same times, and shares the hold of the nemesis
         self._nemesis = nemesis
         self._voters = sim.voters()
         self._touched_s = dict.fromkeys(sim.names, sim.now)  # when it was last touched or not ready
@@ -74,6 +79,8 @@ class MajorityProbe:
                     await self._sim.run_for(LOOK_S)
         finally:
             self._nemesis.held = False
+            if self._bridges is not None:
+                self._bridges.stop()
             for task in self._asking.values():
                 task.cancel()
 
@@ -99,12 +106,7 @@ class MajorityProbe:
             name for name in filter(sim.ready, voters) if sim.node(name).store.status().role == "learner"
         }
         self._voteless = learners | self._nemesis.emptied()
-        touched = {
-            name
-            for injury in self._nemesis.under_way
-            if SIM_KINDS[injury.fault.kind].group not in (NO_FAULT_IN_SQL if sim.has_database else NO_FAULT)
-            for name in injury.nodes
-        }
+        touched = self._touched(NO_FAULT_IN_SQL if sim.has_database else NO_FAULT)
         if self._lags_again():
             touched = set(sim.names)
         for name in sim.names:
@@ -128,7 +130,19 @@ class MajorityProbe:
             silent_s = now - self._served_s[name]
             if silent_s > self.bound_s:
                 self._tell(f"{name} writes", f"{name} has written nothing for {silent_s:.1f} s")
+        if self._bridges is not None:
+            hurt = self._touched((*NO_FAULT, "partition"))
+            self._bridges.look(
+                [one for one in sim.names if one not in hurt and sim.ready(one) and not sim.paused(one)]
+            )
         self._nemesis.held = self._finishing or self._stalled()
+
+    def _touched(self, harmless: Collection[str]) -> set[str]:
+        """The nodes that a fault names, unless it is in one of these groups."""
+        injuries = self._nemesis.under_way
+        return {
+            name for one in injuries if SIM_KINDS[one.fault.kind].group not in harmless for name in one.nodes
+        }
 
     def _reached(self, mark: str, is_library: bool) -> None:
         if mark == LAGGED and (group := current_group()) is not None:
@@ -149,7 +163,9 @@ class MajorityProbe:
         )
 
     def _stalled(self) -> bool:
-        """Whether a write is overdue, and the verdict is still open."""
+        """Whether a write or a call is overdue, and the verdict is still open."""
+        if self._bridges is not None and self._bridges.stalled():
+            return True
         since_s = self._sim.now - self.patience_s
         return not self._problems and any(began_s <= since_s for began_s in self._waiting_s.values())
 

@@ -22,6 +22,7 @@ from quorate.jepsen_like.workloads import WITNESS_S, RunContext, SimContext, car
 from quorate.jepsen_like.workloads.bursts import Bottleneck, Bursts
 from quorate.presets import Preset, times_of
 
+from .bridges import BridgeProbe
 from .checking import Checked, check_run, told
 from .driver import Body, Run, drive
 from .majority import MajorityProbe
@@ -63,6 +64,7 @@ class _WorkloadBody(Body):
         self._bursts: Bursts | None = None
         self._context: RunContext | None = None
         self._majority: MajorityProbe | None = None
+        self._bridges: BridgeProbe | None = None
         self._moves: StateMoves | None = None
 
     async def play(self, run: Run[Body]) -> None:
@@ -77,7 +79,9 @@ class _WorkloadBody(Body):
         run.watch(partial(workload.witness, context), WITNESS_S, owners=":" in spec.workload)
         clients = asyncio.create_task(carry_out(context, workload, spec.operations), name="clients")
         faults = run.inject()
-        self._majority = MajorityProbe(sim, run.nemesis, times_of(Preset(spec.preset)).timing)
+        times = times_of(Preset(spec.preset))
+        self._bridges = BridgeProbe(sim, times.links)
+        self._majority = MajorityProbe(sim, run.nemesis, times.timing, self._bridges)
         probing = asyncio.create_task(self._majority.run(), name="majority")
         moving = None
         if workload.moves_states:
@@ -120,8 +124,9 @@ class _WorkloadBody(Body):
             verdicts, windows = [judge("run", [told(run.error)], 1, "the run did not finish")], []
         if self._context is not None:
             verdicts.append(_turns({name: run.sim.longest_turn_s(name) for name in run.sim.names}))
-            if self._majority is not None and (alone := self._majority.verdict()) is not None:
-                verdicts.append(alone)
+            for probe in (self._majority, self._bridges):
+                if probe is not None and (verdict := probe.verdict()) is not None:
+                    verdicts.append(verdict)
             if self._moves is not None:
                 verdicts += self._moves.verdicts()
             if self._bursts is not None and run.error is None:

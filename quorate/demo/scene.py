@@ -60,6 +60,7 @@ class Scene:
         self.demo.deaths_are_seen = cluster.store.proves_deaths
         self.nodes = cluster.spec.names
         self.fences: dict[str, int] = {}  # of every name, as its registration returned it
+        self.blocked = 0  # pieces of traffic, by the cuts that have healed
         self.step = StepReport("")
         self._reporter = reporter
         self._stack = stack

@@ -108,6 +108,29 @@ async def kill_leader(scene: Scene) -> None:
     scene.check(f"the killed node restarts from {source}, and all three agree", *await scene.agree_on_names())
 
 
+async def cut_link(scene: Scene) -> None:
+    await scene.settled()
+    one, other = scene.others(third := await scene.leader())
+    scene.note(f"cutting the link between {one} and {other}")
+    await scene.cluster.cut(one, other)
+    await scene.cluster.context.sleep(CUT_S)
+    across = [
+        sum(reading.node == end for reading in (await scene.read(via)).values())
+        for via, end in ((one, other), (other, one))
+    ]
+    scene.check(
+        "its two ends call each other's counters through the third node",
+        all(across),
+        f"{across[0]} on {other} and {across[1]} on {one}, through {third}",
+    )
+    await _heal(scene, "the link was cut")
+
+
+async def _heal(scene: Scene, what: str) -> None:
+    before, scene.blocked = scene.blocked, await scene.cluster.heal()
+    scene.check(what, scene.blocked > before, f"{scene.blocked - before:,} pieces of traffic were held back")
+
+
 async def cut_off(scene: Scene) -> None:
     await (_cut_from_nodes if scene.cluster.store.direct else _cut_from_store)(scene)
 
@@ -168,8 +191,7 @@ async def _cut_from_store(scene: Scene) -> None:
 
 
 async def heal(scene: Scene) -> None:
-    blocked = await scene.cluster.heal()
-    scene.check("the cut was real", blocked > 0, f"{blocked:,} pieces of traffic were held back")
+    await _heal(scene, "the cut was real")
     await scene.leader()
     scene.check("all three nodes agree again", *await scene.agree_on_names())
     since_s = scene.now
@@ -252,6 +274,7 @@ STEPS: dict[str, Callable[[Scene], Awaitable[None]]] = {
     "50 singleton counters start": start_counters,
     "A counter moves under load": move_counter,
     "The leader is killed": kill_leader,
+    "One link is cut": cut_link,
     "A node is cut off": cut_off,
     "The cut heals": heal,
     "A node is drained": drain,

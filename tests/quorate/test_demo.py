@@ -56,7 +56,7 @@ def test_every_check_of_the_demo_holds(tmp_path: Path, store: str) -> None:
         if not check["held"]
     ]
     assert (failed, err, command.returncode) == ([], "", DONE)
-    assert len(report["steps"]) == 11
+    assert len(report["steps"]) == 12
     assert list(tmp_path.glob("*/*")) == []
 
 

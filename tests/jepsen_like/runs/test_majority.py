@@ -132,3 +132,12 @@ def test_a_session_of_the_dead_that_does_not_end_is_found() -> None:
 )
 def test_where_no_majority_is_left_alone_for_long_nothing_is_said(plan: tuple[Fault, ...]) -> None:
     assert of_the_majority(a_run(*plan)) is None
+
+
+@pytest.mark.parametrize(("relays", "outcome"), [(True, "valid"), (False, "invalid")])
+def test_two_nodes_that_a_third_connects_have_to_reach_each_other(relays, outcome, monkeypatch):
+    if not relays:
+        monkeypatch.setattr("quorate.core.links.relay.CONNECTIONS_LIMIT", 0)
+    record = a_run(Fault(0.5, "partition-two", 1.5, ("n1", "n2")), time_s=3.0)
+    (verdict,) = [one for one in record.verdicts if one.checker == "bridges"]
+    assert (verdict.outcome, record.outcome) == (outcome, outcome)
