@@ -133,7 +133,7 @@ class Applier:
         """
         machine = self.machine
         if machine.sweeping:
-            events = machine.sweep(most)
+            events = machine.sweep(min(most, APPLY_SLICE))  # it does not look at the clock
             self._swept(events)
             return len(events)
         index, term, commands = self._waiting.popleft()

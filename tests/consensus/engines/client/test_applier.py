@@ -65,3 +65,22 @@ def test_an_error_is_reported_instead_of_raised_and_nothing_more_is_applied() ->
         assert len(seen.failures) == 1 and seen.applier.machine.applied_index == 1
 
     run(main())
+
+
+def test_the_keys_of_an_ended_session_do_not_outlast_the_slice_of_a_busy_loop():
+    async def main():
+        clock, swept = ManualClock(), []
+
+        class Slow(StoreMachine):
+            def sweep(self, most):
+                clock.advance(most * 1e-4)
+                return [None] * most
+
+        machine = Slow()
+        applier = Applier(clock, machine, lambda _: None, swept.extend, swept.append)
+        machine.sweeping = True
+        applier._turn(since=clock.monotonic() - 1)
+        machine.sweeping = False
+        assert len(swept) == APPLY_SLICE
+
+    run(main())
