@@ -11,12 +11,13 @@ from collections.abc import Awaitable, Callable, Iterable
 from quorate.jepsen_like.history import Op
 from quorate.jepsen_like.workloads import PlannedOp, carry_out
 
-from .scene import Reading, Scene
+from .scene import WAIT_S, Reading, Scene
 from .workload import KEYS, NAMES
 
 BURST = 100  # increments of one counter while it moves
 STILL_S = 2.0  # without a move, before a step that expects none
 CUT_S = 4.0  # longer than a session lasts without a renewal
+LOOK_S = 0.1
 PROMISES = {
     "counters": "every counter: acknowledged <= value <= attempted",
     "replies": "no value was returned twice, and none came from old state",
@@ -124,6 +125,10 @@ async def cut_link(scene: Scene) -> None:
         f"{across[0]} on {other} and {across[1]} on {one}, through {third}",
     )
     await _heal(scene, "the link was cut")
+    context, healed_s = scene.cluster.context, scene.now
+    while (relayed := await context.on(one, scene.demo.relayed)) and scene.now < healed_s + WAIT_S:
+        await context.sleep(LOOK_S)
+    scene.check("the link returns to the direct way", not relayed, f"after {scene.now - healed_s:.2f} s")
 
 
 async def _heal(scene: Scene, what: str) -> None:

@@ -172,6 +172,10 @@ class Demo(Workload):
                 results.append(type(error).__name__)
         return results
 
+    async def relayed(self, context: RunContext, node: str) -> list[str]:
+        """The peers that this node reaches only through another."""
+        return [peer for peer, link in context.node(node).link_stats().items() if link.via]
+
     # -- in the harness ------------------------------------------------------------------------------------
 
     def hold(self, context: RunContext, node: str, name: str, fence: int, at_s: float) -> None:
