@@ -353,7 +353,6 @@ class VoterStates:
         if not mark.position or mark.rest is not None:
             return False
         if records := tail.as_journal(await self._replicas.records_after(mark.position)):
-            reachable("states: a replica catches up with the tail of another")
             await database.run(lambda rows: replica.apply(rows, mark.cluster, mark.position, records))
         return bool(records)
 
