@@ -13,7 +13,7 @@ from types import TracebackType
 from typing import Self
 
 from quorate.core.authentication.cookie import Cookie, keys_of
-from quorate.core.authentication.explanations import connect_error
+from quorate.core.authentication.explanations import dial_error
 from quorate.core.authentication.handshake import Role
 from quorate.core.authentication.tls import TLSArgument, checked_tls
 from quorate.core.errors import CallTimeout, DecodeError, HandshakeFailed, LinkError, RemoteError, TooLarge
@@ -91,10 +91,8 @@ class AdminClient:
                         f"{self._address} answers as {ident.name}, but {self._expected} was expected there"
                     )
                 await dial.opened(self._endpoint.ident())
-        except TimeoutError as error:
-            raise HandshakeFailed(f"{self._address} did not answer within {self._timeout_s:g} s") from error
         except (OSError, UnicodeError) as error:
-            raise connect_error(self._address, error) from error
+            raise dial_error(self._address, error, self._timeout_s) from error
         except Abandoned as error:
             raise HandshakeFailed(f"the handshake with {self._address} failed: {error}") from error
         else:

@@ -116,13 +116,13 @@ class Ways:
         assert members is not None
         draw = self._endpoint.runtime.entropy.random()
 
-        def shuffled(names: list[str]) -> list[str]:
+        def rotated(names: list[str]) -> list[str]:
             start = int(draw * len(names))
             return names[start:] + names[:start]
 
         links = {link.peer.name: link for link in self._peers.links()}
-        heard = shuffled([name for name, link in links.items() if not link.via and link.is_heard()])
-        unlinked = shuffled([name for name in members.names() if name not in links])
+        heard = rotated([name for name, link in links.items() if not link.via and link.is_heard()])
+        unlinked = rotated([name for name in members.names() if name not in links])
         unheard = [name for name, link in links.items() if not link.via and not link.is_heard()]
         others = [name for name in chain(heard, unlinked, unheard) if name not in (to, self._endpoint.name)]
         others.sort(key=search.asked.__contains__)
