@@ -6,6 +6,9 @@ nothing to do are little work for the leader.
 
 A member that has everything waits here until more is committed. It does not lose anything if a message is lost: it asks
 again, and says what it has. If the link refuses a part, because of a rate cap, the part is sent again at each tick.
+
+A new member begins with the snapshot. If the log after that is long beside the state, the replica takes a new one first. So
+the cost of a start depends on the state, and not on what has happened before.
 """
 
 import asyncio
@@ -39,6 +42,8 @@ from .replica import Replica
 RELAYED_LIMIT = 10_000  # requests whose responses are passed back; if one is forgotten, the member asks again
 RENEWALS = 64  # keepalives in one message. It must stay below 1 KiB, so that no rate cap drops it
 SERVED = 50  # members in one turn of the loop
+REPLAYED = 500  # entries that a new member may have to apply after the snapshot ...
+KEYS_PER_ENTRY = 16  # ... or one for this many keys
 
 Origin = tuple[str, int, int]
 """A member, the id of its request, and the session of a `Keepalive`. Commands may be large, so they are not kept."""
@@ -65,6 +70,7 @@ class MemberService:
         self._members: dict[str, Follow | None] = {}  # with the request that waits for a response
         self._due: dict[str, bool] = {}  # to be served soon; True: even if there is nothing new
         self._held_back: dict[str, None] = {}  # members whose links have refused a part since the last tick
+        self._newcomers: dict[str, None] = {}  # members for which a snapshot was begun
         self._scheduled = False
         self._leader = ""  # as the members were told
         self._last: tuple[int, LogPart] | None = None  # sent after this entry; many members need the same
@@ -98,11 +104,14 @@ class MemberService:
         if self._held_back:
             held_back, self._held_back = self._held_back, {}
             self._soon(dict.fromkeys(held_back, True))
+        if self._newcomers and not self._replica.snapshotting:
+            self._soon(dict.fromkeys(self._newcomers, False))
 
     def peer_down(self, peer: str) -> None:
         """The connection to this node broke."""
         self._members.pop(peer, None)
         self._snapshots.pop(peer, None)
+        self._newcomers.pop(peer, None)
         # A write that succeeds gets no response, so its entry would stay until the limit is reached.
         self._relayed = {
             number: origins
@@ -200,19 +209,38 @@ class MemberService:
             return self._snapshot_parts(snapshot, request.offset)
         self._snapshots.pop(peer, None)
         applied_index = self._replica.machine.applied_index
-        if request.index >= applied_index:
+        if request.index >= applied_index or self._awaits_snapshot(peer, request):
             return []
+        if not request.index and raft.snapshot is not None:
+            return self._begin_snapshot(peer)
         if self._last is not None and self._last[0] == request.index:
             last = self._last[1].part
             if isinstance(last, AppendRequest) and last.entries.last_index >= applied_index:
                 return [self._last[1]]
         part = raft.committed_after(request.index)
-        if isinstance(part, SnapshotChunk):  # it gets all of this one, even if there is a newer one meanwhile
-            assert raft.snapshot is not None
-            self._snapshots[peer] = raft.snapshot
-            return self._snapshot_parts(raft.snapshot, 0)
+        if isinstance(part, SnapshotChunk):
+            return self._begin_snapshot(peer)
         self._last = request.index, LogPart(0, self._leader, part)
         return [self._last[1]]
+
+    def _awaits_snapshot(self, peer: str, request: Follow) -> bool:
+        """Whether a member has to wait for a new snapshot. It waits for only one, however fast the log grows."""
+        replica, snapshot = self._replica, self._replica.raft.snapshot
+        if not request.index and peer not in self._newcomers:
+            entries = replica.machine.applied_index - (0 if snapshot is None else snapshot.meta.index)
+            if entries > max(REPLAYED, len(replica.machine) // KEYS_PER_ENTRY):
+                self._newcomers[peer] = None
+                replica.take_snapshot()
+        if request.index or not replica.snapshotting:
+            self._newcomers.pop(peer, None)
+        return peer in self._newcomers
+
+    def _begin_snapshot(self, peer: str) -> list[LogPart]:
+        """The member gets all of this snapshot, even if there is a newer one meanwhile."""
+        snapshot = self._replica.raft.snapshot
+        assert snapshot is not None
+        self._snapshots[peer] = snapshot
+        return self._snapshot_parts(snapshot, 0)
 
     def _snapshot_parts(self, snapshot: Snapshot, offset: int) -> list[LogPart]:
         parts, end = [], min(snapshot.meta.size_bytes, window_end(offset))

@@ -135,7 +135,7 @@ class Replica:
         self._sync_times = SyncTimes()
         self._installing = False
         self._saving = False  # it writes the snapshot that is being installed
-        self._snapshotting = False
+        self.snapshotting = False
         self._restored: tuple[Snapshot, StoreMachine] | None = None  # found valid, to be installed
         self._violations = 0  # as last read from the core
         self._ready_term = 0  # the last term in which it was reported as ready to lead
@@ -446,14 +446,13 @@ class Replica:
         if self._ready_term != self._applier.term and self.ready_to_lead():
             self._ready_term = self._applier.term
             self._listener.on_leadership()
-        if self._snapshotting or self._storage.bytes_since_snapshot < self._snapshot_due_bytes:
+        if self.snapshotting or self._storage.bytes_since_snapshot < self._snapshot_due_bytes:
             self._snapshot_due_at = 0
             return
         # The snapshot has to cover the entries that have made it due. They may not be applied yet.
         self._snapshot_due_at = min(self._snapshot_due_at or self.raft.last_index, self.raft.last_index)
         if applied[-1].index >= self._snapshot_due_at:
-            self._snapshotting, self._snapshot_due_at = True, 0
-            self._start(self._snapshot)
+            self.take_snapshot()
 
     # Time
 
@@ -484,6 +483,12 @@ class Replica:
 
     # Snapshots
 
+    def take_snapshot(self) -> None:
+        """Begin a snapshot, unless one is being taken. `snapshotting` is true until it is saved."""
+        if not self.snapshotting:
+            self.snapshotting, self._snapshot_due_at = True, 0
+            self._start(self._snapshot)
+
     def _draw_snapshot_bytes(self) -> float:
         """The size of the log before the next snapshot. It varies, so that the replicas do not all pause together."""
         return self._snapshot_after_bytes * (1.0 - self._random() / 4)
@@ -508,7 +513,7 @@ class Replica:
             # The core may already have a later snapshot, from the leader, that is not saved yet.
             self._storage.compact(min(self.raft.first_index - 1, snapshot.meta.index))
         finally:
-            self._snapshotting = False
+            self.snapshotting = False
 
     async def _examine(self, snapshot: Snapshot) -> None:
         """Restore a snapshot that the leader sent, before anything depends on it."""

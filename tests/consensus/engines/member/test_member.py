@@ -106,6 +106,31 @@ def test_a_member_that_starts_late_receives_a_snapshot_and_what_follows() -> Non
     run_virtual(main())
 
 
+def test_a_new_member_replays_no_long_history_of_a_small_state(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(member_service, "REPLAYED", 50)
+    applied, slice_applied = list[int](), MemberStore._slice_applied
+
+    def counted(store, entries):
+        applied.extend(entry.index for entry in entries)
+        slice_applied(store, entries)
+
+    async def main() -> None:
+        async with world_with("m") as world:
+            leader = await world.led_by("a")
+            for value in (b"first", b"second"):  # the second time, there is an old snapshot
+                world.kill("m")
+                for _ in range(150):
+                    await leader.txn([], [Put(b"k", value)])
+                applied.clear()
+                await world.start("m")
+                await ready(world, "m")
+                assert (await member(world).get(b"k")).value == value and len(applied) < 50
+            await member(world).close()
+
+    monkeypatch.setattr(MemberStore, "_slice_applied", counted)
+    run_virtual(main())
+
+
 def test_a_member_never_goes_back_in_time() -> None:
     """The replica that it moves to has missed much, and is cut off from the others at first."""
 
