@@ -18,6 +18,7 @@ from .rows import (
     cuts,
     failover,
     first_calls,
+    members,
     messages,
     million,
     models,
@@ -50,8 +51,14 @@ GROUPS: dict[str, Callable[[], list[Row]]] = {
     "simulation": simulation.rows,
     "million": million.rows,
     "classes": classes.rows,
+    "members": members.rows,
 }
-LARGE = ("reminders", "million", "classes")  # groups that take minutes, and run only if they are named
+LARGE = (
+    "reminders",
+    "million",
+    "classes",
+    "members",
+)  # groups that take minutes, and run only if they are named
 COUNTS = "calls"  # not rows: they have neither a peer nor rounds
 
 

@@ -711,7 +711,9 @@ class Node(ProcessNode):
         if settings.weight:
             warn_of_loopback(self.name, settings.contacts)
         listed = self.listed and not settings.hidden
-        self._registry = Registry(self, store, listed=listed, contacts=settings.setup.contacts)
+        passes_on = listed and settings.topology.listens and settings.topology.allows is None
+        ring = settings.links if passes_on else None
+        self._registry = Registry(self, store, listed=listed, contacts=settings.setup.contacts, ring=ring)
 
         def on_voters() -> VoterStates:
             if self._on_voters is None:
@@ -730,6 +732,7 @@ class Node(ProcessNode):
             states=on_voters() if settings.on_voters else self._states,
             opener=StateStores(settings, store, on_voters),
             library=VERSION,
+            passes_on=passes_on,
             refused=self._has_failed,
             # Singletons may need the applications, and states that are parked under old names.
             draining=bool(self._to_start) or (self._data_dir is not None and self._data_dir.moving),

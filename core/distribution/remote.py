@@ -331,6 +331,10 @@ class RemoteProcesses:
             await room.wait()
         await asyncio.sleep(0)  # earlier waiters go first
 
+    def queued_bytes(self, node: str) -> int:
+        """See `Remote`."""
+        return self.peers[node].lane.queued_bytes if node in self.peers else 0
+
     # -- peers ---------------------------------------------------------------------------------------------
 
     def _living(self, target: Pid) -> tuple[PeerState | None, str]:

@@ -45,6 +45,9 @@ class SignalLane(Protocol):
         """Call `callback()` once, when the queue is down to its low water mark for this pair, or the link is lost."""
         ...
 
+    @property
+    def queued_bytes(self) -> int: ...
+
     def hold_incoming(self, held: bool) -> None:
         """Stop reading the signals of the peer after the next frame, or go on."""
         ...
@@ -75,6 +78,10 @@ class AwaitedLane:
 
     def __len__(self) -> int:
         return len(self._signals)
+
+    @property
+    def queued_bytes(self) -> int:
+        return sum(self._bytes) if self._lane is None else self._lane.queued_bytes
 
     def send_signal(
         self,

@@ -253,7 +253,7 @@ class Link:
 
     # -- a link that nobody needs --------------------------------------------------------------------------
 
-    def retire_if_idle(self) -> None:
+    def retire_if_idle(self, idle_s: float | None = None) -> None:
         """If there was no signal for some time, ask the peer to close the link, unless it needs it.
 
         Signals wait until it has replied. It closes the link only if it has received all signals of this node, and this
@@ -263,7 +263,7 @@ class Link:
         if signals != self._used[0] or self.signals.queued_bytes or len(self._assembly):
             self._used = signals, now
         elif (
-            now - self._used[1] >= self._config.idle_s
+            now - self._used[1] >= (idle_s or self._config.idle_s)
             and self._waiting is None
             and not self._owner.needs(self)
         ):

@@ -42,6 +42,7 @@ log = logging.getLogger("quorate.links")
 
 _NAMES_PER_FRAME = 256
 _NAMES_BYTES = 3 + _NAMES_PER_FRAME * (2 + NAME_LIMIT)  # with the headers of msgpack
+_SPARE_LOOKS = 5  # at a link that may have become idle
 _TARGETS_LIMIT = (
     2 * NAMES_LIMIT
 )  # so the names that peers send leave room for nodes that have signals waiting
@@ -373,6 +374,20 @@ class Links:
             del self._users[peer_name]
             self._dialing.relax(peer_name, self._seeds)
         users.discard(user)
+
+    def spare(self, peer_name: str) -> None:
+        """The user for which this link was made has left it. If nobody else uses it, close it soon, and not after `idle_s`."""
+        beat_s = self._endpoint.config.heartbeat_s
+
+        def look(times: int) -> None:
+            entry = self._peers.get(peer_name)
+            if entry is not None and entry.link is not None:
+                entry.link.retire_if_idle(beat_s)
+            if times > 1 and not self._stopping:
+                self._endpoint.runtime.clock.call_later(2 * beat_s, look, times - 1)
+
+        if self._endpoint.on_demand:
+            look(_SPARE_LOOKS)
 
     def disconnect(self, peer_name: str) -> None:
         """Close the link with this peer, stop dialling it, and refuse its connections until `connect`."""

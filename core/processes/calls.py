@@ -389,6 +389,10 @@ class Remote(Protocol):
         """Return when the send queue may have room for another message of `sender`, or there is no link."""
         ...
 
+    def queued_bytes(self, node: str) -> int:
+        """The size of the signals that wait for the link to this node."""
+        ...
+
     def has_ended(self, target: Pid) -> bool:
         """Whether this node knows that the process is dead. It remembers the last 10,000."""
         ...

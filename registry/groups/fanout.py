@@ -1,4 +1,4 @@
-"""Delivers published messages: one signal to each node with members of the group, and from there to their mailboxes.
+"""Delivers published messages: to each node with members of the group, directly or over the ring, and into their mailboxes.
 
 The messages of one publisher to one group arrive in order, each at most once. No publisher waits for a member, and no queue grows without
 bound: a message for which there is no room is dropped, and the members that missed it get `Missed` before their next one.
@@ -105,6 +105,7 @@ class Fanout:
         self._groups: dict[bytes, _LocalGroup] = {}
         self._unreported: dict[str, Counter[bytes]] = {}  # dropped messages, by node and group
         replicator.group_listeners.append(self)
+        replicator.far.published = self._arrived
         self._kernel.services[PUBLISH] = self._serve_publish
         self._kernel.services[LOAD] = self._serve_load
 
@@ -138,7 +139,7 @@ class Fanout:
             count += sent or 0
         for rows, send in full:
             while (sent := send()) is None:
-                await self._kernel.remote.drained(Pid(rows.node, rows.creation, 0))  # for this node, one turn
+                await self._replicator.await_room(rows.node, rows.creation)
             count += sent
         await asyncio.sleep(0)
         return count
@@ -170,21 +171,26 @@ class Fanout:
             if rows is own:
                 return count if self._queue(key, message, 0, serial) else None
             try:
-                return count if self._send(rows.node, key, data, serial) else None
+                return count if self._send(rows, key, data, serial) else None
             except TooLarge:  # for this link; other nodes may have got it
                 self._drop(rows, key, "it is too large for the link")
                 return 0
 
         return [(rows, partial(send, rows)) for rows in origins]
 
-    def _send(self, to: str, key: bytes, data: bytes, exclude: int) -> bool:
+    def _send(self, to: Rows, key: bytes, data: bytes, exclude: int) -> bool:
         """Send a message (b"": none), and the number of dropped ones before it. Returns False if there is no room."""
-        unreported = self._unreported.get(to)
-        request = Request(PUBLISH, (key, data, exclude, unreported[key] if unreported else 0), {}, None)
-        try:
-            self._kernel.remote.request(node_itself(to), request, WhenFull.REFUSE)
-        except Busy:
-            return False
+        unreported = self._unreported.get(to.node)
+        fields = key, data, exclude, unreported[key] if unreported else 0
+        if self._replicator.is_far(to.node):
+            if not self._replicator.far.publish(to.node, to.creation, *fields):
+                return False
+        else:
+            try:
+                request = Request(PUBLISH, fields, {}, None)
+                self._kernel.remote.request(node_itself(to.node), request, WhenFull.REFUSE)
+            except Busy:
+                return False
         if unreported:
             unreported.pop(key, None)
         return True
@@ -209,20 +215,24 @@ class Fanout:
         """Tell a node of dropped messages as soon as there is room, so that members that join later are not told of them."""
         unreported = self._unreported[to.node]
         while unreported and to in self._replicator.visible:
-            await self._kernel.remote.drained(Pid(to.node, to.creation, 0))
+            await self._replicator.await_room(to.node, to.creation)
             for key in list(islice(unreported, 100)):
-                self._send(to.node, key, b"", 0)
+                self._send(to, key, b"", 0)
         del self._unreported[to.node]
 
     def _serve_publish(self, request: Request) -> None:
         match request.args:
-            case (bytes(key), bytes(data), int(exclude), int(dropped), *_) if key in self._groups:
-                self._groups[key].next_number += max(0, dropped)
-                try:
-                    if data and not self._queue(key, self._kernel.codec.decode(data), len(data), exclude):
-                        self._drop(self._replicator.own, key)
-                except DecodeError as error:
-                    self._drop(self._replicator.own, key, f"it cannot be decoded: {error}")
+            case (bytes(key), bytes(data), int(exclude), int(dropped), *_):
+                self._arrived(key, data, exclude, dropped)
+
+    def _arrived(self, key: bytes, data: bytes, exclude: int, dropped: int) -> None:
+        if key in self._groups:
+            self._groups[key].next_number += max(0, dropped)
+            try:
+                if data and not self._queue(key, self._kernel.codec.decode(data), len(data), exclude):
+                    self._drop(self._replicator.own, key)
+            except DecodeError as error:
+                self._drop(self._replicator.own, key, f"it cannot be decoded: {error}")
 
     def _queue(self, key: bytes, message: object, size_bytes: int, exclude: int) -> bool:
         group = self._groups[key]

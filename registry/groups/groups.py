@@ -4,7 +4,7 @@
     node.groups.publish("room/7", "hello")
     node.groups.members("room/7")
 
-A node sees the members on its own node immediately, and those on each node that it is linked with a moment later. Both sides of
+A node sees the members on its own node immediately, and those on each node that it can reach a moment later. Both sides of
 a partition go on, each with its own members. A group exists while it has members.
 """
 

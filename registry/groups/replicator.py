@@ -1,23 +1,20 @@
-"""Keeps this node's rows, and copies of the rows of other nodes: the shell around `group_machine.py`.
-
-For each peer, a task calls it with the cursor of its copy. The peer replies with the next pages as soon as it has some. So one
-reply is under way at a time, a slow node delays no other, and the pending call keeps the link open.
+"""Keeps this node's rows, and follows the rows of other nodes: the shell around `group_machine.py`.
 
 A node that has used groups or available names follows all members of the cluster, and all nodes that it is linked with. Any
 other member follows only the nodes that follow it. If no node uses them, nothing is sent.
 
-A copy is visible from when it has all rows that were there when the link was made, until the link is lost. Then it is kept for
-`KEEP_S`, for a quick return.
+For each peer, a task calls it with the cursor of its copy. The peer replies with the next pages as soon as it has some. So one
+reply is under way at a time, a slow node delays no other, and the pending call keeps the link open.
+
+That makes a mesh. If more than `MESH_LIMIT` nodes can pass parcels on, `far_peers.py` follows these instead.
 """
 
 import asyncio
 import math
-from bisect import insort
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from operator import attrgetter
-from typing import Any, Protocol
+from typing import Any
 
 from quorate.consensus import Event, KeyValue, Store, StoreError, StoreStopped, Watch
 from quorate.core import (
@@ -25,6 +22,7 @@ from quorate.core import (
     Backlog,
     Busy,
     DecodeError,
+    LinkConfig,
     NodeLost,
     NodeUp,
     Pid,
@@ -37,58 +35,50 @@ from quorate.core import (
     sleep,
     timeout,
 )
-from quorate.core.goals import reachable
 from quorate.registry.records.keys import MEMBERS
-from quorate.registry.records.members import member_key
+from quorate.registry.records.members import decode_member, member_key
 
-from .group_machine import Copy, Cursor, OwnRows, Page, Row, RowId, Rows, decode_page, encode_page
+from .copies import KEEP_S, NOTHING, SLICE, Copies, Peer
+from .far_peers import FarPeers
+from .group_machine import Copy, Cursor, OwnRows, Row, RowId, decode_page, encode_page
 
 CHANGES, CURSOR = "groups.changes", "groups.cursor"  # the calls between nodes
+MESH_LIMIT = 24  # nodes; on the ring, none has more neighbours
 RETRY_S = 0.5  # before a peer is called again after a failure
 PAUSE_S = 0.05  # before a peer is called again that had no news, or whose send queue was full
 PAGES = 32  # in one reply: about 1 MiB
-KEEP_S = 120.0  # for the rows of a node that cannot be reached
 PATIENCE_S = 0.5  # of `refresh`
 JOIN_S = 2.0  # for other nodes to confirm that they see a subscriber
-SLICE = 500  # rows removed in one turn of the loop
 METADATA_LIMIT_BYTES = 16 * 1024
 
 
-class Listener(Protocol):
-    """Is notified when the visible rows change."""
-
-    def rows_changed(self, origin: Rows, rows: Sequence[Row]) -> None:
-        """These rows were added, changed or removed. `origin` has their present state."""
-        ...
-
-    def visibility_changed(self, origin: Rows) -> None:
-        """All rows of this node have become visible, or hidden."""
-        ...
-
-
 @dataclass(slots=True, eq=False)
-class _Peer:
-    name: str
-    copy: Copy | None = None
-    visible: bool = False
-    goal: Cursor | None = None  # from which on the copy has all rows
-    complete: Cursor | None = None  # of the last complete page
-    seen_at: float = 0.0  # when it was last visible
-    failures: int = 0  # of calls, in all
-    late: bool = False  # it has not answered a barrier in time, nor since
-    has_seen: Cursor | None = None  # of this node's rows, as its last call has shown
-    silent: bool = False  # it has not confirmed a change in time, nor called since
-    heard: asyncio.Event = field(default_factory=asyncio.Event)  # for `spread`
+class _Calls:
+    """The calls to a peer that is followed directly."""
+
+    peer: Peer
+    replied: bool = False  # before that, a copy from the ring stays visible without a link
+    copying: "asyncio.Task[None] | None" = None
+    syncing: "asyncio.Task[None] | None" = None
     barrier: "asyncio.Future[bool] | None" = None  # the next one, which has not been sent
     sent_barrier: "asyncio.Future[bool] | None" = None
     wake: asyncio.Event = field(default_factory=asyncio.Event)  # there is a reason to call it again now
     progress: asyncio.Event = field(default_factory=asyncio.Event)  # a call has ended
+
+    def end(self) -> None:
+        for task in (self.copying, self.syncing):
+            if task is not None:
+                task.cancel()
+        for barrier in (self.barrier, self.sent_barrier):
+            if barrier is not None and not barrier.done():
+                barrier.set_result(False)
 
 
 class Replicator:
     """The rows that one node sees.
 
     `listed`: whether this node is a member, and not a client or a hidden node. `contacts` are the nodes through which it finds its cluster.
+    `ring`: the settings of its links, if its member record says that it passes parcels on.
     """
 
     def __init__(
@@ -99,23 +89,27 @@ class Replicator:
         *,
         listed: bool,
         contacts: Sequence[str],
+        ring: LinkConfig | None = None,
     ) -> None:
         self.own = OwnRows(node.name, node.creation)
-        self.visible: list[Rows] = [self.own]  # sorted by node
-        self.group_listeners: list[Listener] = []
-        self.name_listeners: list[Listener] = []
+        self._clock = node.runtime.clock
+        self._copies = copies = Copies(self.own, self._clock)
+        self.visible = copies.visible
+        self.group_listeners, self.name_listeners = copies.group_listeners, copies.name_listeners
+        self.far = FarPeers(node, copies, tasks, ring or LinkConfig(), self)
         self.refreshed = False  # at least once
         self._node = node
         self._kernel = node.kernel
-        self._clock = node.runtime.clock
         self._store = store
         self._tasks = tasks
         self._listed = listed
         self._contacts = contacts
+        self._on_ring = ring is not None
+        self._large = False
         self._knows_members = False
         self._spread = False  # at least once
-        self._closed = False
-        self._peers: dict[str, _Peer] = {}
+        self._peers = copies.peers
+        self._direct: dict[str, _Calls] = {}  # one for each peer that is not `far`
         self._processes: dict[int, dict[int, Row]] = {}  # their rows, by serial and id
         self._waiting: dict[str, tuple[Cursor, Request]] = {}  # calls of peers that are up to date
         self._answer_due = False
@@ -128,7 +122,7 @@ class Replicator:
 
     def use(self) -> None:
         """Follow all other nodes from now on."""
-        if self._members is None and not self._closed:
+        if self._members is None and not self._copies.closed:
             self._members = self._store.watch(MEMBERS, self._members_changed)
             self._follow_members(self._store.peek_range(MEMBERS).value)
             for name in (*self._node.nodes(), *self._contacts):
@@ -138,20 +132,27 @@ class Replicator:
         """All copies, also the hidden ones."""
         return [peer.copy for peer in self._peers.values() if peer.copy is not None]
 
+    def is_far(self, name: str) -> bool:
+        """Whether messages for this node have to take the ring."""
+        return ((peer := self._peers.get(name)) is not None and peer.far) or self.far.outgoing.is_open(name)
+
+    async def await_room(self, name: str, creation: int) -> None:
+        """Return when there may be room for another message to this node. For this node itself, after one turn."""
+        while self.far.outgoing.is_full(name) and not self._copies.closed:
+            await self._copies.await_news()
+        await self._kernel.remote.drained(Pid(name, creation, 0))
+
     def close(self) -> None:
         self._links.cancel()
         if self._members is not None:
             self._members.cancel()
-        self._closed = True
-        self.visible[:] = [self.own]
+        self.far.close()
+        self._copies.close()
         for cursor, request in self._waiting.values():  # the processes have exited
             request.reply([encode_page(self.own.page(cursor))])
         self._waiting.clear()
-        for peer in self._peers.values():
-            peer.heard.set()
-            for barrier in (peer.barrier, peer.sent_barrier):
-                if barrier is not None and not barrier.done():
-                    barrier.set_result(False)
+        for calls in self._direct.values():
+            calls.end()
 
     # The rows of this node
 
@@ -201,14 +202,9 @@ class Replicator:
         if self._waiting and not self._answer_due:  # all changes of this turn go in one page
             self._answer_due = True
             self._tasks.start(self._answer_waiting())
+        self.far.rows_changed()
         for listener in self.name_listeners if row.generation else self.group_listeners:
             listener.rows_changed(self.own, (row,))
-
-    def _report(self, origin: Rows, rows: Sequence[Row]) -> None:
-        for listeners, are_names in ((self.group_listeners, False), (self.name_listeners, True)):
-            if theirs := [row for row in rows if bool(row.generation) is are_names]:
-                for listener in listeners:
-                    listener.rows_changed(origin, theirs)
 
     # Serving other nodes
 
@@ -221,11 +217,8 @@ class Replicator:
         if self._listed or self._members is not None:
             self._follow(name)
         if (peer := self._peers.get(name)) is not None:
-            peer.has_seen, peer.silent = (
-                cursor if wait else Cursor(),
-                False,
-            )  # it waits only if its copy is visible
-            peer.heard.set()
+            self._copies.confirmed(peer, cursor if wait else NOTHING)  # it waits only if its copy is visible
+            self.far.called_directly(name)
         if (earlier := self._waiting.pop(name, None)) is not None:  # its caller may still wait
             self._tasks.start(self._answer(earlier[0], [earlier[1]]))
         if wait and cursor == self.own.cursor and self._node.is_linked(name):
@@ -254,121 +247,168 @@ class Replicator:
         for request in requests:
             request.reply(pages)
 
-    # Following other nodes
+    # Which nodes are followed, and how
 
     def _members_changed(self, events: Sequence[Event]) -> None:
-        self._follow_members(event.now for event in events if event.now is not None)
+        for event in events:
+            peer = self._peers.get(name := _name_in(event.key))
+            if event.now is None:
+                if peer is not None and peer.far:
+                    self.far.ask(peer)  # it may have lost only its session
+            elif peer is None or event.before is None or event.before.session != event.now.session:
+                self._follow_members([event.now])
+            elif not peer.far:
+                self._follow(name)
 
     def _follow_members(self, members: Iterable[KeyValue]) -> None:
-        for member in members:
-            self._follow(member.key[len(MEMBERS) :].decode(errors="replace"))
+        for item in members:
+            passes_on = False
+            with suppress(DecodeError):
+                passes_on = self._on_ring and decode_member(self._kernel.codec, item).passes_on
+            self._follow(_name_in(item.key), on_ring=passes_on)
 
     def _link_changed(self, event: NodeUp | NodeLost) -> None:
+        self.far.overlay.link_changed(event)
         if isinstance(event, NodeLost):
             self._waiting.pop(event.node, None)
         elif self._members is not None or event.node in self._peers:
             self._follow(event.node)
 
-    def _follow(self, name: str) -> None:
-        if name in self._peers:
-            self._peers[name].wake.set()
-        elif name != self._node.name and not self._closed:
-            self._peers[name] = peer = _Peer(name)
-            self._tasks.start(self._copy_rows(peer))
+    def _follow(self, name: str, on_ring: bool | None = None) -> None:
+        """`on_ring` is None if that is not known."""
+        if name == self._node.name or self._copies.closed:
+            return
+        peer = self._peers.get(name) or self._peers.setdefault(name, Peer(name))
+        if on_ring:
+            self.far.enlist(peer)
+        elif on_ring is not None:
+            self.far.forget(name)
+        if on_ring is not None:
+            self._arrange(peer)
+            self.ring_changed()
+        elif not peer.far:
+            self._call_again(peer)
 
-    async def _copy_rows(self, peer: _Peer) -> None:
+    def _arrange(self, peer: Peer) -> None:
+        """Follow a peer in the way that suits the size of the cluster."""
+        peer.far = self._large and peer.name in self.far.overlay.ring
+        if not peer.far:
+            self._call_again(peer)
+            self._copies.news.set()
+            return
+        if (calls := self._direct.pop(peer.name, None)) is not None:
+            calls.end()
+            if self._node.lowlevel.links is not None:
+                self._node.lowlevel.links.spare(peer.name)
+            if peer.copy is not None:
+                self.far.outgoing.hold(peer.name, True)
+                self._tasks.start(self._leave_link(peer))
+        self.far.ask(peer)
+
+    async def _leave_link(self, peer: Peer) -> None:
+        """Published messages take the ring only after the earlier ones have crossed the link."""
+        with suppress(QuorateError, TimeoutError):
+            async with timeout(self._clock, self._kernel.config.call_timeout_s):
+                while self._kernel.remote.queued_bytes(peer.name):  # the call would overtake large ones
+                    await sleep(self._clock, PAUSE_S)
+        with suppress(QuorateError):
+            await self._call(peer, CURSOR)
+        self.far.outgoing.hold(peer.name, False)
+        self.far.send_soon()
+
+    # See `Owner`
+
+    def heard_from(self, name: str) -> None:
+        if self._on_ring:
+            self.use()
+            self._follow(name, on_ring=True)
+
+    def is_member(self, name: str) -> bool:
+        return self._store.peek(member_key(name)).value is not None
+
+    def ring_changed(self) -> None:
+        ring = self.far.overlay.ring
+        if self._large != (len(ring) >= MESH_LIMIT):
+            self._large = not self._large
+            for peer in self._peers.values():
+                if peer.name in ring:
+                    self._arrange(peer)
+        self.far.overlay.keep_neighbours(self._large)
+
+    # Following a node directly
+
+    def _call_again(self, peer: Peer) -> None:
+        if peer.name in self._direct:
+            self._direct[peer.name].wake.set()
+        else:
+            calls = self._direct[peer.name] = _Calls(peer)
+            calls.copying = self._tasks.start(self._copy_rows(calls))
+
+    async def _copy_rows(self, calls: _Calls) -> None:
         """Keep the copy up to date, until the peer cannot be reached and is not expected back."""
+        peer = calls.peer
         while True:
-            peer.wake.clear()
+            calls.wake.clear()
             try:
-                if not await self._copy_pages(peer):
+                if not await self._copy_pages(calls):
                     await sleep(self._clock, PAUSE_S)
             except (Busy, ResultLost):  # a send queue is full, but the link works
                 await sleep(self._clock, PAUSE_S)
             except QuorateError as error:
-                peer.failures += 1
-                self._set_visible(peer, False)
-                peer.progress.set()
-                peer.heard.set()
+                self._copies.failed(peer)
+                calls.progress.set()
                 if isinstance(error, DecodeError):  # the peer's own calls must not hasten the next one
                     self._kernel.limited_log.error("cannot read the groups of %s: %s", peer.name, error)
                     await sleep(self._clock, RETRY_S)
-                if not await self._wait_to_retry(peer):
-                    del self._peers[peer.name]
+                if not await self._wait_to_retry(calls):
+                    del self._peers[peer.name], self._direct[peer.name]
+                    self.far.forget(peer.name)
                     return
 
-    async def _wait_to_retry(self, peer: _Peer) -> bool:
+    async def _wait_to_retry(self, calls: _Calls) -> bool:
         """Wait until it makes sense to call a peer again after a failure. Returns False if it can be forgotten."""
-        while not peer.wake.is_set():
+        peer = calls.peer
+        while not calls.wake.is_set():
             left_s = peer.seen_at + KEEP_S - self._clock.monotonic()
             if peer.copy is not None and (not peer.copy.size() or left_s <= 0):
                 peer.copy = None
             expected = self._members is not None and self._is_present(peer)
-            if peer.copy is None and not expected:
-                return False
+            if not expected:
+                self.far.strike(peer.name)
+                if peer.copy is None:
+                    return False
             with suppress(TimeoutError):
                 async with timeout(self._clock, RETRY_S if expected else max(left_s, RETRY_S)):
-                    await peer.wake.wait()
+                    await calls.wake.wait()
             if expected:
                 break
         return True
 
-    def _is_present(self, peer: _Peer) -> bool:
-        return self._node.is_linked(peer.name) or self._store.peek(member_key(peer.name)).value is not None
+    def _is_present(self, peer: Peer) -> bool:
+        return self._node.is_linked(peer.name) or self.is_member(peer.name) or (peer.far and peer.visible)
 
-    async def _copy_pages(self, peer: _Peer) -> bool:
+    def _answers(self, peer: Peer) -> bool:
+        """Whether a peer is not known to be unreachable."""
+        return self.far.answers(peer) if peer.far else not peer.failures or self._node.is_linked(peer.name)
+
+    async def _copy_pages(self, calls: _Calls) -> bool:
         """Request the next pages, and apply them. Returns False if a visible copy has got nothing new."""
-        if not self._node.is_linked(peer.name):
-            self._set_visible(peer, False)
-        cursor, wait = Cursor() if peer.copy is None else peer.copy.cursor, peer.visible
+        peer = calls.peer
+        if not self._node.is_linked(peer.name) and calls.replied:
+            self._copies.set_visible(peer, False)
+        cursor, wait = peer.cursor, peer.visible
         pages = await self._call(peer, CHANGES, self._node.name, list(cursor), wait)
         if not isinstance(pages, list) or not pages:
             raise DecodeError("invalid pages of groups")
+        calls.replied = True
         for count, data in enumerate(pages):
             if count:
                 await asyncio.sleep(0)
-            await self._apply(peer, decode_page(peer.name, data))
+            await self._copies.apply(peer, decode_page(peer.name, data))
+            calls.progress.set()
         return peer.copy is None or peer.copy.cursor != cursor or peer.visible != wait
 
-    async def _apply(self, peer: _Peer, page: Page) -> None:
-        if peer.copy is None or peer.copy.creation != page.cursor.creation:
-            self._set_visible(peer, False)
-            if peer.copy is not None:
-                reachable("groups: the rows of a restarted node are copied anew")
-            peer.copy, peer.seen_at = Copy(peer.name, page.cursor.creation), self._clock.monotonic()
-        if peer.goal is None or page.first:
-            peer.goal = page.end
-        changed = peer.copy.apply(page)
-        if peer.visible:
-            self._report(peer.copy, changed)
-        # If the rows change faster than they are copied, no page is complete.
-        if page.cursor.includes(peer.goal):
-            while removed := peer.copy.sweep(SLICE):
-                if peer.visible:
-                    self._report(peer.copy, removed)
-                await asyncio.sleep(0)
-            self._set_visible(peer, True)
-        if page.complete:
-            peer.complete = page.cursor
-        peer.progress.set()
-        if peer.has_seen is None:
-            peer.heard.set()
-
-    def _set_visible(self, peer: _Peer, visible: bool) -> None:
-        peer.goal = None
-        if peer.copy is None or peer.visible == visible or self._closed:
-            return
-        peer.visible, peer.seen_at = visible, self._clock.monotonic()
-        if visible:
-            insort(self.visible, peer.copy, key=attrgetter("node"))
-        else:
-            reachable("groups: the rows of a lost node are hidden")
-            self.visible.remove(peer.copy)
-        if peer.copy.size():
-            for listener in (*self.group_listeners, *self.name_listeners):
-                listener.visibility_changed(peer.copy)
-
-    async def _call(self, peer: _Peer, method: str, *args: object) -> Any:
+    async def _call(self, peer: Peer, method: str, *args: object) -> Any:
         """There is no time limit, because the link is closed if the peer stays silent."""
         return await self._kernel.ask(node_itself(peer.name), method, args, {}, None)
 
@@ -379,10 +419,9 @@ class Replicator:
         self.use()
         if not self.refreshed:
             await self._read_members(PATIENCE_S)
-        answering = [
-            peer for peer in self._peers.values() if not peer.failures or self._node.is_linked(peer.name)
-        ]
-        await self._sync([peer for peer in answering if not peer.late], PATIENCE_S)
+        await self._sync(
+            [peer for peer in self._peers.values() if self._answers(peer) and not peer.late], PATIENCE_S
+        )
 
     async def sync(self, timeout_s: float | None) -> list[str]:
         """Wait until all earlier changes on other nodes are visible here. Returns the nodes for which that has failed."""
@@ -404,8 +443,7 @@ class Replicator:
     async def spread(self) -> list[str]:
         """Wait until the other nodes see all earlier changes of this one. Returns the nodes that have not confirmed it.
 
-        It costs no message, because each node asks for the next changes as soon as it has these. A node that does not delays
-        one call, by `JOIN_S`.
+        It costs no message, because each node confirms all changes anyway. A node that does not delays one call, by `JOIN_S`.
         """
         goal = self.own.cursor
         if not self._spread:
@@ -413,30 +451,29 @@ class Replicator:
             self._spread = True
         peers = list(self._peers.values())
 
-        def is_member(peer: _Peer) -> bool:
-            return self._store.peek(member_key(peer.name)).value is not None
-
-        def lacks(peer: _Peer) -> bool:
+        def lacks(peer: Peer) -> bool:
             if peer.has_seen is not None:
                 return not peer.has_seen.includes(goal)
             # Until it has replied once, it is not known whether a node that is no member follows this one.
-            return is_member(peer) or (peer.copy is None and not peer.failures)
+            return self.is_member(peer.name) or (peer.copy is None and not peer.failures)
 
-        def may_confirm(peer: _Peer) -> bool:
-            answers = not peer.failures or self._node.is_linked(peer.name)
-            return answers and not (self._closed or peer.silent)
+        def may_confirm(peer: Peer) -> bool:
+            is_followed = self._peers.get(peer.name) is peer and not self._copies.closed
+            return is_followed and self._answers(peer) and not peer.silent
 
         try:
             async with timeout(self._clock, JOIN_S):
                 for peer in peers:
                     while lacks(peer) and may_confirm(peer):
-                        peer.heard.clear()
-                        await peer.heard.wait()
+                        await self._copies.await_news()
         except TimeoutError:
             for peer in filter(lacks, peers):
                 peer.silent = True
-        expected = (peer for peer in peers if self._is_present(peer) or peer.name in self._contacts)
-        return sorted(peer.name for peer in expected if lacks(peer))
+        return sorted(
+            peer.name
+            for peer in peers
+            if lacks(peer) and (self._is_present(peer) or peer.name in self._contacts)
+        )
 
     async def _read_members(self, timeout_s: float | None) -> None:
         """Make sure that the members are known, if a majority answers. A node that has just started has no copy of the store."""
@@ -446,57 +483,77 @@ class Replicator:
                 self._follow_members(await self._store.range(MEMBERS, timeout_s=timeout_s))
                 self._knows_members = True
 
-    async def _sync(self, peers: list[_Peer], timeout_s: float | None) -> list[_Peer]:
+    async def _sync(self, peers: list[Peer], timeout_s: float | None) -> list[Peer]:
         """Returns those that it has not caught up with. Raises `StoreStopped`."""
-        barriers = {} if self._closed else {peer: self._next_barrier(peer) for peer in peers}
-        if barriers:
-            with suppress(TimeoutError):
-                async with timeout(self._clock, timeout_s):
-                    await asyncio.wait(barriers.values())
-        if self._closed:
+        behind, began = dict.fromkeys(peers), {peer: peer.failures for peer in peers}
+        try:
+            async with timeout(self._clock, timeout_s):
+                while peers and not self._copies.closed:
+                    was_far = {peer: peer.far for peer in peers if self._peers.get(peer.name) is peer}
+                    await self._catch_up_with(list(was_far), behind)
+                    peers = [peer for peer, far in was_far.items() if peer in behind and peer.far != far]
+        except TimeoutError:
+            if timeout_s is not None and timeout_s >= PATIENCE_S:
+                for peer in behind:
+                    peer.late = peer.late or peer.failures == began[peer]
+        if self._copies.closed:
             raise StoreStopped(f"{self._node.name} has stopped; nothing happened")
         self.refreshed = True
-        if timeout_s is not None and timeout_s >= PATIENCE_S:
+        return list(behind)
+
+    async def _catch_up_with(self, peers: list[Peer], behind: dict[Peer, None]) -> None:
+        """Remove the peers from `behind` as this node catches up with them."""
+        barriers = {peer: self._next_barrier(self._direct[peer.name]) for peer in peers if not peer.far}
+        try:
+            await self.far.catch_up([peer for peer in peers if peer.far], behind)
+            if barriers:
+                await asyncio.wait(barriers.values())
+        finally:
             for peer, barrier in barriers.items():
-                peer.late = peer.late or not barrier.done()
-        return [peer for peer, barrier in barriers.items() if not (barrier.done() and barrier.result())]
+                if barrier.done() and barrier.result():
+                    del behind[peer]
 
-    def _next_barrier(self, peer: _Peer) -> "asyncio.Future[bool]":
+    def _next_barrier(self, calls: _Calls) -> "asyncio.Future[bool]":
         """Concurrent callers share a barrier, if it is sent after their calls began."""
-        if peer.barrier is None:
-            peer.barrier = self._kernel.loop.create_future()
-            if peer.sent_barrier is None:
-                self._tasks.start(self._run_barriers(peer))
-        return peer.barrier
+        if calls.barrier is None:
+            calls.barrier = self._kernel.loop.create_future()
+            if calls.sent_barrier is None:
+                calls.syncing = self._tasks.start(self._run_barriers(calls))
+        return calls.barrier
 
-    async def _run_barriers(self, peer: _Peer) -> None:
-        while (barrier := peer.barrier) is not None:
-            peer.sent_barrier, peer.barrier = barrier, None
+    async def _run_barriers(self, calls: _Calls) -> None:
+        while (barrier := calls.barrier) is not None:
+            calls.sent_barrier, calls.barrier = barrier, None
             caught_up = None
             # The question is repeated, so that one wrong answer does not block all later barriers.
             while caught_up is None:
                 try:
                     async with timeout(self._clock, self._kernel.config.call_timeout_s):
-                        caught_up = await self._catch_up(peer)
+                        caught_up = await self._catch_up(calls)
                 except QuorateError:
                     caught_up = False
                 except TimeoutError:
                     continue
             barrier.set_result(caught_up)
-            peer.late = False
-        peer.sent_barrier = None
+            calls.peer.late = False
+        calls.sent_barrier = None
 
-    async def _catch_up(self, peer: _Peer) -> bool:
+    async def _catch_up(self, calls: _Calls) -> bool:
         """Ask a peer for its cursor, and wait for a complete page from then on. Returns False if the copying fails."""
+        peer = calls.peer
         match await self._call(peer, CURSOR):
             case [int(creation), int(revision), int(removals), *_] if self._peers.get(peer.name) is peer:
                 goal, failures = Cursor(creation, revision, removals), peer.failures
             case _:
                 return False
-        peer.wake.set()
-        while not (peer.visible and peer.complete is not None and peer.complete.includes(goal)):
+        calls.wake.set()
+        while not peer.has(goal):
             if peer.failures > failures:
                 return False
-            peer.progress.clear()
-            await peer.progress.wait()
+            calls.progress.clear()
+            await calls.progress.wait()
         return True
+
+
+def _name_in(key: bytes) -> str:
+    return key[len(MEMBERS) :].decode(errors="replace")

@@ -22,6 +22,7 @@ from quorate.core import (
     BackgroundTasks,
     ConfigError,
     GenServer,
+    LinkConfig,
     Pid,
     ProcessNode,
     QuorateError,
@@ -90,7 +91,7 @@ class Registry:
     * `"strong"` (default): the name has one owner in the whole cluster, with a fence. A node without a majority cannot register.
     * `"available"`: each side of a partition may have an owner. When they meet again, one of them loses the name.
 
-    `docs/names.md` says what each operation promises. For `listed` and `contacts`, see `Replicator`.
+    `docs/names.md` says what each operation promises. For `listed`, `contacts` and `ring`, see `Replicator`.
 
     By default, the owner of an available name from before a network partition wins against an owner from its first two
     minutes. Otherwise the node whose name sorts first wins. If the winner exits before `merge` has succeeded, the loser
@@ -98,13 +99,19 @@ class Registry:
     """
 
     def __init__(
-        self, node: ProcessNode, store: Store, *, listed: bool = True, contacts: Sequence[str] = ()
+        self,
+        node: ProcessNode,
+        store: Store,
+        *,
+        listed: bool = True,
+        contacts: Sequence[str] = (),
+        ring: LinkConfig | None = None,
     ) -> None:
         self._node = node
         self._kernel = node.kernel
         self._namespace = ""
         self._tasks = tasks = BackgroundTasks(node.kernel.loop)
-        self._replicator = Replicator(node, store, tasks, listed=listed, contacts=contacts)
+        self._replicator = Replicator(node, store, tasks, listed=listed, contacts=contacts, ring=ring)
         self._strong = StrongNames(node, store, tasks)
         self._available = AvailableNames(node, self._replicator, tasks)
         self._scopes: Mapping[Scope, Names] = {"strong": self._strong, "available": self._available}

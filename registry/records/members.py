@@ -93,6 +93,8 @@ class Member:
     `library`: its version of Quorate; "" before 0.4.0. `has_states`: it runs `Durable` classes on the cluster's state store.
 
     `may_hand_over`: False if none of its classes has `hand_over`, so that what it owns has no state but the saved one.
+
+    `passes_on`: it may link with all nodes, and takes part in the ring of a large cluster (`groups/overlay.py`).
     """
 
     node: str
@@ -111,6 +113,7 @@ class Member:
     library: str = ""
     has_states: bool = False
     may_hand_over: bool = True
+    passes_on: bool = False
 
     def placed_like(self, other: "Member | None") -> bool:
         """Whether singletons are placed on this node as if it were `other`, an earlier state of it."""
@@ -150,6 +153,7 @@ def encode_member(codec: Codec, member: Member) -> bytes:
     later: list[object] = [member.nothing_before, [part for tag in labels.tags for part in tag], member.since]
     later += [list(labels.roles), labels.zone, labels.version, member.cordoned, member.stopping]
     later += [member.states_version, member.library, member.has_states, member.may_hand_over]
+    later += [member.passes_on]
     return codec.encode([member.node, member.creation, member.host, weight, member.draining, exports, *later])
 
 
@@ -195,5 +199,6 @@ def decode_member(codec: Codec, item: KeyValue) -> Member:
                 more[9] if len(more) > 9 and type(more[9]) is str else "",
                 more[10:11] == [True],
                 more[11:12] != [False],
+                more[12:13] == [True],
             )
     raise DecodeError(f"{item.key!r} does not hold a member record")

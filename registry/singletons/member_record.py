@@ -33,6 +33,7 @@ class MemberRecord:
         listed: bool,
         draining: bool,
         library: str,
+        passes_on: bool,
         refused: Callable[[Exception], None],
     ) -> None:
         self.draining = draining
@@ -45,6 +46,7 @@ class MemberRecord:
         self._admission = Admission(site, self.changed, refused, hosts=weight > 0)
         self._key = member_key(site.node.name)
         self._library = library
+        self._passes_on = passes_on
         self._progress = asyncio.Event()
         self._weight = weight
         self._labels = labels
@@ -107,6 +109,7 @@ class MemberRecord:
             stopping=self.drained,
             states_version=buckets.VERSION,
             library=self._library,
+            passes_on=self._passes_on,
             has_states=self._admission.has_states(),
             may_hand_over=any(
                 getattr(one, "_quorate_hands_over", False) for one in node.exports.servers().values()

@@ -92,6 +92,7 @@ class Singletons:
         max_moves: int = MAX_MOVES,
         settle_s: float = SETTLE_S,
         library: str = "",
+        passes_on: bool = False,
         refused: Callable[[Exception], None] = lambda error: None,
         opener: Opener | None = None,
     ) -> None:
@@ -102,6 +103,7 @@ class Singletons:
             listed=listed,
             draining=draining,
             library=library,
+            passes_on=passes_on,
             refused=refused,
         )
         parts = self._parts = Parts(

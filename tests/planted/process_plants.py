@@ -23,8 +23,8 @@ from quorate.registry import Claim, Durable
 from quorate.registry.custody.machine import Custody
 from quorate.registry.due.own_writes import OwnWrites
 from quorate.registry.due.reminder import Reminder
+from quorate.registry.groups.copies import Copies
 from quorate.registry.groups.group_machine import Page
-from quorate.registry.groups.replicator import Replicator
 from quorate.registry.names.available import AvailableNames
 from quorate.registry.names.registration import RegistrationRequest
 from quorate.registry.names.strong import StrongNames
@@ -78,12 +78,12 @@ def name_stays_with_the_dead() -> Planted:
 
 def members_outlive_their_exit() -> Planted:
     """A copy that catches up after a lost link gets the new rows, but not the removals."""
-    apply = Replicator._apply
+    apply = Copies.apply
 
-    async def forgetful(self: Replicator, peer: Any, page: Page) -> None:
+    async def forgetful(self: Copies, peer: Any, page: Page) -> None:
         await apply(self, peer, page if peer.visible else page._replace(removed=[]))
 
-    return patch.object(Replicator, "_apply", forgetful)
+    return patch.object(Copies, "apply", forgetful)
 
 
 def conflict_without_merge() -> Planted:

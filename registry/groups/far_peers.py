@@ -1,0 +1,491 @@
+"""Follows the members of a large cluster without a link to each: rows, published messages and failures, over `overlay.py`.
+
+A node pushes each new page to all, and they confirm it. One that has missed a page asks for it, with its cursor. A peer that
+owes a confirmation is asked too. At rest, nothing is sent but the heartbeats of the neighbours' links.
+
+The neighbours of a node watch it for all. If they lose their link and it does not answer, they tell everybody to ask it. Each
+node then decides for itself: a peer that does not answer for two heartbeat timeouts is hidden. Two nodes in doubt may be the
+edges of a partition, so then all are asked.
+
+Each node decides from its own view whether the cluster is large. So it serves the ring also while it follows others directly.
+"""
+
+import asyncio
+import struct
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from typing import Protocol
+
+from quorate.core import (
+    BackgroundTasks,
+    DecodeError,
+    LinkConfig,
+    ProcessNode,
+    TooLarge,
+    pack,
+    slices,
+    unpack,
+)
+from quorate.core.goals import reachable
+
+from .copies import KEEP_S, NOTHING, Copies, Peer
+from .group_machine import PAGE_BYTES, Cursor, decode_page, encode_page
+from .overlay import Overlay
+from .pace import Paced
+from .stream_machine import Incoming, Outgoing
+
+ASK, ANSWER, PAGE, SEEN, PUBLISHED, DOUBT = range(6)  # the kinds of parcels
+PUSH_S = 0.05  # between two pages
+ASK_S = 0.005  # between two rounds of questions
+ANSWERS_BYTES = 2 * 1024 * 1024  # of all pages that one round asks for
+SMALL_BYTES = 2048  # of a page that costs next to nothing
+HASTY_BEATS = 3  # for the answer of a node that has lost both its session and a neighbour
+SEARCH_BEATS = 20  # between two searches for members that were lost
+NOTES = 2000  # of published messages, in one turn of the loop
+ENVELOPE_BYTES = 128 * 1024  # around a published message
+DOUBTS = 100  # names in one message
+# A node's cursor of the receiver's rows, whether they are visible, and the creation and number of its last message.
+_STATUS = struct.Struct(">QQQ?QQ")
+
+
+class Owner(Protocol):
+    """What `FarPeers` needs of the replicator."""
+
+    def heard_from(self, name: str) -> None:
+        """This node is on the ring, so call `enlist`."""
+        ...
+
+    def is_member(self, name: str) -> bool: ...
+
+    def ring_changed(self) -> None: ...
+
+
+@dataclass(slots=True, eq=False)
+class _Far:
+    peer: Peer
+    creation: int = 0  # of its last parcel
+    asks: bool = False  # it follows this node over the ring
+    # Rounds of questions: the last one to it, the last that it has answered, and the last with which the copy has caught up.
+    asked: int = 0
+    answered: int = 0
+    current: int = 0
+    quiet: int = 0  # beats for which it has not answered
+    lost: bool = False
+    given_up: bool = False  # it is lost, and questions are not repeated
+
+
+class FarPeers:
+    """The peers that are on the ring. `published(key, data, exclude, dropped)` gets their messages."""
+
+    def __init__(
+        self, node: ProcessNode, copies: Copies, tasks: BackgroundTasks, config: LinkConfig, owner: Owner
+    ) -> None:
+        clock, beat_s = node.runtime.clock, config.heartbeat_s
+        self.overlay = Overlay(node, tasks, beat_s, self._receive, self._neighbour_lost, self._search_soon)
+        self.outgoing = Outgoing(config.high_water_bytes)
+        self.published: Callable[[bytes, bytes, int, int], None] = lambda *_: None
+        self._log = node.kernel.limited_log
+        self._clock = clock
+        self._copies = copies
+        self._own = copies.own
+        self._tasks = tasks
+        self._owner = owner
+        self._limit_bytes = config.message_limit_bytes - min(ENVELOPE_BYTES, config.message_limit_bytes // 2)
+        self._patience = round(2 * config.heartbeat_timeout_s / beat_s)  # in beats
+        self._incoming = Incoming()
+        self._far: dict[str, _Far] = {}
+        self._round = 0
+        self._pushed = self._own.cursor
+        self._due = 0, self._pushed  # the round and the cursor at the last beat
+        self._beat_number = 0
+        self._to_ask: dict[str, _Far] = {}
+        self._to_confirm: dict[str, _Far] = {}
+        self._questions: dict[str, tuple[int, int, Cursor, int]] = {}  # that wait for the next push
+        self._in_doubt: set[str] = set()  # or lost, while they are on the ring
+        self._witnessed: dict[str, int] = {}  # lost neighbours that nobody has reported, with the round
+        self._warned = 0  # the round in which all were asked, because another node has reported failures
+        self._answers: dict[tuple[Cursor, int], bytes] = {}  # recent pages, by cursor and size
+        self._asking = Paced(clock, tasks, ASK_S, self._send_questions)
+        self._confirming = Paced(clock, tasks, beat_s / 5, self._send_confirmations)
+        self._pushing = Paced(clock, tasks, PUSH_S, self._push)
+        self._sending = Paced(clock, tasks, 0.0, self._send_messages)
+        self._roll_calls = Paced(clock, tasks, 2 * beat_s, self._ask_all)
+        self._searches = Paced(clock, tasks, 2 * beat_s, self._search)
+        self._beats = Paced(clock, tasks, beat_s, self._beat)
+
+    def close(self) -> None:
+        """Pass on the last changes, as far as that needs no waiting."""
+        self._push()
+        self._send_messages()
+        self.overlay.flush()
+
+    # For the replicator
+
+    def enlist(self, peer: Peer) -> None:
+        if peer.name not in self._far:
+            self._far[peer.name] = _Far(peer, asked=self._round, answered=self._round)
+        self.overlay.ring.add(peer.name)
+
+    def strike(self, name: str) -> None:
+        """Take a node off the ring, until it is heard from."""
+        self.overlay.ring.discard(name)
+        self._in_doubt.discard(name)
+
+    def forget(self, name: str) -> None:
+        self.strike(name)
+        self._far.pop(name, None)
+        self.outgoing.forget(name)
+
+    def ask(self, peer: Peer) -> None:
+        """Ask a peer for its rows, and go on asking for the usual time, also if it is lost."""
+        far = self._far[peer.name]
+        if far.given_up:
+            far.given_up, far.quiet = False, 0
+        self._ask(far)
+
+    def answers(self, peer: Peer) -> bool:
+        return not self._far[peer.name].lost
+
+    def called_directly(self, name: str) -> None:
+        if name in self._far:
+            self._far[name].asks = False
+
+    def rows_changed(self) -> None:
+        self._answers.clear()
+        if self._far:
+            self._pushing.soon()
+        else:
+            self._pushed = self._own.cursor
+
+    async def catch_up(self, peers: Sequence[Peer], behind: dict[Peer, None]) -> None:
+        """Wait until the copies have all earlier changes, or that has failed. Those that have them are removed from `behind`."""
+        goal = self._round + 1
+        waiting = [(self._far[peer.name], peer.failures) for peer in peers]
+        for peer in peers:
+            self.ask(peer)
+        try:
+            for far, failures in waiting:
+                peer = far.peer
+                while (
+                    far.current < goal and peer.far and peer.failures == failures and not self._copies.closed
+                ):
+                    await self._copies.await_news()
+        finally:
+            for far, _ in waiting:
+                if far.current >= goal:
+                    del behind[far.peer]
+
+    def publish(self, name: str, creation: int, key: bytes, data: bytes, exclude: int, dropped: int) -> bool:
+        """Returns False if there is no room. Raises `TooLarge`."""
+        if (size_bytes := len(data) + len(key)) > self._limit_bytes:
+            raise TooLarge(
+                f"a message of {size_bytes} bytes is too large to be passed on",
+                size_bytes=size_bytes,
+                limit_bytes=self._limit_bytes,
+            )
+        if self.outgoing.is_full(name):
+            return False
+        self.outgoing.add(name, PUBLISHED, key, data, (creation, exclude, dropped))
+        self.send_soon()
+        return True
+
+    def send_soon(self) -> None:
+        self._sending.soon()
+
+    # Sending
+
+    def _status(self, far: _Far) -> bytes:
+        peer = far.peer
+        return _STATUS.pack(
+            *peer.cursor, peer.visible, far.creation, self._incoming.last(peer.name, far.creation)
+        )
+
+    def _ask(self, far: _Far) -> None:
+        far.asked = self._round + 1
+        self._to_ask[far.peer.name] = far
+        self._asking.soon()
+
+    def _ask_all(self) -> None:
+        for name, far in self._far.items():
+            if far.peer.far and name in self.overlay.ring:
+                self._ask(far)
+
+    def _send_questions(self) -> None:
+        asked, self._to_ask = self._to_ask, {}
+        self._round += 1
+        size_bytes = PAGE_BYTES if len(asked) * PAGE_BYTES <= ANSWERS_BYTES else SMALL_BYTES
+        content = pack([self._round, size_bytes, *self._pushed])
+        self.overlay.send(ASK, content, {name: self._status(far) for name, far in asked.items()})
+        self._beats.soon()
+
+    def _confirm(self, far: _Far) -> None:
+        self._to_confirm[far.peer.name] = far
+        self._confirming.soon()
+
+    def _send_confirmations(self) -> None:
+        owed, self._to_confirm = self._to_confirm, {}
+        self.overlay.send(SEEN, b"", {name: self._status(far) for name, far in owed.items()})
+
+    def _push(self) -> None:
+        if self._pushed != self._own.cursor:
+            names = [name for name, far in self._far.items() if (far.peer.far or far.asks) and not far.lost]
+            after, self._pushed = self._pushed, self._own.cursor
+            if names:
+                # If the changes fill more than a page, each receiver asks for the rest, at its own pace.
+                content = pack([*after, encode_page(self._own.page(after))])
+                self.overlay.send(PAGE, content, dict.fromkeys(names, b""))
+                self._beats.soon()
+        if self._questions:
+            questions, self._questions = self._questions, {}
+            self._tasks.start(self._answer_all(questions))
+
+    async def _answer_all(self, questions: dict[str, tuple[int, int, Cursor, int]]) -> None:
+        async for some in slices(questions.items()):
+            for name, question in some:
+                if name in self._far:
+                    await self._answer(self._far[name], *question)
+
+    async def _answer(self, far: _Far, creation: int, number: int, cursor: Cursor, size_bytes: int) -> None:
+        page, is_new = self._answers.get((cursor, size_bytes)), False
+        if page is None:
+            if len(self._answers) >= 16:
+                self._answers.clear()
+            page = self._answers[cursor, size_bytes] = encode_page(self._own.page(cursor, size_bytes))
+            is_new = True
+        self.overlay.send(ANSWER, pack([creation, number, *cursor, page]), {far.peer.name: self._status(far)})
+        if is_new and len(page) > SMALL_BYTES:
+            await asyncio.sleep(0)
+
+    def _send_messages(self) -> None:
+        for message, notes in self.outgoing.take(NOTES):
+            self.overlay.send(message.kind, pack([message.number, message.key, message.data]), notes)
+        if self.outgoing.has_ready():
+            self._sending.soon()
+        self._beats.soon()
+
+    # Receiving
+
+    async def _receive(self, kind: int, sender: str, creation: int, content: bytes, note: bytes) -> None:
+        if type(sender) is not str or type(creation) is not int or not 0 <= creation < 2**64:
+            raise DecodeError("invalid sender")
+        if sender not in self.overlay.ring:
+            self._owner.heard_from(sender)
+        if (far := self._far.get(sender)) is None or self._copies.closed:
+            return
+        far.creation, peer = creation, far.peer
+        if far.lost:
+            reachable("groups: a lost member of a large cluster is heard from")
+            far.lost = False
+            self.ask(peer)
+            self._search_soon()
+        if kind in (ASK, ANSWER, SEEN):
+            cursor = self._take_status(far, note)
+            if kind == ASK:
+                await self._take_question(far, cursor, unpack(content))
+            elif kind == ANSWER:
+                await self._take_answer(far, unpack(content))
+        elif kind == PAGE:
+            await self._take_page(far, unpack(content))
+        elif kind in (PUBLISHED, DOUBT):
+            self._take_message(far, kind, unpack(content), unpack(note))
+
+    def _take_status(self, far: _Far, note: bytes) -> Cursor:
+        if len(note) < _STATUS.size:
+            raise DecodeError("invalid status")
+        life, revision, removals, visible, creation, number = _STATUS.unpack_from(note)
+        cursor = Cursor(life, revision, removals)
+        self._copies.confirmed(
+            far.peer, (self._pushed if cursor == self._pushed else cursor) if visible else NOTHING
+        )
+        self.outgoing.confirm(far.peer.name, number if creation == self._own.creation else 0)
+        return cursor
+
+    async def _take_question(self, far: _Far, cursor: Cursor, fields: object) -> None:
+        match fields:
+            case [int(number), int(size_bytes), int(life), int(revision), int(removals), *_]:
+                question = far.creation, number, cursor, min(size_bytes, PAGE_BYTES)
+            case _:
+                raise DecodeError("invalid question")
+        far.asks = True
+        self._fetch(far, Cursor(life, revision, removals))
+        if self._pushed == self._own.cursor:
+            await self._answer(far, *question)
+        else:  # so that the next push fits the cursor of the answer
+            self._questions[far.peer.name] = question
+
+    async def _take_answer(self, far: _Far, fields: object) -> None:
+        match fields:
+            case [int(creation), int(number), int(life), int(revision), int(removals), data, *_]:
+                if creation != self._own.creation or not far.answered < number <= self._round:
+                    return
+            case _:
+                raise DecodeError("invalid answer")
+        peer = far.peer
+        page = decode_page(peer.name, data)
+        far.answered, far.quiet = number, 0
+        self._in_doubt.discard(peer.name)
+        if not peer.far:
+            return
+        if peer.cursor == (life, revision, removals) and not peer.has(page.end):
+            await self._copies.apply(peer, page)
+            self._confirm(far)
+        if peer.has(page.end):
+            far.current, peer.late = number, False
+        else:
+            self._ask(far)
+
+    async def _take_page(self, far: _Far, fields: object) -> None:
+        match fields:
+            case [int(life), int(revision), int(removals), data, *_]:
+                page = decode_page(far.peer.name, data)
+            case _:
+                raise DecodeError("invalid page")
+        peer = far.peer
+        if peer.far and peer.visible and peer.cursor == (life, revision, removals):
+            await self._copies.apply(peer, page)
+        self._fetch(far, page.end)
+        self._confirm(far)
+
+    def _fetch(self, far: _Far, goal: Cursor) -> None:
+        """Ask for the rows up to this cursor, unless the copy has them, or a question is under way."""
+        if far.peer.far and far.answered >= far.asked and not far.peer.has(goal):
+            self._ask(far)
+
+    def _take_message(self, far: _Far, kind: int, fields: object, note: object) -> None:
+        match fields, note:
+            case [int(number), bytes(key), bytes(data), *_], [int(before), *rest] if 0 <= number < 2**64:
+                self._confirm(far)
+            case _:
+                raise DecodeError("invalid message")
+        if not self._incoming.takes(far.peer.name, far.creation, number, before):
+            return
+        match rest:
+            case [int(creation), int(exclude), int(dropped), *_] if kind == PUBLISHED:
+                if creation == self._own.creation:
+                    self.published(key, data, exclude, dropped)
+            case _ if kind == DOUBT:
+                names = unpack(data)
+                for name in names:
+                    self._witnessed.pop(name, None)
+                if self._doubt(names):
+                    self._warned = self._round + 1
+
+    # Failures
+
+    def _neighbour_lost(self, name: str) -> None:
+        far = self._far.get(name)
+        if far is not None and not far.lost and name not in self._in_doubt:
+            self._witnessed[name] = self._round + 1
+            self._doubt([name])
+
+    def _doubt(self, names: Iterable[str]) -> bool:
+        """Ask these nodes. Returns whether all others are asked too."""
+        for name in names:
+            if name in self.overlay.ring and (far := self._far[name]).peer.far and not far.lost:
+                self._in_doubt.add(name)
+                self._ask(far)
+        if several := len(self._in_doubt) > 1:
+            self._roll_calls.soon()
+        return several
+
+    def _report_witnessed(self, due_round: int) -> None:
+        """Tell all of the lost neighbours that have not answered for a beat, unless they have been warned."""
+        names = []
+        for name, number in list(self._witnessed.items()):
+            if number <= due_round:
+                del self._witnessed[name]
+                far = self._far.get(name)
+                if far is not None and self._warned <= far.answered < number:
+                    names.append(name)
+        if names:
+            reachable("groups: the loss of a neighbour is reported to a large cluster")
+            data = pack(names[:DOUBTS])
+            for name, far in self._far.items():
+                if far.peer.far and not far.lost and name not in names:
+                    self.outgoing.add(name, DOUBT, b"", data, ())
+            self._sending.soon()
+
+    def _search_soon(self) -> None:
+        if self._in_doubt:
+            self._searches.soon()
+
+    def _search(self) -> None:
+        """The network may have healed."""
+        for name, far in self._far.items():
+            if far.lost and name in self.overlay.ring:
+                self.ask(far.peer)
+
+    def _beat(self) -> None:
+        """Repeat what is overdue, and give up who has not answered. It counts beats, so a pause of this node hides nobody."""
+        (due_round, due_cursor), self._due = self._due, (self._round, self._pushed)
+        self._beat_number += 1
+        self._report_witnessed(due_round)
+        busy, searches = self._repeat_messages() or bool(self._witnessed), False
+        for name, far in list(self._far.items()):
+            peer = far.peer
+            if far.given_up:
+                busy = True
+                searches = searches or name in self.overlay.ring
+                if not self._beat_number % SEARCH_BEATS:
+                    self._forget_if_gone(far)
+            elif far.answered < far.asked:
+                busy = True
+                far.quiet += 1
+                hasty = far.quiet > HASTY_BEATS and name in self._in_doubt and not self._owner.is_member(name)
+                if hasty or far.quiet > self._patience + self.outgoing.beats_for(name):
+                    self._lose(far)
+                elif far.asked <= due_round:
+                    self._ask(far)
+            elif (peer.far or far.asks) and peer.has_seen is not self._pushed:
+                seen = peer.has_seen or NOTHING
+                busy = busy or not seen.includes(self._pushed)
+                if not seen.includes(due_cursor):
+                    self._ask(far)
+        if searches and not self._beat_number % SEARCH_BEATS:
+            self._ask_all()  # also those that answer, because their neighbours may be on the other side
+        if busy:
+            self._beats.soon()
+
+    def _repeat_messages(self) -> bool:
+        """Returns whether any are unconfirmed."""
+        busy = False
+        for name, overdue in self.outgoing.beat():
+            busy, far = True, self._far.get(name)
+            if far is None or overdue > 2 * self._patience:  # it answers, but a link refuses a message
+                self._log.warning(
+                    "%s has not confirmed %d published messages, which may be lost",
+                    name,
+                    self.outgoing.give_up(name),
+                )
+                self._copies.news.set()
+            elif overdue > 0 and far.answered >= far.asked:
+                reachable("groups: messages that were lost on the ring are sent again")
+                self._ask(far)
+        if self.outgoing.has_ready():
+            self._sending.soon()
+        return busy
+
+    def _lose(self, far: _Far) -> None:
+        peer = far.peer
+        self.outgoing.give_up(peer.name)
+        self._copies.news.set()
+        if not peer.far:  # its own link decides
+            far.asks, far.quiet, far.answered = False, 0, far.asked
+            return
+        far.lost = far.given_up = True
+        self._copies.failed(peer)
+        if peer.name in self.overlay.ring:
+            self._in_doubt.add(peer.name)
+            self._forget_if_gone(far)
+
+    def _forget_if_gone(self, far: _Far) -> None:
+        peer = far.peer
+        if self._owner.is_member(peer.name):
+            return
+        if peer.name in self.overlay.ring:
+            self.strike(peer.name)
+            self._owner.ring_changed()
+        kept = peer.copy is not None and peer.copy.size() and self._clock.monotonic() < peer.seen_at + KEEP_S
+        if peer.far and not kept:
+            self.forget(peer.name)
+            del self._copies.peers[peer.name]
