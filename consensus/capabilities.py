@@ -17,7 +17,8 @@ class Capabilities:
     * `lasting`: the records outlast a restart of all nodes.
     * `cluster_id`: returns an id that a restore changes, or b"" before the node has joined. None: the store has no id.
     * `era`: returns a number that changes whenever the store may have lost its latest records, or 0 while there is none.
-    * `link_patience_s`: nodes that share the store may be unable to link. After this long, data for such a node goes through the store.
+    * `link_patience_s`: nodes that share the store may be unable to link. After this long, data for such a node goes through the store,
+      and a caller complains about it.
     * `database`: the `LogDatabase` that keeps the store, if there is one.
     """
 

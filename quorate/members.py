@@ -21,6 +21,7 @@ class Member:
     """A node with a session. `node` is its name, with its address. `creation` identifies its start.
 
     While it is `draining`, it gets no singletons, and gives away those that it has. While it is `cordoned`, it keeps them.
+    While it is `isolated`, no other node can reach it, and it gives away the objects that others call.
     `library` is its version of Quorate, or "" before 0.4.0. The other fields are the arguments of its `Node`.
     """
 
@@ -34,6 +35,7 @@ class Member:
     version: str = ""
     cordoned: bool = False
     library: str = field(default="", compare=False)
+    isolated: bool = False
 
 
 class Members:
@@ -90,6 +92,7 @@ class Members:
             labels.version,
             record.cordoned,
             record.library,
+            record.isolated,
         )
 
 

@@ -20,6 +20,7 @@ from .placement.forecast import forecast
 from .records.keys import PartitionName, decode_name, holds_singletons, is_partition
 from .records.statuses import FAILING, MOVING, PAUSED, RUNNING, WAITING, condition, status_of
 from .records.timeline import Change, Reason
+from .routing.demand import Demand
 from .singletons.host import Host
 from .singletons.ownership_machine import Phase
 
@@ -36,10 +37,15 @@ _URGENCY = {FAILING: 0, WAITING: 1, MOVING: 2, PAUSED: 3, RUNNING: 4}
 class Survey:
     """Entities are not listed, but their partitions are."""
 
-    def __init__(self, host: Host, controller: Controller) -> None:
+    def __init__(self, host: Host, controller: Controller, demand: Demand) -> None:
         self.directory = host.site.directory
         self._host = host
         self._controller = controller
+        self._demand = demand
+
+    def awaited(self) -> list[bytes]:
+        """The encoded names of the singletons and partitions for which messages wait on this node."""
+        return sorted(self._demand.unsent)
 
     async def census(self) -> dict[str, Any]:
         """Count the singletons and the partitions of entities: in all, by their state, and by their node.
@@ -169,7 +175,9 @@ class Survey:
         elif members:
             model = max(members.values(), key=lambda one: (len(one.exports) * (one.weight > 0), one.weight))
             host = Pid(NEW_NODE, 1, 1)
-            members[NEW_NODE] = replace(model, node=NEW_NODE, host=host, draining=False, cordoned=False)
+            members[NEW_NODE] = replace(
+                model, node=NEW_NODE, host=host, draining=False, cordoned=False, isolated=False
+            )
         wanted = []
         async for names in slices(list(self.directory.wants), PLANNED_AT_ONCE):
             wanted += [one for name in names if (one := self._controller.look(name)) is not None]

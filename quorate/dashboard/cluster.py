@@ -97,14 +97,17 @@ class Cluster:
         return " ".join(map(self.short, text.split(" ")))
 
     def state(self, node: str) -> str:
-        """One of member, cordoned, draining, suspect (it has a session, but does not work or answer) and lost."""
+        """One of member, cordoned, draining, isolated, suspect (it has a session, but does not work or answer) and lost."""
         member, pulse = self.facts["members"].get(node), self.pulses.get(node)
         if member is None and (pulse is None or not pulse["session"]):
             return "lost"
         silent = not self.in_database and self.problems.get(node, TOO_OLD) != TOO_OLD
         if silent or (pulse is not None and not pulse["session"]):
             return "suspect"
-        return next((state for state in ("draining", "cordoned") if member and member[state]), "member")
+        return next(
+            (state for state in ("isolated", "draining", "cordoned") if member and member.get(state)),
+            "member",
+        )
 
     def level(self, node: str) -> str:
         """How the state of a node is to be taken. Nodes without a vote come and go, so the loss of one is only mentioned."""
@@ -291,6 +294,8 @@ class Cluster:
             yield f"no answer from {self.listed(silent)}", False
         if cut_off := [node for node in suspects if node not in self.problems]:
             yield f"no session on {self.listed(cut_off)}", False
+        if isolated := by_state.get("isolated"):
+            yield f"no other node reaches {self.listed(isolated)}", False
         if unexplained := [node for node in by_state.get("lost", ()) if node not in losses]:
             yield f"{self.listed(unexplained)} missing", False
         lost = sorted(
@@ -350,6 +355,8 @@ class Cluster:
             "draining": f"{who} began to drain",
             "cordoned": f"{who} was cordoned",
             "uncordoned": f"{who} was uncordoned",
+            "isolated": f"{who} became isolated",
+            "rejoined": f"{who} takes objects again",
             "leads": f"{who} became the leader",
             "failed": f"{what} failed to start on {who}",
             "started": f"{what} started on {to}",

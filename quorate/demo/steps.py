@@ -141,9 +141,9 @@ async def cut_off(scene: Scene) -> None:
 
 
 async def _cut_from_nodes(scene: Scene) -> None:
-    """The node still reaches the database, which alone decides who owns what."""
+    """The node still reaches the database, so it keeps its session. It gives up its counters, because nobody can call them."""
     await scene.settled(STILL_S)
-    cut, names, counters = await _aim_at_leader(scene, "cutting off")
+    cut, _, counters = await _aim_at_leader(scene, "cutting off")
     context, demo, cut_s = scene.cluster.context, scene.demo, scene.now
     await scene.cluster.isolate(cut)
     await context.sleep(CUT_S)
@@ -154,12 +154,7 @@ async def _cut_from_nodes(scene: Scene) -> None:
         f"replies: {', '.join(replies)}",
     )
     scene.check("it keeps its names, and all three nodes agree on that", *await scene.agree_on_names())
-    after = await scene.read(cut, counters)
-    scene.check(
-        "its counters stay, with the same fences, although the other nodes cannot call them",
-        all((one.node, one.fence) == (cut, counters[key].fence) for key, one in after.items()),
-        f"{len(counters)} counters and {len(names)} names, {scene.now - cut_s:.1f} s after the cut",
-    )
+    await _check_counters_elsewhere(scene, counters, cut, cut_s)
 
 
 async def _cut_from_store(scene: Scene) -> None:
@@ -204,7 +199,7 @@ async def heal(scene: Scene) -> None:
         "increments through every node are acknowledged",
         lambda: all(scene.acknowledged(since_s, via=[node]) for node in scene.nodes),
     )
-    if scene.cluster.store.direct:  # no counter has changed its owner
+    if scene.cluster.store.direct:  # the counters were handed over, so no state was parked
         return
     reconciled = [op for op in scene.cluster.context.entries if op.f == "reconciled"]
     scene.check(

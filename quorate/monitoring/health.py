@@ -18,7 +18,7 @@ class Health:
     If a node is not `live`, restart its process. That never depends on other nodes, or on a database that is merely away.
     The node has failed, or its database keeps refusing its password, or its SQLite file is gone.
 
-    It is `ready` while it has a session, its copy of the store is current, and it is not draining, whichever node
+    It is `ready` while it has a session, its copy of the store is current, and it is neither draining nor isolated, whichever node
     leads. With `states="voters"`, a node that keeps the log also needs a current replica of the states. With
     a database as `states`, the node must be able to use it.
     """
@@ -59,6 +59,10 @@ def health_of(
         why = "the node is still starting"
     elif singletons.draining:
         why = "the node is draining: it hands its singletons over, and takes no others"
+    elif singletons.isolated:
+        why = (
+            "the node is isolated: it reaches the store, but no other node. Check its network and its address"
+        )
     elif isinstance(store, RaftStore) and (waited_s := store.commit_wait_s()) > 2 * timing.busy_ttl_s:
         why = f"the voters have committed nothing for {waited_s:.0f} s, although writes wait. Look at their disks"
     else:

@@ -148,6 +148,7 @@ class Reports:
                 "draining": one.draining,
                 "stopping": one.stopping,
                 "cordoned": one.cordoned,
+                "isolated": one.isolated,
                 "version": one.labels.version,
                 "zone": one.labels.zone,
             }

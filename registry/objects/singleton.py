@@ -266,6 +266,7 @@ class Singleton(GenServer, Generic[State]):
     _quorate_jobs: ClassVar[dict[str, Schedule]] = {}
     _quorate_only_one: ClassVar[object] = None  # the name of the singleton that its export starts
     _quorate_runs: ClassVar[bool] = False  # whether the class overrides `run`
+    _quorate_only_works: ClassVar[bool] = False  # it has `run` or jobs, and handles no messages
     _quorate_hands_over: ClassVar[bool] = False  # the same for `hand_over`
     _quorate_reconciles: ClassVar[bool] = False  # the same for `reconcile`
     _quorate_starts_plainly: ClassVar[bool] = True  # `take_over` is all that a start needs
@@ -305,6 +306,10 @@ class Singleton(GenServer, Generic[State]):
         if cls.state_version:
             methods.pop("upgrade", None)
         cls._quorate_checkpoint_version = cls.state_version
+        is_called = cls.handle_info is not Singleton.handle_info or any(
+            name != "retire" and name not in cls._quorate_jobs for name in methods
+        )
+        cls._quorate_only_works = bool(cls._quorate_runs or cls._quorate_jobs) and not is_called
         cls._quorate_starts_plainly = not (cls._quorate_runs or cls._quorate_jobs or cls.state_version)
         cls._quorate_stops_plainly = (
             cls._quorate_hand_over is Singleton._quorate_hand_over and not iscoroutinefunction(cls.hand_over)

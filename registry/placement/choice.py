@@ -13,7 +13,8 @@ of a group, by its weight. The first of these rules that applies decides:
 5. A singleton leaves a node that has more than `FACTOR` times its share. A node that has less than its share divided by `FACTOR` when the
    members change is filled up to its share, from nodes that have more than theirs.
 
-A node on which a singleton did not start is left out, unless it started on none.
+A node on which a singleton did not start is left out, unless it started on none. An isolated node is in no pool of objects that
+others call, unless no node that they can reach takes them.
 """
 
 import re
@@ -23,6 +24,7 @@ from functools import lru_cache
 from math import ceil
 
 from quorate.core import record
+from quorate.core.values.address import has_no_port
 from quorate.hashing import Key, Ring, hash64
 from quorate.registry.records.members import ANYWHERE, Member, Where
 
@@ -265,6 +267,9 @@ class Choice:
         pool = self._pools.get((wanted.kind, wanted.where))
         if pool is None:
             suitable = [one for one in self._members.values() if one.suits(wanted.kind, wanted.where)]
+            reached = [one for one in suitable if not one.gives_up(wanted.kind)]
+            if any(one.takes(wanted.kind, wanted.where) and not has_no_port(one.node) for one in reached):
+                suitable = reached
             nodes = frozenset(member.node for member in suitable)
             pool = self._shared.get(nodes) or _Pool(suitable)
             self._pools[wanted.kind, wanted.where] = self._shared[nodes] = pool

@@ -4,6 +4,7 @@
     r/<name>   the last run of a scheduler's job          durable; see `quorate/integrations/tenure.py`
     rj/<name>  the record of a scheduler's job            durable; see `job_records.py`
     m/<node>   a member record                            in the session of that node
+    mc/<node>  [pid] of a caller that cannot reach it     in the session of the caller; see `singletons/isolation.py`
     mw/<node>  empty; its objects still work in a drain   in the session of that node; see `singletons/drain.py`
     mu/<node>  empty; it has no member record, but is new  in the session of that node; see `singletons/old_clients.py`
     mo/        empty; a client before 0.4.0 is connected   durable, written by the leader
@@ -50,6 +51,7 @@ NAMES = b"n/"
 RUNS = b"r/"
 SCHEDULED = b"rj/"
 MEMBERS = b"m/"
+COMPLAINTS = b"mc/"
 WORKING = b"mw/"
 UNLISTED = b"mu/"
 OLD_CLIENTS = b"mo/"

@@ -93,6 +93,8 @@ class Member:
     `library`: its version of Quorate; "" before 0.4.0. `has_states`: it runs `Durable` classes on the cluster's state store.
 
     `may_hand_over`: False if none of its classes has `hand_over`, so that what it owns has no state but the saved one.
+
+    `isolated`: no other node can reach it (`singletons/isolation.py`). Only then does `keeps` list its loops and jobs.
     """
 
     node: str
@@ -111,6 +113,8 @@ class Member:
     library: str = ""
     has_states: bool = False
     may_hand_over: bool = True
+    isolated: bool = False
+    keeps: frozenset[str] = frozenset()
 
     def placed_like(self, other: "Member | None") -> bool:
         """Whether singletons are placed on this node as if it were `other`, an earlier state of it."""
@@ -125,6 +129,10 @@ class Member:
     def suits(self, kind: str, where: Where = ANYWHERE) -> bool:
         """Whether a singleton of the class exported as `kind`, with these conditions, can run on this node."""
         return self.weight > 0 and kind in self.exports and where.admits(self.labels)
+
+    def gives_up(self, kind: str) -> bool:
+        """Whether singletons of this class should run on another node, because their callers cannot reach this one."""
+        return self.isolated and kind not in self.keeps
 
     def why_not(self, kind: str, where: Where) -> str | None:
         """Why this node does not suit such a singleton, to be put after its name; None if it does."""
@@ -150,6 +158,7 @@ def encode_member(codec: Codec, member: Member) -> bytes:
     later: list[object] = [member.nothing_before, [part for tag in labels.tags for part in tag], member.since]
     later += [list(labels.roles), labels.zone, labels.version, member.cordoned, member.stopping]
     later += [member.states_version, member.library, member.has_states, member.may_hand_over]
+    later += [member.isolated, sorted(member.keeps)]
     return codec.encode([member.node, member.creation, member.host, weight, member.draining, exports, *later])
 
 
@@ -178,6 +187,7 @@ def decode_member(codec: Codec, item: KeyValue) -> Member:
                 case _:
                     labels = Labels(tags=pairs)
             cordoned, stopping = more[6:7] == [True], more[7:8] == [True]
+            keeps = more[13] if len(more) > 13 and isinstance(more[13], list) else []
             return Member(
                 node,
                 creation,
@@ -195,5 +205,7 @@ def decode_member(codec: Codec, item: KeyValue) -> Member:
                 more[9] if len(more) > 9 and type(more[9]) is str else "",
                 more[10:11] == [True],
                 more[11:12] != [False],
+                more[12:13] == [True],
+                frozenset(map(str, keeps)),
             )
     raise DecodeError(f"{item.key!r} does not hold a member record")

@@ -24,6 +24,7 @@ class Reason(StrEnum):
     NEW = "it had no owner"
     PINNED = "an operator or the program pinned it there"
     DRAINED = "{} is draining"
+    ISOLATED = "no other node can reach {}"
     UNSUITED = "{} no longer meets its conditions"
     BALANCED = "the load was rebalanced"
     RENEWED = "a move was called off, so it continues with a new fence"
@@ -117,6 +118,8 @@ class Timeline:
         want, member = self._wants.get(name), self._members.get(before.node)
         if member is None or member.draining:
             return Reason.DRAINED
+        if want is not None and member.gives_up(want.kind):
+            return Reason.ISOLATED
         if want is not None and want.pin == own.node:
             return Reason.PINNED
         return Reason.BALANCED if want is None or member.suits(want.kind, want.where) else Reason.UNSUITED

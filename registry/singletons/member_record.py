@@ -38,6 +38,7 @@ class MemberRecord:
         self.draining = draining
         self.drained = False  # until the node restarts
         self.cordoned = False
+        self.isolated = False
         self.first_session = 0
         self._host = host
         site = self._site = host.site
@@ -111,7 +112,13 @@ class MemberRecord:
             may_hand_over=any(
                 getattr(one, "_quorate_hands_over", False) for one in node.exports.servers().values()
             ),
+            isolated=self.isolated,
+            keeps=self._loops_and_jobs() if self.isolated else frozenset(),
         )
+
+    def _loops_and_jobs(self) -> frozenset[str]:
+        servers = self._site.node.exports.servers()
+        return frozenset(name for name, one in servers.items() if getattr(one, "_quorate_only_works", False))
 
     def write(self) -> None:
         """Make sure that the store has the current record of this node, in its current session."""

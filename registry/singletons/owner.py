@@ -13,7 +13,7 @@ If anything fails before 5, the shard takes its cargo back and continues. If the
 record, so that a late commit can only fail. If a topology forbids a link between the two nodes, the move does not begin.
 
 If one of them opens no port, the move goes through the store: it omits 2 to 4, and 6 returns the messages to their senders. So it does
-if the nodes share a database, and the target stays alive although it cannot be reached.
+if the nodes share a database, and the target stays alive although it cannot be reached, or one of them is isolated (`isolation.py`).
 
 A cargo that fits into the store becomes the checkpoint in 5. A larger one is sent in parts (`routing/bulk.py`). The source writes it to
 its disk before 5, and the store lists it as missing. The target writes it to its own disk while the shard runs, and only then removes it
@@ -492,6 +492,9 @@ class ShardOwner:
     def _goes_by_store(self, target: Pid) -> bool:
         site, unreached = self._site, self._unreached
         patience_s = capabilities_of(site.store).link_patience_s
+        ends = (site.directory.members.get(node) for node in (site.node.name, target.node))
+        if any(one is not None and one.isolated for one in ends) and not site.transport.linked(target):
+            return True
         if unreached is not None and unreached[0] == target and patience_s is not None:
             return not site.transport.linked(target) and site.now() - unreached[1] > patience_s
         return site.transport.never_links(target.node)

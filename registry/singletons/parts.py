@@ -45,6 +45,7 @@ from .appointments import Appointments
 from .dropped_jobs import DroppedJobs
 from .hint_search import HintSearch
 from .host import Host
+from .isolation import Isolation
 from .member_record import MemberRecord
 from .old_owners import OldOwners
 from .released import Released
@@ -108,6 +109,7 @@ class Parts:
         self._released = Released(self.host.site, self.wants.add_partition)
         self.catalog = Catalog(self.host.site, self.host.shards)
         self.record = record(self.host)
+        self._isolation = Isolation(self.host.site, self.record, self.router.demand.unsent)
         self.controller = Controller(
             node,
             store,
@@ -289,6 +291,7 @@ class Parts:
         self._hint_search.look()
         self._released.look()
         self._old_owners.look()
+        self.transport.submit(self._isolation.look)
         if get is not None:
             self._start_exported(get)
         self._warn_of_many()

@@ -117,7 +117,7 @@ class Singletons:
         self._node, self._store, self._directory, self._wants = node, store, parts.directory, parts.wants
         self._host, self._router = parts.host, parts.router
         self.tally = parts.directory.tally  # for monitoring
-        self.survey = Survey(parts.host, parts.controller)
+        self.survey = Survey(parts.host, parts.controller, parts.router.demand)
         self.catalog = parts.catalog  # for the operations on entities
         self._found = 0  # how often `get` had nothing to wait for
 
@@ -418,6 +418,11 @@ class Singletons:
     def cordoned(self, cordoned: bool) -> None:
         self._record.cordoned = bool(cordoned)
         self._record.changed()
+
+    @property
+    def isolated(self) -> bool:
+        """Whether this node has given up the objects that others call, because it has its session but no link with any node."""
+        return self._record.isolated
 
     def begin(self) -> None:
         """Take singletons from now on, unless `drain` was called in the meantime."""

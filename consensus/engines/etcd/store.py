@@ -15,6 +15,7 @@ from zlib import crc32
 
 from aetcd import rpc
 
+from quorate.consensus.capabilities import Capabilities
 from quorate.consensus.errors import (
     NoQuorum,
     Overloaded,
@@ -79,6 +80,7 @@ class EtcdStore:
                 timing.session_ttl_s,
             )
             timing = replace(timing, session_ttl_s=SESSION_S)
+        self.capabilities = Capabilities(link_patience_s=timing.busy_ttl_s)
         self._name = holder.name
         self._prefix = address.prefix
         self._clock = clock

@@ -8,7 +8,7 @@ export const ROWS = 25;
 const COLOURS = 8;
 const LEVELS = {
   ok: ["running", "joined", "started", "leads"],
-  warning: ["draining", "moving", "starting", "waiting", "unknown", "uncertain", "stopped"],
+  warning: ["draining", "isolated", "moving", "starting", "waiting", "unknown", "uncertain", "stopped"],
   critical: ["lost", "failing", "failed"],
 };
 

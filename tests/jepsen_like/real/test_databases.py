@@ -102,7 +102,11 @@ def test_the_demo_holds_on_sqlite_and_leaves_the_file_alone(tmp_path, play):
     path = tmp_path / "app.db"
     path.write_text("of an application")
     said = play(f"sqlite://{path}", steps.cut_off, steps.heal, steps.kill_leader)
-    assert "it keeps its names" in said and "elect" not in said and "data directory" not in said
+    assert (
+        "its counters run elsewhere"
+        in said.partition("it keeps its names")[2].partition("the cut was real")[0]
+    )
+    assert "elect" not in said and "data directory" not in said
     assert list(tmp_path.iterdir()) == [path] and path.read_text() == "of an application"
 
 
