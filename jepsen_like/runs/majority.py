@@ -35,6 +35,7 @@ from quorate.jepsen_like.simulation.loop import current_group
 from quorate.jepsen_like.verdict import Verdict, judge
 
 from .bridges import BridgeProbe
+from .isolations import IsolationProbe
 
 LOOK_S = 0.1
 LAGGED = "raft: a leader that lags steps down"  # a mark
@@ -47,7 +48,12 @@ class MajorityProbe:
     """Runs concurrently with the clients of one run. Only nodes that are untouched for `settle_s` get writes."""
 
     def __init__(
-        self, sim: Simulation, nemesis: Nemesis, timing: Timing, bridges: BridgeProbe | None = None
+        self,
+        sim: Simulation,
+        nemesis: Nemesis,
+        timing: Timing,
+        bridges: BridgeProbe | None = None,
+        isolations: IsolationProbe | None = None,
     ) -> None:
         self.bound_s = 10.0 * timing.election_s + 3.0 * timing.session_ttl_s
         self.dead_s = 10.0 * timing.election_s + 3.0 * timing.busy_ttl_s
@@ -55,6 +61,7 @@ class MajorityProbe:
         self.patience_s = 5.0 * timing.election_s
         self._sim = sim
         self._bridges = bridges  # it looks at the same times, and shares the hold of the nemesis
+        self._isolations = isolations  # it too, but it holds the nemesis only in `finish`
         self._nemesis = nemesis
         self._voters = sim.voters()
         self._touched_s = dict.fromkeys(sim.names, sim.now)  # when it was last touched or not ready
@@ -87,7 +94,7 @@ class MajorityProbe:
     async def finish(self) -> None:
         """Keep the faults as they are, and wait until no write is stalled. `run` must be running."""
         self._finishing = self._nemesis.held = True
-        while self._stalled():
+        while self._stalled() or (self._isolations is not None and self._isolations.stalled()):
             await self._sim.run_for(LOOK_S)
 
     def verdict(self) -> Verdict | None:
@@ -130,11 +137,11 @@ class MajorityProbe:
             silent_s = now - self._served_s[name]
             if silent_s > self.bound_s:
                 self._tell(f"{name} writes", f"{name} has written nothing for {silent_s:.1f} s")
-        if self._bridges is not None:
-            hurt = self._touched((*NO_FAULT, "partition"))
-            self._bridges.look(
-                [one for one in sim.names if one not in hurt and sim.ready(one) and not sim.paused(one)]
-            )
+        hurt = self._touched((*NO_FAULT, "partition"))
+        healthy = [one for one in sim.names if one not in hurt and sim.ready(one) and not sim.paused(one)]
+        for probe in (self._bridges, self._isolations):
+            if probe is not None:
+                probe.look(healthy)
         self._nemesis.held = self._finishing or self._stalled()
 
     def _touched(self, harmless: Collection[str]) -> set[str]:

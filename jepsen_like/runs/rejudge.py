@@ -1,7 +1,7 @@
 """Judges a kept history again, without running anything.
 
 The checkers of the workload and the evidence are redone. The other verdicts of the run (`run`, `nodes`, `errors`, `turns`,
-`majority`, `bridges`) need more than a history, so they are carried over. So is every verdict that was worse than it is now, since the
+`majority`, `bridges`, `isolations`) need more than a history, so they are carried over. So is every verdict that was worse than it is now, since the
 history may lack what the checker saw. A run is therefore never better than it was.
 """
 

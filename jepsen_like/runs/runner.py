@@ -25,6 +25,7 @@ from quorate.presets import Preset, times_of
 from .bridges import BridgeProbe
 from .checking import Checked, check_run, told
 from .driver import Body, Run, drive
+from .isolations import IsolationProbe
 from .majority import MajorityProbe
 from .spec import RunSpec
 from .state_moves import StateMoves
@@ -65,6 +66,7 @@ class _WorkloadBody(Body):
         self._context: RunContext | None = None
         self._majority: MajorityProbe | None = None
         self._bridges: BridgeProbe | None = None
+        self._isolations: IsolationProbe | None = None
         self._moves: StateMoves | None = None
 
     async def play(self, run: Run[Body]) -> None:
@@ -81,7 +83,8 @@ class _WorkloadBody(Body):
         faults = run.inject()
         times = times_of(Preset(spec.preset))
         self._bridges = BridgeProbe(sim, times.links)
-        self._majority = MajorityProbe(sim, run.nemesis, times.timing, self._bridges)
+        self._isolations = IsolationProbe(sim, times.timing, times.links)
+        self._majority = MajorityProbe(sim, run.nemesis, times.timing, self._bridges, self._isolations)
         probing = asyncio.create_task(self._majority.run(), name="majority")
         moving = None
         if workload.moves_states:
@@ -124,7 +127,7 @@ class _WorkloadBody(Body):
             verdicts, windows = [judge("run", [told(run.error)], 1, "the run did not finish")], []
         if self._context is not None:
             verdicts.append(_turns({name: run.sim.longest_turn_s(name) for name in run.sim.names}))
-            for probe in (self._majority, self._bridges):
+            for probe in (self._majority, self._bridges, self._isolations):
                 if probe is not None and (verdict := probe.verdict()) is not None:
                     verdicts.append(verdict)
             if self._moves is not None:

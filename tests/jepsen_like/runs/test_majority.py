@@ -141,3 +141,14 @@ def test_two_nodes_that_a_third_connects_have_to_reach_each_other(relays, outcom
     record = a_run(Fault(0.5, "partition-two", 1.5, ("n1", "n2")), time_s=3.0)
     (verdict,) = [one for one in record.verdicts if one.checker == "bridges"]
     assert (verdict.outcome, record.outcome) == (outcome, outcome)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("complains", "outcome"), [(True, "valid"), (False, "invalid")])
+def test_a_node_that_only_the_database_reaches_has_to_give_up_its_objects(complains, outcome, monkeypatch):
+    if not complains:
+        monkeypatch.setattr("quorate.registry.singletons.isolation.COMPLAINTS_LIMIT", 0)
+    plan = (Fault(2.0, "partition-one", 30.0, ("n1",)),)
+    record = run(RunSpec("handoff", nodes=3, store="sql", seed=1, time_s=5.0, preset="local", plan=plan))
+    (verdict,) = [one for one in record.verdicts if one.checker == "isolations"]
+    assert (verdict.outcome, record.outcome) == (outcome, outcome)
