@@ -33,7 +33,6 @@ from .rows import (
 )
 from .site import TINY, Size
 
-ROW_LIMIT_S = 900.0
 GROUPS: dict[str, Callable[[], list[Row]]] = {
     "writes": writes.rows,
     "models": models.rows,
@@ -81,7 +80,7 @@ async def run(rows: Sequence[Row], size: Size, against: Path | None, absent: set
     for row in rows:
         began = time.monotonic()
         try:
-            async with asyncio.timeout(ROW_LIMIT_S):
+            async with asyncio.timeout(row.limit_s):
                 found = await measure(row, size, against, absent)
         except (RuntimeError, OSError) as error:
             print(f"{row.name} has failed: {str(error) or repr(error)}", file=sys.stderr, flush=True)

@@ -51,6 +51,7 @@ class Row:
     ours: Setup
     peers: Mapping[str, Setup] = field(default_factory=dict)
     rounds: int | None = None
+    limit_s: float = 900.0
 
 
 @dataclass(frozen=True, slots=True)

@@ -30,7 +30,7 @@ from quorate.jepsen_like.runs.results import Keep, Result, result_as_json, resul
 from quorate.jepsen_like.runs.spec import RunSpec
 from quorate.jepsen_like.workloads import WORKLOADS
 
-CROWD_SEEDS = 20  # its runs are long
+LONG_ROWS, LONG_SEEDS = ("crowd", "groups-large"), 20
 
 Results = dict[tuple[str, int], Result]
 """By row and seed."""
@@ -49,6 +49,7 @@ def all_rows() -> dict[str, RunSpec]:
         "watchdog": RunSpec("singletons", members=2, watchdog=True),
         **{f"{name}-local": RunSpec(name, preset="local") for name in ("registry", "singletons", "durable")},
         "crowd": RunSpec("crowd", nodes=3),
+        "groups-large": RunSpec("groups", nodes=30, members=27),  # beyond the mesh
     }
 
 
@@ -58,7 +59,7 @@ def schedule(rows: Iterable[str], seeds: Sequence[int]) -> list[tuple[str, int]]
         (row, 1000 * seed + zlib.crc32(row.encode()) % 1000)
         for place, seed in enumerate(seeds)
         for row in rows
-        if row != "crowd" or place < CROWD_SEEDS
+        if row not in LONG_ROWS or place < LONG_SEEDS
     ]
 
 

@@ -10,7 +10,7 @@ edges of a partition, so then all are asked.
 Each node decides from its own view whether the cluster is large. So it serves the ring also while it follows others directly.
 """
 
-import asyncio
+import math
 import struct
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
@@ -23,20 +23,19 @@ from quorate.core import (
     ProcessNode,
     TooLarge,
     pack,
-    slices,
     unpack,
 )
 from quorate.core.goals import reachable
 
 from .copies import KEEP_S, NOTHING, Copies, Peer
 from .group_machine import PAGE_BYTES, Cursor, decode_page, encode_page
-from .overlay import Overlay
+from .overlay import PUBLISHED, Overlay
 from .pace import Paced
 from .stream_machine import Incoming, Outgoing
 
-ASK, ANSWER, PAGE, SEEN, PUBLISHED, DOUBT = range(6)  # the kinds of parcels
+ASK, ANSWER, PAGE, SEEN, DOUBT = range(PUBLISHED + 1, 6)  # the other kinds of parcels
 PUSH_S = 0.05  # between two pages
-ASK_S = 0.005  # between two rounds of questions
+ASK_S = 0.01  # between two rounds of questions, or of answers
 ANSWERS_BYTES = 2 * 1024 * 1024  # of all pages that one round asks for
 SMALL_BYTES = 2048  # of a page that costs next to nothing
 HASTY_BEATS = 3  # for the answer of a node that has lost both its session and a neighbour
@@ -100,12 +99,14 @@ class FarPeers:
         self._beat_number = 0
         self._to_ask: dict[str, _Far] = {}
         self._to_confirm: dict[str, _Far] = {}
-        self._questions: dict[str, tuple[int, int, Cursor, int]] = {}  # that wait for the next push
+        self._questions: dict[tuple[Cursor, int], dict[_Far, bytes]] = {}  # by the page that they ask for
         self._in_doubt: set[str] = set()  # or lost, while they are on the ring
         self._witnessed: dict[str, int] = {}  # lost neighbours that nobody has reported, with the round
-        self._warned = 0  # the round in which all were asked, because another node has reported failures
-        self._answers: dict[tuple[Cursor, int], bytes] = {}  # recent pages, by cursor and size
+        self._warned_until = -math.inf  # by another node, of several failures
+        self._warning_s = config.heartbeat_timeout_s
+        self._rolled = 0  # the last round in which all were asked
         self._asking = Paced(clock, tasks, ASK_S, self._send_questions)
+        self._answering = Paced(clock, tasks, ASK_S, self._send_answers)
         self._confirming = Paced(clock, tasks, beat_s / 5, self._send_confirmations)
         self._pushing = Paced(clock, tasks, PUSH_S, self._push)
         self._sending = Paced(clock, tasks, 0.0, self._send_messages)
@@ -151,7 +152,6 @@ class FarPeers:
             self._far[name].asks = False
 
     def rows_changed(self) -> None:
-        self._answers.clear()
         if self._far:
             self._pushing.soon()
         else:
@@ -206,6 +206,7 @@ class FarPeers:
         self._asking.soon()
 
     def _ask_all(self) -> None:
+        self._rolled = self._round + 1
         for name, far in self._far.items():
             if far.peer.far and name in self.overlay.ring:
                 self._ask(far)
@@ -235,26 +236,22 @@ class FarPeers:
                 content = pack([*after, encode_page(self._own.page(after))])
                 self.overlay.send(PAGE, content, dict.fromkeys(names, b""))
                 self._beats.soon()
+        self._send_answers()
+
+    def _send_answers(self) -> None:
+        """Those who lack the same get one parcel. Answers wait for the next push, so that the one after it fits their cursors."""
+        if self._pushed != self._own.cursor:
+            return
+        room_bytes = 2 * PAGE_BYTES
+        while self._questions and room_bytes > 0:
+            cursor, size_bytes = next(iter(self._questions))
+            asking = self._questions.pop((cursor, size_bytes))
+            page = encode_page(self._own.page(cursor, size_bytes))
+            notes = {far.peer.name: self._status(far) + question for far, question in asking.items()}
+            self.overlay.send(ANSWER, pack([*cursor, page]), notes)
+            room_bytes -= len(page) + SMALL_BYTES // 8
         if self._questions:
-            questions, self._questions = self._questions, {}
-            self._tasks.start(self._answer_all(questions))
-
-    async def _answer_all(self, questions: dict[str, tuple[int, int, Cursor, int]]) -> None:
-        async for some in slices(questions.items()):
-            for name, question in some:
-                if name in self._far:
-                    await self._answer(self._far[name], *question)
-
-    async def _answer(self, far: _Far, creation: int, number: int, cursor: Cursor, size_bytes: int) -> None:
-        page, is_new = self._answers.get((cursor, size_bytes)), False
-        if page is None:
-            if len(self._answers) >= 16:
-                self._answers.clear()
-            page = self._answers[cursor, size_bytes] = encode_page(self._own.page(cursor, size_bytes))
-            is_new = True
-        self.overlay.send(ANSWER, pack([creation, number, *cursor, page]), {far.peer.name: self._status(far)})
-        if is_new and len(page) > SMALL_BYTES:
-            await asyncio.sleep(0)
+            self._answering.soon()
 
     def _send_messages(self) -> None:
         for message, notes in self.outgoing.take(NOTES):
@@ -281,9 +278,9 @@ class FarPeers:
         if kind in (ASK, ANSWER, SEEN):
             cursor = self._take_status(far, note)
             if kind == ASK:
-                await self._take_question(far, cursor, unpack(content))
+                self._take_question(far, cursor, unpack(content))
             elif kind == ANSWER:
-                await self._take_answer(far, unpack(content))
+                await self._take_answer(far, unpack(content), unpack(note[_STATUS.size :]))
         elif kind == PAGE:
             await self._take_page(far, unpack(content))
         elif kind in (PUBLISHED, DOUBT):
@@ -300,22 +297,20 @@ class FarPeers:
         self.outgoing.confirm(far.peer.name, number if creation == self._own.creation else 0)
         return cursor
 
-    async def _take_question(self, far: _Far, cursor: Cursor, fields: object) -> None:
+    def _take_question(self, far: _Far, cursor: Cursor, fields: object) -> None:
         match fields:
             case [int(number), int(size_bytes), int(life), int(revision), int(removals), *_]:
-                question = far.creation, number, cursor, min(size_bytes, PAGE_BYTES)
+                asking = self._questions.setdefault((cursor, min(size_bytes, PAGE_BYTES)), {})
             case _:
                 raise DecodeError("invalid question")
         far.asks = True
         self._fetch(far, Cursor(life, revision, removals))
-        if self._pushed == self._own.cursor:
-            await self._answer(far, *question)
-        else:  # so that the next push fits the cursor of the answer
-            self._questions[far.peer.name] = question
+        asking[far] = pack([far.creation, number])
+        self._answering.soon()
 
-    async def _take_answer(self, far: _Far, fields: object) -> None:
-        match fields:
-            case [int(creation), int(number), int(life), int(revision), int(removals), data, *_]:
+    async def _take_answer(self, far: _Far, fields: object, question: object) -> None:
+        match fields, question:
+            case [int(life), int(revision), int(removals), data, *_], [int(creation), int(number), *_]:
                 if creation != self._own.creation or not far.answered < number <= self._round:
                     return
             case _:
@@ -368,7 +363,7 @@ class FarPeers:
                 for name in names:
                     self._witnessed.pop(name, None)
                 if self._doubt(names):
-                    self._warned = self._round + 1
+                    self._warned_until = self._clock.monotonic() + self._warning_s
 
     # Failures
 
@@ -380,22 +375,24 @@ class FarPeers:
 
     def _doubt(self, names: Iterable[str]) -> bool:
         """Ask these nodes. Returns whether all others are asked too."""
+        is_news = False
         for name in names:
             if name in self.overlay.ring and (far := self._far[name]).peer.far and not far.lost:
+                is_news = is_news or far.answered >= self._rolled
                 self._in_doubt.add(name)
                 self._ask(far)
-        if several := len(self._in_doubt) > 1:
+        if (several := len(self._in_doubt) > 1) and is_news:
             self._roll_calls.soon()
         return several
 
     def _report_witnessed(self, due_round: int) -> None:
-        """Tell all of the lost neighbours that have not answered for a beat, unless they have been warned."""
-        names = []
+        """Tell all of the lost neighbours that have not answered for a beat, unless all are asking everybody anyway."""
+        names: list[str] = []
+        rolled = self._rolled if self._clock.monotonic() < self._warned_until else 0
         for name, number in list(self._witnessed.items()):
             if number <= due_round:
                 del self._witnessed[name]
-                far = self._far.get(name)
-                if far is not None and self._warned <= far.answered < number:
+                if name in self._far and rolled <= self._far[name].answered < number:
                     names.append(name)
         if names:
             reachable("groups: the loss of a neighbour is reported to a large cluster")

@@ -34,7 +34,8 @@ from .pace import Paced
 from .ring import Ring, Routes, position
 
 PASS = "groups.pass"  # the call between nodes
-PACE_S = 0.002  # between two batches on a busy link
+PUBLISHED = 0  # the kind of parcels that are in a hurry
+PACE_S, HURRIED_PACE_S = 0.01, 0.001  # between two batches on a busy link
 BATCH_BYTES = 64 * 1024
 RECEIVERS = 1000  # of one parcel
 QUEUE_LIMIT_BYTES = 32 * 1024 * 1024  # for each link, and for all that has arrived
@@ -95,6 +96,7 @@ class Overlay:
         self._arrived: deque[bytes] = deque()
         self._arrived_bytes = 0
         self._flushes = Paced(self._clock, tasks, PACE_S, self.flush)
+        self._hurried = Paced(self._clock, tasks, HURRIED_PACE_S, self.flush)
         node.kernel.services[PASS] = self._serve
 
     def keep_neighbours(self, wanted: bool) -> None:
@@ -199,6 +201,8 @@ class Overlay:
             self._flushes.soon()
         elif queue.size_bytes > QUEUE_LIMIT_BYTES:
             return
+        if parcel[0] == PUBLISHED:
+            self._hurried.soon()
         size_bytes = len(parcel[3]) + _NAME_BYTES * (1 + len(parcel[4]))
         if not queue.batches or queue.batches[-1].size_bytes + size_bytes > BATCH_BYTES:
             queue.batches.append(_Batch())

@@ -262,10 +262,14 @@ class Replicator:
 
     def _follow_members(self, members: Iterable[KeyValue]) -> None:
         for item in members:
-            passes_on = False
+            name, member = _name_in(item.key), None
             with suppress(DecodeError):
-                passes_on = self._on_ring and decode_member(self._kernel.codec, item).passes_on
-            self._follow(_name_in(item.key), on_ring=passes_on)
+                member = decode_member(self._kernel.codec, item) if self._on_ring else None
+            peer = self._peers.get(name)
+            if member is None or not member.passes_on:
+                self._follow(name, on_ring=False)
+            elif not (peer and peer.far and peer.visible and peer.cursor.creation == member.creation):
+                self._follow(name, on_ring=True)
 
     def _link_changed(self, event: NodeUp | NodeLost) -> None:
         self.far.overlay.link_changed(event)
