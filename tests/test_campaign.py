@@ -24,7 +24,7 @@ def test_the_first_seed_covers_every_row_and_workload() -> None:
     runs = campaign.schedule(rows, range(1, 101))
     assert [row for row, _ in runs[: len(rows)]] == list(rows)
     assert {spec.workload for spec in rows.values()} == set(WORKLOADS)
-    assert len(set(runs)) == len(runs) == 100 * (len(rows) - 1) + campaign.CROWD_SEEDS
+    assert len(set(runs)) == len(runs) == 100 * (len(rows) - 2) + 2 * campaign.LONG_SEEDS
 
 
 def test_a_mark_that_no_run_has_reached_fails_the_campaign(capsys: pytest.CaptureFixture[str]) -> None:

@@ -5,6 +5,8 @@ Records that all replicas have applied are forgotten, so a tail is long only whi
 
 The tail is only a shortcut, so it may have gaps: after a copy, or where 0.3.0 has applied records, which ignores this table.
 Each row names the revision before it, and its checksum covers the cluster. Reading ends at a gap, or at a row that is not intact.
+
+This is format 1. Another format has to change what the checksum covers, so that each version takes the other's rows for a gap.
 """
 
 from collections.abc import Sequence

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from quorate.consensus import KeyValue
-from quorate.registry.states import journal, replica
+from quorate.registry.states import journal, replica, tail
 from quorate.registry.states.replica import Damaged
 from tests.support import run
 
@@ -223,3 +223,11 @@ def test_a_replica_needs_no_temporary_directory() -> None:
     with closing(sqlite3.connect(":memory:")) as database:
         database.executescript(replica.SCHEMA)
         assert database.execute("PRAGMA temp_store").fetchone() == (2,)
+
+
+def test_a_tail_of_format_1_is_read():
+    with closing(sqlite3.connect(":memory:")) as database:
+        database.executescript((Path(__file__).parent / "tail-1.sql").read_text())
+        database.executescript(replica.SCHEMA)
+        assert tail.read(database, b"cluster", 5) == [(7, b"one"), (7, b"two"), (9, b"three")]
+        assert tail.read(database, b"another cluster", 5) == []
