@@ -34,8 +34,7 @@ from quorate.registry.records.keys import (
     PartitionName,
     encode_name,
     encode_prefix,
-    entities_partition,
-    entity_key,
+    entity_address,
     is_partition,
     partition_of,
 )
@@ -211,11 +210,9 @@ class Singletons:
     def entity(self, kind: type[S], key: object) -> Ref[S]:
         """Return a reference to the entity of a class with that key. See `Node.entity`."""
         self._check_entity(kind)
-        encoded = encode_name(key)
-        name = entities_partition(self._node.exports.known_as(kind), encoded)
+        address = entity_address(self._node.exports.known_as(kind), key)
         self._identity_of(kind)  # raises `SingletonConflict`; the router finds the partition
-        entity_key(name, encoded)  # raises `TooLarge`
-        return self._router.entity(name, encoded)
+        return self._router.entity(*address)
 
     def entities(
         self, kind: type[S], *, concurrency: int = CONCURRENCY, timeout_s: float = PATIENCE_S
