@@ -5,14 +5,18 @@ owes a confirmation is asked too. At rest, nothing is sent but the heartbeats of
 
 The neighbours of a node watch it for all. If they lose their link and it does not answer, they tell everybody to ask it. Each
 node then decides for itself: a peer that does not answer for two heartbeat timeouts is hidden. Two nodes in doubt may be the
-edges of a partition, so then all are asked.
+edges of a partition, so then all are asked. A failure also breaks the ways to healthy peers, so it gives these more time.
+
+Published messages are sent again only if a later question was answered, because then they were lost, and not just slow.
 
 Each node decides from its own view whether the cluster is large. So it serves the ring also while it follows others directly.
 """
 
 import math
 import struct
+from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Protocol
 
@@ -21,8 +25,8 @@ from quorate.core import (
     DecodeError,
     LinkConfig,
     ProcessNode,
-    TooLarge,
     pack,
+    timeout,
     unpack,
 )
 from quorate.core.goals import reachable
@@ -31,17 +35,21 @@ from .copies import KEEP_S, NOTHING, Copies, Peer
 from .group_machine import PAGE_BYTES, Cursor, decode_page, encode_page
 from .overlay import PUBLISHED, Overlay
 from .pace import Paced
-from .stream_machine import Incoming, Outgoing
+from .stream_machine import FLIGHT_BYTES, NOTE_BYTES, Incoming, Outgoing
 
 ASK, ANSWER, PAGE, SEEN, DOUBT = range(PUBLISHED + 1, 6)  # the other kinds of parcels
 PUSH_S = 0.05  # between two pages
 ASK_S = 0.01  # between two rounds of questions, or of answers
 ANSWERS_BYTES = 2 * 1024 * 1024  # of all pages that one round asks for
-SMALL_BYTES = 2048  # of a page that costs next to nothing
+LEAST_BYTES = 2048  # that are asked of each peer; at most `FLIGHT_BYTES`
 HASTY_BEATS = 3  # for the answer of a node that has lost both its session and a neighbour
 SEARCH_BEATS = 20  # between two searches for members that were lost
 NOTES = 2000  # of published messages, in one turn of the loop
-ENVELOPE_BYTES = 128 * 1024  # around a published message
+STALLED_BEATS = 2  # without a confirmation of messages, before their receiver is asked
+MORE_PATIENCE, MESSAGE_PATIENCE = (
+    3,
+    6,
+)  # times the usual one: while other nodes fail; for unconfirmed messages
 DOUBTS = 100  # names in one message
 # A node's cursor of the receiver's rows, whether they are visible, and the creation and number of its last message.
 _STATUS = struct.Struct(">QQQ?QQ")
@@ -56,7 +64,9 @@ class Owner(Protocol):
 
     def is_member(self, name: str) -> bool: ...
 
-    def ring_changed(self) -> None: ...
+    def struck(self, peer: Peer) -> None:
+        """This peer was taken off the ring."""
+        ...
 
 
 @dataclass(slots=True, eq=False)
@@ -68,6 +78,8 @@ class _Far:
     asked: int = 0
     answered: int = 0
     current: int = 0
+    probed: int = 0  # the round whose answer tells whether unconfirmed messages were lost
+    taken_bytes: int = 0  # of its messages, since the last confirmation
     quiet: int = 0  # beats for which it has not answered
     lost: bool = False
     given_up: bool = False  # it is lost, and questions are not repeated
@@ -89,7 +101,7 @@ class FarPeers:
         self._own = copies.own
         self._tasks = tasks
         self._owner = owner
-        self._limit_bytes = config.message_limit_bytes - min(ENVELOPE_BYTES, config.message_limit_bytes // 2)
+        self._close_s = config.close_s
         self._patience = round(2 * config.heartbeat_timeout_s / beat_s)  # in beats
         self._incoming = Incoming()
         self._far: dict[str, _Far] = {}
@@ -97,9 +109,11 @@ class FarPeers:
         self._pushed = self._own.cursor
         self._due = 0, self._pushed  # the round and the cursor at the last beat
         self._beat_number = 0
+        self._disturbed_until = 0  # the beat until which ways may be broken
         self._to_ask: dict[str, _Far] = {}
         self._to_confirm: dict[str, _Far] = {}
         self._questions: dict[tuple[Cursor, int], dict[_Far, bytes]] = {}  # by the page that they ask for
+        self._replies: deque[tuple[Cursor, int, dict[_Far, bytes]]] = deque()  # the same, being answered
         self._in_doubt: set[str] = set()  # or lost, while they are on the ring
         self._witnessed: dict[str, int] = {}  # lost neighbours that nobody has reported, with the round
         self._warned_until = -math.inf  # by another node, of several failures
@@ -107,17 +121,22 @@ class FarPeers:
         self._rolled = 0  # the last round in which all were asked
         self._asking = Paced(clock, tasks, ASK_S, self._send_questions)
         self._answering = Paced(clock, tasks, ASK_S, self._send_answers)
+        self._replying = Paced(clock, tasks, 0.0, self._send_pages)
         self._confirming = Paced(clock, tasks, beat_s / 5, self._send_confirmations)
         self._pushing = Paced(clock, tasks, PUSH_S, self._push)
         self._sending = Paced(clock, tasks, 0.0, self._send_messages)
+        self._sending_later = Paced(clock, tasks, ASK_S, self._sending.soon)
         self._roll_calls = Paced(clock, tasks, 2 * beat_s, self._ask_all)
         self._searches = Paced(clock, tasks, 2 * beat_s, self._search)
         self._beats = Paced(clock, tasks, beat_s, self._beat)
 
-    def close(self) -> None:
-        """Pass on the last changes, as far as that needs no waiting."""
+    async def finish(self) -> None:
+        """Pass on the last changes. Published messages get as much time as a link gives what it has queued."""
+        with suppress(TimeoutError):
+            async with timeout(self._clock, self._close_s):
+                while any(not self._far[name].lost for name in self.outgoing.unconfirmed()):
+                    await self._copies.await_news()
         self._push()
-        self._send_messages()
         self.overlay.flush()
 
     # For the replicator
@@ -136,6 +155,7 @@ class FarPeers:
         self.strike(name)
         self._far.pop(name, None)
         self.outgoing.forget(name)
+        self._incoming.forget(name)
 
     def ask(self, peer: Peer) -> None:
         """Ask a peer for its rows, and go on asking for the usual time, also if it is lost."""
@@ -176,18 +196,16 @@ class FarPeers:
                     del behind[far.peer]
 
     def publish(self, name: str, creation: int, key: bytes, data: bytes, exclude: int, dropped: int) -> bool:
-        """Returns False if there is no room. Raises `TooLarge`."""
-        if (size_bytes := len(data) + len(key)) > self._limit_bytes:
-            raise TooLarge(
-                f"a message of {size_bytes} bytes is too large to be passed on",
-                size_bytes=size_bytes,
-                limit_bytes=self._limit_bytes,
-            )
-        if self.outgoing.is_full(name):
-            return False
-        self.outgoing.add(name, PUBLISHED, key, data, (creation, exclude, dropped))
-        self.send_soon()
-        return True
+        """Returns False if there is no room."""
+        if name in self._far and not self.outgoing.is_full(name):
+            self.outgoing.add(name, PUBLISHED, key, data, (creation, exclude, dropped))
+            self.send_soon()
+            return True
+        return not self.is_full(name)
+
+    def is_full(self, name: str) -> bool:
+        """Whether a message has to wait for room. Those for a lost node are dropped instead, as by a lost link."""
+        return self.outgoing.is_full(name) and not self._far[name].lost
 
     def send_soon(self) -> None:
         self._sending.soon()
@@ -214,7 +232,7 @@ class FarPeers:
     def _send_questions(self) -> None:
         asked, self._to_ask = self._to_ask, {}
         self._round += 1
-        size_bytes = PAGE_BYTES if len(asked) * PAGE_BYTES <= ANSWERS_BYTES else SMALL_BYTES
+        size_bytes = max(LEAST_BYTES, min(FLIGHT_BYTES, ANSWERS_BYTES // len(asked)))
         content = pack([self._round, size_bytes, *self._pushed])
         self.overlay.send(ASK, content, {name: self._status(far) for name, far in asked.items()})
         self._beats.soon()
@@ -240,22 +258,37 @@ class FarPeers:
 
     def _send_answers(self) -> None:
         """Those who lack the same get one parcel. Answers wait for the next push, so that the one after it fits their cursors."""
-        if self._pushed != self._own.cursor:
-            return
+        if self._questions and self._pushed == self._own.cursor:
+            self._replies.extend((*wanted, asking) for wanted, asking in self._questions.items())
+            self._questions = {}
+            self._send_pages()
+
+    def _send_pages(self) -> None:
+        """An answer holds one page. If more were asked for, it has the last one, and follows the others."""
         room_bytes = 2 * PAGE_BYTES
-        while self._questions and room_bytes > 0:
-            cursor, size_bytes = next(iter(self._questions))
-            asking = self._questions.pop((cursor, size_bytes))
-            page = encode_page(self._own.page(cursor, size_bytes))
-            notes = {far.peer.name: self._status(far) + question for far, question in asking.items()}
-            self.overlay.send(ANSWER, pack([*cursor, page]), notes)
-            room_bytes -= len(page) + SMALL_BYTES // 8
-        if self._questions:
-            self._answering.soon()
+        while self._replies and room_bytes > 0:
+            cursor, left_bytes, asking = self._replies.popleft()
+            page = self._own.page(cursor, min(left_bytes, PAGE_BYTES))
+            content = pack([*cursor, encode_page(page)])
+            cost_bytes = len(content) + LEAST_BYTES // 8
+            room_bytes, left_bytes = room_bytes - cost_bytes, left_bytes - cost_bytes
+            if page.complete or left_bytes <= 0:
+                self.overlay.send(
+                    ANSWER, content, {far.peer.name: self._status(far) + asking[far] for far in asking}
+                )
+            else:
+                self.overlay.send(PAGE, content, {far.peer.name: b"" for far in asking})
+                self._replies.append((page.cursor, left_bytes, asking))
+        if self._replies:
+            self._replying.soon()
 
     def _send_messages(self) -> None:
-        for message, notes in self.outgoing.take(NOTES):
-            self.overlay.send(message.kind, pack([message.number, message.key, message.data]), notes)
+        if self.overlay.is_busy():
+            self._sending_later.soon()
+            return
+        for piece, notes in self.outgoing.take(NOTES):
+            content = pack([piece.number, piece.key, piece.offset, piece.total_bytes, piece.data])
+            self.overlay.send(piece.kind, content, notes)
         if self.outgoing.has_ready():
             self._sending.soon()
         self._beats.soon()
@@ -295,12 +328,14 @@ class FarPeers:
             far.peer, (self._pushed if cursor == self._pushed else cursor) if visible else NOTHING
         )
         self.outgoing.confirm(far.peer.name, number if creation == self._own.creation else 0)
+        if self.outgoing.has_ready():
+            self._sending.soon()
         return cursor
 
     def _take_question(self, far: _Far, cursor: Cursor, fields: object) -> None:
         match fields:
             case [int(number), int(size_bytes), int(life), int(revision), int(removals), *_]:
-                asking = self._questions.setdefault((cursor, min(size_bytes, PAGE_BYTES)), {})
+                asking = self._questions.setdefault((cursor, min(size_bytes, FLIGHT_BYTES)), {})
             case _:
                 raise DecodeError("invalid question")
         far.asks = True
@@ -319,6 +354,11 @@ class FarPeers:
         page = decode_page(peer.name, data)
         far.answered, far.quiet = number, 0
         self._in_doubt.discard(peer.name)
+        if 0 < far.probed <= number:
+            far.probed = 0
+            if self.outgoing.go_back(peer.name, STALLED_BEATS):
+                reachable("groups: messages that were lost on the ring are sent again")
+                self._sending.soon()
         if not peer.far:
             return
         if peer.cursor == (life, revision, removals) and not peer.has(page.end):
@@ -336,7 +376,8 @@ class FarPeers:
             case _:
                 raise DecodeError("invalid page")
         peer = far.peer
-        if peer.far and peer.visible and peer.cursor == (life, revision, removals):
+        is_watched = peer.visible or far.answered < far.asked  # else a late page could show a dead node
+        if peer.far and is_watched and peer.cursor == (life, revision, removals):
             await self._copies.apply(peer, page)
         self._fetch(far, page.end)
         self._confirm(far)
@@ -348,11 +389,21 @@ class FarPeers:
 
     def _take_message(self, far: _Far, kind: int, fields: object, note: object) -> None:
         match fields, note:
-            case [int(number), bytes(key), bytes(data), *_], [int(before), *rest] if 0 <= number < 2**64:
+            case [int(number), bytes(key), int(offset), int(total_bytes), bytes(part), *_], [
+                int(before),
+                *rest,
+            ]:
                 self._confirm(far)
             case _:
                 raise DecodeError("invalid message")
-        if not self._incoming.takes(far.peer.name, far.creation, number, before):
+        name = far.peer.name
+        if not self._incoming.takes(name, far.creation, number, before):
+            return
+        far.taken_bytes += len(part) + NOTE_BYTES
+        if far.taken_bytes > FLIGHT_BYTES // 4:  # the sender would soon have to wait
+            far.taken_bytes = 0
+            self.overlay.send(SEEN, b"", {name: self._status(far)})
+        if (data := self._incoming.join(name, far.creation, offset, total_bytes, part)) is None:
             return
         match rest:
             case [int(creation), int(exclude), int(dropped), *_] if kind == PUBLISHED:
@@ -360,8 +411,8 @@ class FarPeers:
                     self.published(key, data, exclude, dropped)
             case _ if kind == DOUBT:
                 names = unpack(data)
-                for name in names:
-                    self._witnessed.pop(name, None)
+                for doubted in names:
+                    self._witnessed.pop(doubted, None)
                 if self._doubt(names):
                     self._warned_until = self._clock.monotonic() + self._warning_s
 
@@ -380,6 +431,7 @@ class FarPeers:
             if name in self.overlay.ring and (far := self._far[name]).peer.far and not far.lost:
                 is_news = is_news or far.answered >= self._rolled
                 self._in_doubt.add(name)
+                self._disturbed_until = self._beat_number + self._patience
                 self._ask(far)
         if (several := len(self._in_doubt) > 1) and is_news:
             self._roll_calls.soon()
@@ -417,10 +469,10 @@ class FarPeers:
         (due_round, due_cursor), self._due = self._due, (self._round, self._pushed)
         self._beat_number += 1
         self._report_witnessed(due_round)
-        busy, searches = self._repeat_messages() or bool(self._witnessed), False
+        busy, searches = self._look_after_messages() or bool(self._witnessed), False
         for name, far in list(self._far.items()):
             peer = far.peer
-            if far.given_up:
+            if far.given_up and peer.far:
                 busy = True
                 searches = searches or name in self.overlay.ring
                 if not self._beat_number % SEARCH_BEATS:
@@ -428,8 +480,7 @@ class FarPeers:
             elif far.answered < far.asked:
                 busy = True
                 far.quiet += 1
-                hasty = far.quiet > HASTY_BEATS and name in self._in_doubt and not self._owner.is_member(name)
-                if hasty or far.quiet > self._patience + self.outgoing.beats_for(name):
+                if self._has_had_its_time(far):
                     self._lose(far)
                 elif far.asked <= due_round:
                     self._ask(far)
@@ -443,31 +494,36 @@ class FarPeers:
         if busy:
             self._beats.soon()
 
-    def _repeat_messages(self) -> bool:
-        """Returns whether any are unconfirmed."""
+    def _has_had_its_time(self, far: _Far) -> bool:
+        if far.peer.name in self._in_doubt:
+            return far.quiet > (self._patience if self._owner.is_member(far.peer.name) else HASTY_BEATS)
+        return far.quiet > self._patience * (
+            MORE_PATIENCE if self._beat_number <= self._disturbed_until else 1
+        )
+
+    def _look_after_messages(self) -> bool:
+        """Returns whether any are unconfirmed. They outlast the loss of their receiver, which may have been out of reach only briefly."""
         busy = False
-        for name, overdue in self.outgoing.beat():
-            busy, far = True, self._far.get(name)
-            if far is None or overdue > 2 * self._patience:  # it answers, but a link refuses a message
-                self._log.warning(
-                    "%s has not confirmed %d published messages, which may be lost",
-                    name,
-                    self.outgoing.give_up(name),
-                )
+        for name, stalled in self.outgoing.beat():
+            busy, far = True, self._far[name]
+            if stalled > MESSAGE_PATIENCE * self._patience:
+                if count := sum(piece.kind == PUBLISHED for piece in self.outgoing.give_up(name)):
+                    self._log.warning(
+                        "%s has not confirmed %d published messages, which may be lost", name, count
+                    )
                 self._copies.news.set()
-            elif overdue > 0 and far.answered >= far.asked:
-                reachable("groups: messages that were lost on the ring are sent again")
+            elif stalled < STALLED_BEATS:
+                far.probed = 0
+            elif not far.probed:
+                far.probed = self._round + 1
                 self._ask(far)
-        if self.outgoing.has_ready():
-            self._sending.soon()
         return busy
 
     def _lose(self, far: _Far) -> None:
         peer = far.peer
-        self.outgoing.give_up(peer.name)
-        self._copies.news.set()
         if not peer.far:  # its own link decides
-            far.asks, far.quiet, far.answered = False, 0, far.asked
+            far.quiet, far.answered, far.probed = 0, far.asked, 0
+            far.asks = far.lost = far.given_up = False
             return
         far.lost = far.given_up = True
         self._copies.failed(peer)
@@ -481,7 +537,7 @@ class FarPeers:
             return
         if peer.name in self.overlay.ring:
             self.strike(peer.name)
-            self._owner.ring_changed()
+            self._owner.struck(peer)
         kept = peer.copy is not None and peer.copy.size() and self._clock.monotonic() < peer.seen_at + KEEP_S
         if peer.far and not kept:
             self.forget(peer.name)

@@ -148,6 +148,10 @@ class Overlay:
             some = names[start : start + RECEIVERS]
             self._route((kind, self._name, self._node.creation, content, some, [notes[one] for one in some]))
 
+    def is_busy(self) -> bool:
+        """Whether so much waits for the links that a sender should wait."""
+        return sum(queue.size_bytes for queue in self._queues.values()) > QUEUE_LIMIT_BYTES // 4
+
     def flush(self) -> None:
         """Hand the links what they have room for."""
         if self._outdated:

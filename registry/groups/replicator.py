@@ -138,7 +138,7 @@ class Replicator:
 
     async def await_room(self, name: str, creation: int) -> None:
         """Return when there may be room for another message to this node. For this node itself, after one turn."""
-        while self.far.outgoing.is_full(name) and not self._copies.closed:
+        while self.far.is_full(name) and not self._copies.closed:
             await self._copies.await_news()
         await self._kernel.remote.drained(Pid(name, creation, 0))
 
@@ -146,7 +146,6 @@ class Replicator:
         self._links.cancel()
         if self._members is not None:
             self._members.cancel()
-        self.far.close()
         self._copies.close()
         for cursor, request in self._waiting.values():  # the processes have exited
             request.reply([encode_page(self.own.page(cursor))])
@@ -289,9 +288,9 @@ class Replicator:
             self.far.forget(name)
         if on_ring is not None:
             self._arrange(peer)
-            self.ring_changed()
-        elif not peer.far:
-            self._call_again(peer)
+            self._ring_changed()
+        elif name not in self.far.overlay.ring or not peer.far:
+            self._arrange(peer)
 
     def _arrange(self, peer: Peer) -> None:
         """Follow a peer in the way that suits the size of the cluster."""
@@ -317,7 +316,8 @@ class Replicator:
                     await sleep(self._clock, PAUSE_S)
         with suppress(QuorateError):
             await self._call(peer, CURSOR)
-        self.far.outgoing.hold(peer.name, False)
+        if self.far.outgoing.is_open(peer.name):
+            self.far.outgoing.hold(peer.name, False)
         self.far.send_soon()
 
     # See `Owner`
@@ -330,7 +330,12 @@ class Replicator:
     def is_member(self, name: str) -> bool:
         return self._store.peek(member_key(name)).value is not None
 
-    def ring_changed(self) -> None:
+    def struck(self, peer: Peer) -> None:
+        if self._node.is_linked(peer.name):  # it has started again, and is no member this time
+            self._arrange(peer)
+        self._ring_changed()
+
+    def _ring_changed(self) -> None:
         ring = self.far.overlay.ring
         if self._large != (len(ring) >= MESH_LIMIT):
             self._large = not self._large

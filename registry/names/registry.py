@@ -475,6 +475,7 @@ class Registry:
         self._strong.close()
         self._available.close()
         self.groups.close()
+        await self._replicator.far.finish()
         self._replicator.close()
         await self._tasks.close()
 

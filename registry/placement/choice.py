@@ -105,7 +105,7 @@ class Choice:
 
     def __init__(self, members: Mapping[str, Member], before: "Choice | None" = None) -> None:
         self._members = dict(sorted(members.items()))
-        self._pools: dict[tuple[str, Where], _Pool] = {}
+        self._pools: dict[tuple[str, Where, bool], _Pool] = {}
         self._shared: dict[frozenset[str], _Pool] = {}  # by their nodes
         able = {
             name: one.weight
@@ -264,15 +264,22 @@ class Choice:
         return pool, pinned, wanted.kind if wanted.partition else None
 
     def _pool(self, wanted: PlacementInput) -> _Pool:
-        pool = self._pools.get((wanted.kind, wanted.where))
+        """Isolated nodes are left out, unless the singleton would have no other."""
+        pool = self._pool_of(wanted, with_isolated=False)
+        if wanted.excluded and all(node in wanted.excluded for node in pool.weights):
+            return self._pool_of(wanted, with_isolated=True)
+        return pool
+
+    def _pool_of(self, wanted: PlacementInput, *, with_isolated: bool) -> _Pool:
+        pool = self._pools.get(key := (wanted.kind, wanted.where, with_isolated))
         if pool is None:
             suitable = [one for one in self._members.values() if one.suits(wanted.kind, wanted.where)]
-            reached = [one for one in suitable if not one.gives_up(wanted.kind)]
+            reached = [one for one in suitable if with_isolated or not one.gives_up(wanted.kind)]
             if any(one.takes(wanted.kind, wanted.where) and not has_no_port(one.node) for one in reached):
                 suitable = reached
             nodes = frozenset(member.node for member in suitable)
             pool = self._shared.get(nodes) or _Pool(suitable)
-            self._pools[wanted.kind, wanted.where] = self._shared[nodes] = pool
+            self._pools[key] = self._shared[nodes] = pool
         return pool
 
 

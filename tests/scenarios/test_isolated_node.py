@@ -318,3 +318,19 @@ async def test_a_node_without_a_port_keeps_its_objects(sim):
     await sim.call_in_vain("n2", "n3")
     await sim.run_for(WITHIN_S)
     assert sim.owner("n3") == "n3" and not sim.isolated() and not sim.complaints()
+
+
+@simulated(3)
+async def test_a_singleton_that_starts_nowhere_else_returns_to_the_isolated_node(sim, monkeypatch):
+    def take_over(self, state):
+        if state == "n3" and self.node.name != sim.full("n3"):
+            raise OSError("only n3 has the file")
+        self.text = state or ""
+
+    await sim.boot_all()
+    monkeypatch.setattr(Text, "take_over", take_over)
+    await sim.cut_off("n3")
+    await sim.call_in_vain("n2", "n3")
+    await sim.until(lambda: sim.node("n3").singletons.pid_of("n3"), 60)
+    assert await sim.call("n3", "n3", "!") == "n3!"
+    assert (sim.isolated(), sim.owner("n3")) == (["n3"], "n3")

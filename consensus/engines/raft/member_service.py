@@ -44,6 +44,7 @@ RENEWALS = 64  # keepalives in one message. It must stay below 1 KiB, so that no
 SERVED = 50  # members in one turn of the loop
 REPLAYED = 500  # entries that a new member may have to apply after the snapshot ...
 KEYS_PER_ENTRY = 16  # ... or one for this many keys
+SNAPSHOT_S = 1.0  # that it waits for a new snapshot, because the disk may be slow
 
 Origin = tuple[str, int, int]
 """A member, the id of its request, and the session of a `Keepalive`. Commands may be large, so they are not kept."""
@@ -70,7 +71,9 @@ class MemberService:
         self._members: dict[str, Follow | None] = {}  # with the request that waits for a response
         self._due: dict[str, bool] = {}  # to be served soon; True: even if there is nothing new
         self._held_back: dict[str, None] = {}  # members whose links have refused a part since the last tick
-        self._newcomers: dict[str, None] = {}  # members for which a snapshot was begun
+        self._newcomers: dict[
+            str, float
+        ] = {}  # members for which a snapshot was begun, and until when they wait
         self._scheduled = False
         self._leader = ""  # as the members were told
         self._last: tuple[int, LogPart] | None = None  # sent after this entry; many members need the same
@@ -104,7 +107,7 @@ class MemberService:
         if self._held_back:
             held_back, self._held_back = self._held_back, {}
             self._soon(dict.fromkeys(held_back, True))
-        if self._newcomers and not self._replica.snapshotting:
+        if self._newcomers:
             self._soon(dict.fromkeys(self._newcomers, False))
 
     def peer_down(self, peer: str) -> None:
@@ -225,13 +228,13 @@ class MemberService:
 
     def _awaits_snapshot(self, peer: str, request: Follow) -> bool:
         """Whether a member has to wait for a new snapshot. It waits for only one, however fast the log grows."""
-        replica, snapshot = self._replica, self._replica.raft.snapshot
+        replica, snapshot, now = self._replica, self._replica.raft.snapshot, self._clock.monotonic()
         if not request.index and peer not in self._newcomers:
             entries = replica.machine.applied_index - (0 if snapshot is None else snapshot.meta.index)
             if entries > max(REPLAYED, len(replica.machine) // KEYS_PER_ENTRY):
-                self._newcomers[peer] = None
+                self._newcomers[peer] = now + SNAPSHOT_S
                 replica.take_snapshot()
-        if request.index or not replica.snapshotting:
+        if request.index or not replica.snapshotting or now > self._newcomers.get(peer, now):
             self._newcomers.pop(peer, None)
         return peer in self._newcomers
 

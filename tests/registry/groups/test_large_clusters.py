@@ -7,6 +7,7 @@ import pytest
 from quorate import Missed, Topic, Topology
 from quorate.registry.groups import replicator, stream_machine
 from quorate.registry.groups.copies import KEEP_S
+from quorate.registry.groups.ring import Routes
 
 from .support import Box, alive, entries_in, member, merge, on, owner, simulated
 
@@ -205,3 +206,85 @@ async def test_a_restarted_node_has_its_new_members_and_one_that_has_left_leaves
     sim.kill("n10")
     await sim.run_for(KEEP_S + 20)
     assert sim.full("n10") not in {*root._peers, *root.far._far} and entries_in(root) < before
+
+
+@simulated(**LARGE)
+async def test_equal_messages_all_arrive_and_so_do_those_just_before_a_close(sim):
+    refs = await everywhere(sim)
+    for _ in range(3):
+        await on(sim, "n9", lambda node: node.groups.publish("g", None))
+        await sim.run_for(1)
+    await on(sim, "n9", lambda node: [node.groups.publish("g", number) for number in range(1000)])
+    await sim.stop("n9", drain_s=None)
+    for name in ("n4", "n5", "n14"):
+        assert await items(sim, refs[name]) == [None] * 3 + list(range(1000))
+
+
+@simulated(**LARGE, store="sql")
+async def test_nodes_on_the_way_that_fail_one_after_the_other_cost_no_message(sim):
+    def way(at, to, dead):
+        while True:
+            living = [sim.full(name) for name in neighbours(sim, at) if name not in dead]
+            if (hop := sim.short(Routes(sim.full(at), living).hop(sim.full(to)))) in (at, to):
+                return
+            yield (at := hop)
+
+    await everywhere(sim)
+    sender, receiver, *victims = next(
+        (a, b, first, second, third)
+        for a in sim.names
+        for b in sim.names
+        for first in way(a, b, [])
+        for second in way(a, b, [first])
+        for third in way(a, b, [first, second])
+    )
+    ref = await member(sim, receiver)
+    await sim.run_for(1)
+    publishing = asyncio.ensure_future(publish_slowly(sim, sender, 240))
+    for victim in victims:
+        sim.crash(victim)
+        await sim.run_for(2.2)
+    await publishing
+    await sim.run_for(2)
+    assert await items(sim, ref) == list(range(240))
+
+
+@simulated(**LARGE)
+async def test_a_large_message_on_slow_links_is_sent_once_and_hides_nobody(sim):
+    await everywhere(sim)
+    to = next(name for name in sim.names[4:] if name != "n9" and name not in neighbours(sim, "n9"))
+    ref, message = await member(sim, to, "large"), bytes(range(250)) * 12_000
+    await sim.run_for(1)
+    for name in sim.names:
+        for other in set(sim.names) - {name}:
+            sim.link(name, other).bandwidth_bytes_s = 1e6
+    before = sim.stats().bytes
+    await on(sim, "n9", lambda node: node.groups.publish("large", message))
+    for _ in range(10):
+        await sim.run_for(1)
+        assert all(len(seen_by(sim, name)) == len(sim.names) for name in sim.names)
+    assert await items(sim, ref) == [message] and sim.stats().bytes - before < 5 * len(message)
+
+
+@simulated(**LARGE)
+async def test_many_rows_do_not_outlast_a_sync(sim):
+    ref = (await everywhere(sim))["n9"]
+    await on(
+        sim, "n9", lambda node: [node.groups.join(one, ref, metadata=bytes(10_000)) for one in range(300)]
+    )
+    for name in ("n4", "n5", "n14"):
+        assert await sim.start(name, sim.node(name).groups.sync(timeout_s=1)) == []
+        assert seen_by(sim, name, 299) == {"n9"}
+
+
+@simulated(**LARGE)
+async def test_a_member_that_returns_as_a_hidden_node_is_followed_directly(sim):
+    await everywhere(sim)
+    sim.kill("n14")
+    await sim.run_for(5)
+    sim.configure("n14", topology="hidden")
+    sim.restart("n14")
+    await (await sim.up("n14")).ready()
+    await member(sim, "n14", "new")
+    await sim.run_for(10)
+    assert all(seen_by(sim, name, "new") == {"n14"} for name in sim.names)

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from quorate.core import unpack
 from quorate.registry.groups.replicator import MESH_LIMIT
 from quorate.registry.groups.ring import Ring, Routes, position
-from quorate.registry.groups.stream_machine import Incoming, Outgoing
+from quorate.registry.groups.stream_machine import PIECE_BYTES, Incoming, Outgoing
 
 
 def neighbours_among(names):
@@ -51,6 +51,13 @@ def test_receivers_are_divided_as_each_would_go_alone_and_come_closer(known, rec
     assert all(distance(hop, name) == min(distance(one, name) for one in known) for name, hop in divided)
 
 
+DATA = [
+    b"1",
+    b"",
+    b"x" * PIECE_BYTES,
+    b"12",
+    b"abc" * 6 * PIECE_BYTES,
+]  # each is added several times in a row
 STEPS = st.lists(
     st.tuples(
         st.sampled_from(["add", "take", "arrive", "twice", "lose", "confirm", "beat"]), st.integers(0, 6)
@@ -65,25 +72,33 @@ def test_each_receiver_gets_its_messages_once_and_in_order_whatever_the_network_
     incoming, sent, got = {name: Incoming() for name in names}, {n: [] for n in names}, {n: [] for n in names}
 
     def take(count):
-        for message, notes in outgoing.take(count):
-            under_way.extend((name, message, note) for name, note in notes.items())
+        for piece, notes in outgoing.take(count):
+            under_way.extend((name, piece, note) for name, note in notes.items())
 
-    def arrive(name, message, note):
-        if incoming[name].takes("sender", 1, message.number, unpack(note)[0]):
-            got[name].append(message.data)
+    def arrive(name, piece, note):
+        if incoming[name].takes("sender", 1, piece.number, unpack(note)[0]):
+            whole = incoming[name].join("sender", 1, piece.offset, piece.total_bytes, bytes(piece.data))
+            got[name] += [] if whole is None else [whole]
+
+    def repeat():
+        for name, _ in outgoing.beat():
+            outgoing.go_back(name, 1)
+
+    def confirm(name):
+        outgoing.confirm(name, incoming[name].last("sender", 1))
 
     for number, (step, choice) in enumerate(steps):
         if step == "add":
-            data = b"%d" % (number // 4)  # also equal ones
+            data = DATA[number // 3 % len(DATA)]
             for name in (name for bit, name in enumerate(names) if (choice + 1) >> bit & 1):
                 outgoing.add(name, 0, b"group", data, ())
                 sent[name].append(data)
         elif step == "take":
             take(choice + 1)
         elif step == "beat":
-            list(outgoing.beat())
+            repeat()
         elif step == "confirm":
-            outgoing.confirm(names[choice % 3], incoming[names[choice % 3]].last("sender", 1))
+            confirm(names[choice % 3])
         elif under_way:
             parcel = under_way[choice % len(under_way)]
             if step != "twice":
@@ -92,11 +107,11 @@ def test_each_receiver_gets_its_messages_once_and_in_order_whatever_the_network_
                 arrive(*parcel)
         assert all(got[name] == sent[name][: len(got[name])] for name in names)
 
-    for _ in range(3):
-        list(outgoing.beat())
+    repeat()
+    while outgoing.has_ready():
         take(1000)
-    for parcel in under_way:
-        arrive(*parcel)
-    for name in names:
-        outgoing.confirm(name, incoming[name].last("sender", 1))
+        while under_way:
+            arrive(*under_way.pop(0))
+        for name in names:
+            confirm(name)
     assert got == sent and not any(map(outgoing.is_open, names))

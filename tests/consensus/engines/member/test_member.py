@@ -11,6 +11,7 @@ from quorate.consensus import NoQuorum, Put, RaftStore, StoreChannel, StoreStopp
 from quorate.consensus.engines.client import protocol
 from quorate.consensus.engines.member.store import MemberStore
 from quorate.consensus.engines.raft import member_service
+from quorate.consensus.engines.raft.replica import Replica
 from quorate.consensus.raft import SNAPSHOT_LIMIT_BYTES, Configuration, SnapshotMeta
 from quorate.consensus.raft.messages import SnapshotChunk
 from quorate.consensus.state.commands import (
@@ -128,6 +129,24 @@ def test_a_new_member_replays_no_long_history_of_a_small_state(monkeypatch: pyte
             await member(world).close()
 
     monkeypatch.setattr(MemberStore, "_slice_applied", counted)
+    run_virtual(main())
+
+
+def test_a_new_member_does_not_wait_for_a_snapshot_that_is_not_saved(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(member_service, "REPLAYED", 5)
+    monkeypatch.setattr(Replica, "_snapshot", lambda _: asyncio.Event().wait())
+
+    async def main() -> None:
+        async with world_with("m") as world:
+            leader = await world.led_by("a")
+            world.kill("m")
+            for _ in range(20):
+                await leader.txn([], [Put(b"k", b"value")])
+            await world.start("m")
+            await ready(world, "m")
+            assert (await member(world).get(b"k")).value == b"value"
+            await member(world).close()
+
     run_virtual(main())
 
 
