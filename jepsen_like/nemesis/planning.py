@@ -24,7 +24,7 @@ from quorate.jepsen_like.simulation import Stream
 
 from .fault import Fault, Moment, Plan
 from .kinds import DATABASE, KINDS, SIM_KINDS, Kind, PlanError, select
-from .scenes import LAGGING_LEADER, SCENES, Step
+from .scenes import LAGGING_LEADER, LOST_RELAY, SCENES, Step
 
 MOST_FAULTS = 300
 """The largest number of faults in a plan."""
@@ -47,7 +47,7 @@ SUDDEN = (
 """The kinds that can be aimed, because they have their effect immediately."""
 SCENE_CHANCE = 0.75
 """That a plan with aimed faults has one of `SCENES`, too."""
-LAG_CHANCE = 0.06
+LAG_CHANCE, LOST_RELAY_CHANCE = 0.06, 0.12
 """That it has `LAGGING_LEADER`, unless the store is a database."""
 
 
@@ -152,6 +152,9 @@ def plan(
     can_lag = aimed and not database and all(step.kind in usable for step in LAGGING_LEADER)
     if can_lag and rng.chance(LAG_CHANCE):
         faults += stage(rng, LAGGING_LEADER, tuple(nodes), timing, begin_s, end_s)
+    can_lose_relay = aimed and len(nodes) > 3 and all(step.kind in usable for step in LOST_RELAY)
+    if can_lose_relay and rng.chance(LOST_RELAY_CHANCE):
+        faults += stage(rng, LOST_RELAY, tuple(nodes), timing, begin_s, end_s)
     return tuple(sorted(faults, key=lambda fault: fault.at_s))
 
 

@@ -60,3 +60,9 @@ LAGGING_LEADER = (
     Step("link-slow-reader", 1.6, "raft: a node begins to lead", amount=3000.0),
 )
 """A rarer scene, which comes on top of the others: the next leader gets its replies late, until it steps down."""
+
+LOST_RELAY = (
+    Step("partition-two", 3.0, at=0.01),
+    Step("crash-one", 1.0, "links: a node relays a connection", 1.0),
+)
+"""Another of that kind: the node that relays a cut link dies, so a second one has to."""

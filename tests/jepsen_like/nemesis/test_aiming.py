@@ -19,7 +19,7 @@ from quorate.jepsen_like.nemesis import (
     shrink,
 )
 from quorate.jepsen_like.nemesis.injectors.processes import ELECTED
-from quorate.jepsen_like.nemesis.scenes import LAGGING_LEADER, SCENES
+from quorate.jepsen_like.nemesis.scenes import LAGGING_LEADER, LOST_RELAY, SCENES
 from quorate.jepsen_like.runs.runner import RunSpec, run
 from quorate.jepsen_like.simulation import SimEvent, Simulation
 
@@ -70,8 +70,16 @@ def test_aimed_faults_are_of_the_kinds_that_were_asked_for() -> None:
 
 
 def test_scenes_wait_for_marks_that_exist() -> None:
-    marks = {step.mark for scene in (*SCENES, LAGGING_LEADER) for step in scene if step.mark}
+    marks = {step.mark for scene in (*SCENES, LAGGING_LEADER, LOST_RELAY) for step in scene if step.mark}
     assert {ELECTED, *marks} <= set(all_marks())
+
+
+def test_some_plans_kill_the_node_that_relays_a_cut_link() -> None:
+    plans = [RunSpec("messages", seed=seed).random_faults() for seed in range(100)]
+    aimed = [
+        fault for plan in plans for fault in plan if fault.moment and fault.moment.mark == LOST_RELAY[1].mark
+    ]
+    assert len(aimed) >= 5 and {fault.kind for fault in aimed} == {"crash-one"}
 
 
 @pytest.mark.long
