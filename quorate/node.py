@@ -690,7 +690,7 @@ class Node(ProcessNode):
     def _follow_store(self, store: AnyStore, links: Links) -> None:
         """Start the parts that react to the store's members, session and failure."""
         settings, clock = self._settings, self.runtime.clock
-        replicas = store.replicas if isinstance(store, MemberStore) else tuple
+        replicas = store.replicas if isinstance(store, MemberStore | RaftStore) else tuple
         self._topology.start(links, Members(store, self.kernel.codec), replicas)
         self._seen_eras = SeenEras(store)
         if isinstance(store, SqlStore):

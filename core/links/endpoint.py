@@ -26,7 +26,10 @@ class Membership(Protocol):
     def names(self) -> list[str]: ...
 
     def creation(self, name: str) -> int | None:
-        """That of a member. None if this is no member, or the topology does not allow a link with it."""
+        """That of a member. None if this is no member, or the topology does not allow a link with it.
+
+        0 for a node that keeps the log, but has no known record: voters know none until they have a leader.
+        """
         ...
 
     def may_relay(self, name: str) -> bool:

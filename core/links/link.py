@@ -58,6 +58,7 @@ class Peer:
     temporary: bool = False
     on_demand: bool = False
     eras: tuple[int, ...] = ()
+    relays: bool = False
 
 
 Handler = Callable[[Peer, bytes], object]  # receives the frames of one channel

@@ -467,6 +467,7 @@ class Links:
             temporary=ident.temporary,
             on_demand=ident.on_demand,
             eras=ident.eras,
+            relays=ident.relays,
         )
         link = Link(peer, ident, (control, signals), self, self._listener.handlers, endpoint)
         self._peers.mark_up(entry, link)

@@ -2,6 +2,7 @@
 
 The direct dial begins first. If it fails or stays unanswered, and the peer is a member, other members are asked to relay, one
 after the other. The first connection on which the peer identifies itself is used. The next dial goes on with those that were not asked.
+In a large cluster that would take long, so one dial at a time then asks many. The relay that was found last is always asked first.
 
 The node that has dialled a relayed link keeps dialling directly, and moves the lanes when that works twice in a row (`lane_move.py`).
 """
@@ -31,7 +32,7 @@ from .target import Target
 
 log = logging.getLogger("quorate.links")
 
-RELAYS_ASKED = 4  # in one dial
+RELAYS_ASKED, RELAYS_SWEPT = 4, 36  # in one dial; in one that asks many, two in each step
 STEPS = 4  # in `LinkConfig.probe_s`. After each step without an answer, one more relay is asked
 STEPS_AFTER_FAILURE = 2  # of the direct dial, because calls to a dead node wait for them
 SEARCHES_LIMIT = 1000  # peers for which it is remembered who was asked
@@ -45,6 +46,7 @@ class _Search:
 
     asked: set[str] = field(default_factory=set)
     patient: bool = False  # the last one has given up a relay that may only have been slow
+    exhausted: bool = False  # all were asked once
 
 
 class Ways:
@@ -55,6 +57,8 @@ class Ways:
         self._peers = peers
         self._clock = endpoint.runtime.clock
         self._searches: dict[str, _Search] = {}
+        self._sweeping = False  # a dial asks many
+        self._proven = ""  # the relay that was found last
 
     async def first_lane(self, target: Target) -> Found:
         """Connect the control lane, until the peer has identified itself. Raises what the direct dial has raised."""
@@ -76,7 +80,9 @@ class Ways:
         loop, step_s = asyncio.get_running_loop(), self._endpoint.config.probe_s / STEPS
         under_way = {loop.create_task(dials[0].identified(), context=Context()): dials[0]}
         search = self._searches.get(name) or _Search()
-        relays, patient, search.patient = self._relays(name, search), search.patient, False
+        sweeps = bool(search.asked) and not (search.exhausted or self._sweeping)
+        self._sweeping |= sweeps
+        relays, patient, search.patient = self._relays(name, search, sweeps=sweeps), search.patient, False
         failure: BaseException | None = None
         ends_at = 0.0  # after the failure
         try:
@@ -88,6 +94,7 @@ class Ways:
                     dial, error = under_way.pop(task), task.exception()
                     if error is None and (not dial.via or task.result().relays):
                         self._searches.pop(name, None)
+                        self._proven = dial.via or self._proven
                         return dial, task.result()
                     if error is not None and not dial.via:
                         if not _may_be_cut(error):
@@ -99,18 +106,26 @@ class Ways:
                     search.patient = bool(under_way)
                     raise failure
                 # A node that has just joined may become known as a member only during the dial.
-                if self._endpoint.may_relay_to(name) and (via := next(relays, None)) is not None:
+                for via in self._next_relays(name, dials, islice(relays, 1 + sweeps)):
                     dials.append(RelayedDial(self._endpoint, name, Lane.CONTROL, via))
                     under_way[loop.create_task(dials[-1].identified(), context=Context())] = dials[-1]
-                elif failure is not None and not under_way:
+                if failure is not None and not under_way:
                     raise failure
         finally:
+            self._sweeping &= not sweeps
             for task in under_way:
                 task.cancel()
             if under_way:
                 await asyncio.gather(*under_way, return_exceptions=True)
 
-    def _relays(self, to: str, search: _Search) -> Iterator[str]:
+    def _next_relays(self, to: str, dials: list[LaneDial], others: Iterator[str]) -> list[str]:
+        members, asked = self._endpoint.members, {to, *(dial.via for dial in dials)}
+        if members is None or not self._endpoint.may_relay_to(to):
+            return []
+        proven = [self._proven] if self._proven not in asked and members.may_relay(self._proven) else []
+        return [name for name in dict.fromkeys(chain(proven, others)) if name not in asked]
+
+    def _relays(self, to: str, search: _Search, *, sweeps: bool) -> Iterator[str]:
         """The nodes to ask. Those that this node hears come first, each kind from a random one on."""
         members = self._endpoint.members
         assert members is not None
@@ -129,9 +144,13 @@ class Ways:
         self._searches[to] = search
         if len(self._searches) > SEARCHES_LIMIT:
             del self._searches[next(iter(self._searches))]
-        for name in islice(filter(members.may_relay, others), RELAYS_ASKED):
+        # Without the peer's record, those of the relays may be unknown too.
+        unlisted = [name for name in links if links[name].peer.relays] if members.creation(to) == 0 else []
+        able = (name for name in others if name in unlisted or members.may_relay(name))
+        for name in islice(able, RELAYS_SWEPT if sweeps else RELAYS_ASKED):
             if name in search.asked:  # all were asked, so the search begins again
                 search.asked.clear()
+                search.exhausted = True
             search.asked.add(name)
             yield name
 

@@ -77,7 +77,9 @@ class TopologyKeeper:
         return [] if self._members is None else self._members.names()
 
     def creation(self, name: str) -> int | None:
-        return None if (member := self._allowed(name)) is None else member.creation
+        if (member := self._allowed(name)) is not None:
+            return member.creation
+        return 0 if self._members is not None and name in self._replicas() else None
 
     def may_relay(self, name: str) -> bool:
         return (member := self._allowed(name)) is not None and bool(member.library)

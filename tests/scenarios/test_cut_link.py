@@ -3,6 +3,7 @@
 import asyncio
 import random
 from contextlib import suppress
+from itertools import combinations
 
 import pytest
 
@@ -149,5 +150,47 @@ def test_a_member_that_has_restarted_is_not_called_cut():
             await (await sim.up("n3")).ready(timeout_s=20)
             await sim.run_for(1)
             assert len(sim.node("n2").members()) == 3 and sim.node("n2").cut_links() == []
+
+    simulate(main)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("bridge", ["n9", "n19", "n29"])
+def test_the_only_node_that_reaches_both_is_found_among_thirty(bridge):
+    async def main():
+        async with Simulation(seed=1, nodes=30, store="sql", exports=[Notebook]) as sim:
+            await sim.run_for(2)
+            others = ["n2", "n3", "n4"]
+            for name in others:
+                for other in sim.names:
+                    if other not in (bridge, *others):
+                        sim.cut(name, other)
+
+            async def reach(name):
+                with suppress(quorate.QuorateError):
+                    await sim.node("n1").connect(sim.full(name), 14)
+
+            await asyncio.gather(*(sim.start("n1", reach(name)) for name in others))
+            assert [sim.node("n1").is_linked(sim.full(name)) and via(sim, "n1", name) for name in others] == [
+                bridge
+            ] * 3
+
+    simulate(main)
+
+
+def test_voters_that_start_without_a_link_between_them_elect_a_leader_through_a_member():
+    async def main():
+        async with Simulation(seed=1, nodes=4, members=1) as sim:
+            await sim.start("n4", sim.node("n4").ready())
+            for name in sim.keepers:
+                sim.kill(name)
+            for pair in combinations(sim.keepers, 2):
+                sim.cut(*pair)
+            for name in sim.keepers:
+                sim.restart(name)
+                await sim.up(name)
+                await sim.start("n4", sim.node("n4").connect(sim.full(name)))
+            await sim.run_for(15)
+            assert sim.leader() is not None and via(sim, "n1", "n2") == "n4"
 
     simulate(main)

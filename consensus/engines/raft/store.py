@@ -571,6 +571,10 @@ class RaftStore(StoreClient):
         self._leader_service.tick()
         self._member_service.tick()
 
+    def replicas(self) -> frozenset[str]:
+        """The nodes that keep the log, with or without a vote, as far as this node knows."""
+        return self._voters.replicas()
+
     def _disk_hangs(self) -> bool:
         silence_s = self._stall.look(self._replica.syncing) * self._timing.heartbeat_s / 2
         if silence_s < self._timing.session_ttl_s:
