@@ -42,7 +42,6 @@ name.
 
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import lru_cache
 
 from quorate.consensus import KEY_LIMIT_BYTES
 from quorate.core import Codec, DecodeError, EncodeError, TooLarge, canonical, safe_repr
@@ -146,21 +145,6 @@ def entity_key(partition: bytes, key: bytes) -> bytes:
             key, len(data) - KEY_LIMIT_BYTES, " for an entity or a partitioned singleton of this class"
         )
     return data
-
-
-def entity_address(kind: str, key: object) -> tuple[bytes, bytes]:
-    """The encoded partition and key of an entity. Raises `EncodeError`, `TooLarge`."""
-    return _recent_address(kind, key) if type(key) is str or type(key) is int else _address(kind, key)
-
-
-def _address(kind: str, key: object) -> tuple[bytes, bytes]:
-    encoded = encode_name(key)
-    partition = entities_partition(kind, encoded)
-    entity_key(partition, encoded)
-    return partition, encoded
-
-
-_recent_address = lru_cache(maxsize=1024)(_address)  # programs make a new reference for each call
 
 
 def sized(data: bytes) -> bytes:

@@ -34,7 +34,8 @@ from quorate.registry.records.keys import (
     PartitionName,
     encode_name,
     encode_prefix,
-    entity_address,
+    entities_partition,
+    entity_key,
     is_partition,
     partition_of,
 )
@@ -210,9 +211,11 @@ class Singletons:
     def entity(self, kind: type[S], key: object) -> Ref[S]:
         """Return a reference to the entity of a class with that key. See `Node.entity`."""
         self._check_entity(kind)
-        address = entity_address(self._node.exports.known_as(kind), key)
+        encoded = encode_name(key)
+        name = entities_partition(self._node.exports.known_as(kind), encoded)
         self._identity_of(kind)  # raises `SingletonConflict`; the router finds the partition
-        return self._router.entity(*address)
+        entity_key(name, encoded)  # raises `TooLarge`
+        return self._router.entity(name, encoded)
 
     def entities(
         self, kind: type[S], *, concurrency: int = CONCURRENCY, timeout_s: float = PATIENCE_S
