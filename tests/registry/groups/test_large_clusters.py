@@ -83,6 +83,7 @@ async def test_sync_and_subscribe_keep_their_promises(sim):
     assert sim.full("n12") in await sim.start("n8", sim.node("n8").groups.sync(timeout_s=1))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", ["kill", "isolate", "stop"])
 @simulated(**LARGE)
 async def test_the_end_of_a_node_on_the_way_costs_the_others_no_message_and_no_member(sim, fault):
@@ -108,6 +109,7 @@ async def test_the_end_of_a_node_on_the_way_costs_the_others_no_message_and_no_m
     watching.cancel()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("side", [["n1", "n4", "n6", "n8", "n10", "n12", "n14"], ["n5", "n13"]])
 @simulated(**LARGE)
 async def test_both_sides_of_a_partition_work_without_the_store_and_agree_after_it(sim, side):
@@ -190,6 +192,7 @@ async def test_nodes_off_the_ring_are_followed_directly_and_a_topology_is_obeyed
         assert seen_by(sim, name) == set(sim.names) - {{"n5": "n14", "n14": "n5"}.get(name)}
 
 
+@pytest.mark.long
 @simulated(**LARGE)
 async def test_a_restarted_node_has_its_new_members_and_one_that_has_left_leaves_no_trace(sim):
     await everywhere(sim)
@@ -220,6 +223,7 @@ async def test_equal_messages_all_arrive_and_so_do_those_just_before_a_close(sim
         assert await items(sim, refs[name]) == [None] * 3 + list(range(1000))
 
 
+@pytest.mark.long
 @simulated(**LARGE, store="sql")
 async def test_nodes_on_the_way_that_fail_one_after_the_other_cost_no_message(sim):
     def way(at, to, dead):
@@ -249,6 +253,7 @@ async def test_nodes_on_the_way_that_fail_one_after_the_other_cost_no_message(si
     assert await items(sim, ref) == list(range(240))
 
 
+@pytest.mark.long
 @simulated(**LARGE)
 async def test_a_large_message_on_slow_links_is_sent_once_and_hides_nobody(sim):
     await everywhere(sim)
@@ -277,6 +282,7 @@ async def test_many_rows_do_not_outlast_a_sync(sim):
         assert seen_by(sim, name, 299) == {"n9"}
 
 
+@pytest.mark.long
 @simulated(**LARGE)
 async def test_a_member_that_returns_as_a_hidden_node_is_followed_directly(sim):
     await everywhere(sim)
