@@ -80,8 +80,8 @@ docs: $(READY)   ## the documentation site, in build/site
 bench: $(READY)  ## most figures beside their peers and targets, in about ten minutes; ROWS="durable call" for some
 	@$(BIN)/python -m benchmarks $(ROWS)
 
-large: $(READY)  ## the figures on size and load: a million entities, 30 classes, 1,000 members, overload, reminders; run it on an idle machine
-	@$(BIN)/python -m benchmarks million classes members overload reminders trips postgres-one-key postgres-writes postgres-writes-one
+large: $(READY)  ## the figures on size and load: a million entities, 30 classes, overload, reminders; run it on an idle machine
+	@$(BIN)/python -m benchmarks million classes overload reminders trips postgres-one-key postgres-writes postgres-writes-one
 
 evidence: $(READY) ## measures the rows of docs/evidence.md, and writes them there and in the README; run it on an idle machine
 	@$(BIN)/python -m benchmarks --evidence

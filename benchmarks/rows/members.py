@@ -94,6 +94,6 @@ def rows() -> list[Row]:
             partial(_among, count=MANY),
             {f"with {FEW}:": partial(_among, count=FEW)},
             rounds=1,
-            limit_s=3600.0,
+            limit_s=7200.0,
         )
     ]
