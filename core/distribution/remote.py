@@ -21,7 +21,7 @@ from typing import Any
 
 from quorate.core.errors import EncodeError, LinkError, NodeDown, NotConnected
 from quorate.core.goals import reachable
-from quorate.core.lanes.signal_lane import AwaitedLane, SignalLane
+from quorate.core.lanes.signal_lane import AwaitedLane, SignalLane, queued_bytes_of
 from quorate.core.links.link import Peer
 from quorate.core.processes.calls import Caller, DownCallback, Origin, PendingCall, Request, no_process
 from quorate.core.processes.kernel import Kernel
@@ -333,7 +333,7 @@ class RemoteProcesses:
 
     def queued_bytes(self, node: str) -> int:
         """See `Remote`."""
-        return self.peers[node].lane.queued_bytes if node in self.peers else 0
+        return queued_bytes_of(self.peers[node].lane) if node in self.peers else 0
 
     # -- peers ---------------------------------------------------------------------------------------------
 

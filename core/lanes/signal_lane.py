@@ -45,14 +45,16 @@ class SignalLane(Protocol):
         """Call `callback()` once, when the queue is down to its low water mark for this pair, or the link is lost."""
         ...
 
-    @property
-    def queued_bytes(self) -> int: ...
-
     def hold_incoming(self, held: bool) -> None:
         """Stop reading the signals of the peer after the next frame, or go on."""
         ...
 
     def fail(self, reason: str) -> None: ...
+
+
+def queued_bytes_of(lane: SignalLane) -> int:
+    """The size of the signals that wait in a lane. A program's own kind of lane need not tell."""
+    return getattr(lane, "queued_bytes", 0)
 
 
 def too_large(peer: str, size_bytes: int, limit_bytes: int) -> TooLarge:
@@ -81,7 +83,7 @@ class AwaitedLane:
 
     @property
     def queued_bytes(self) -> int:
-        return sum(self._bytes) if self._lane is None else self._lane.queued_bytes
+        return sum(self._bytes) if self._lane is None else queued_bytes_of(self._lane)
 
     def send_signal(
         self,
