@@ -19,6 +19,7 @@ from quorate.core import (
     Busy,
     ConfigError,
     DecodeError,
+    Links,
     NodeLost,
     NodeUp,
     ProcessNode,
@@ -110,7 +111,7 @@ class Overlay:
         self._outdated = False
         links, before = self._node.lowlevel.links, self._neighbours
         names = self.ring.neighbours() if self._wanted else []
-        if links is None or names == list(before):
+        if not isinstance(links, Links) or names == list(before):
             return
         dialled_at = self._clock.monotonic() + self._beat_s  # until then, parcels wait for the link
         self._neighbours = {
@@ -125,6 +126,11 @@ class Overlay:
             if name not in before:
                 with suppress(ConfigError):  # an invalid name from a faulty peer
                     links.connect(name, user=_USER)
+
+    def leave_link(self, name: str) -> None:
+        """A peer is no longer followed directly."""
+        if isinstance(links := self._node.lowlevel.links, Links):
+            links.spare(name)
 
     def link_changed(self, event: NodeUp | NodeLost) -> None:
         if isinstance(event, NodeLost):

@@ -301,8 +301,7 @@ class Replicator:
             return
         if (calls := self._direct.pop(peer.name, None)) is not None:
             calls.end()
-            if self._node.lowlevel.links is not None:
-                self._node.lowlevel.links.spare(peer.name)
+            self.far.overlay.leave_link(peer.name)
             if peer.copy is not None:
                 self.far.outgoing.hold(peer.name, True)
                 self._tasks.start(self._leave_link(peer))
