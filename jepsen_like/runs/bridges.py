@@ -1,10 +1,7 @@
 """Liveness during partial partitions: two nodes whose link is cut can call each other, if a third one reaches both.
 
-A relay connects only to members, so the caller and the third node must have learned of the callee. In a cluster that has never
-had a leader, they have not. All three must be open, and no fault but partitions and clocks may touch them.
-
-Once the cut has lasted as long as a silent link does, each of the two calls the other. The nemesis is held until that succeeds, or
-`bound_s` has passed.
+The three must be ready, and no fault but partitions and clocks may touch them. Once the cut has lasted as long as a silent link
+does, each of the two calls the other. The nemesis is held until that succeeds, or `bound_s` has passed.
 """
 
 import asyncio
@@ -63,22 +60,12 @@ class BridgeProbe:
     def _bridged(self, healthy: Collection[str]) -> list[Pair]:
         blocked = {(link.source, link.target) for link in self._sim.network.links() if link.blocked}
         blocked |= {(b, a) for a, b in blocked}
-        known = {name: self._known_to(name) for name in (healthy if blocked else ())}
         return [
             (a, b)
             for a, b in permutations(healthy if blocked else (), 2)
             if (a, b) in blocked
-            and b in known[a]
-            and any(
-                c not in (a, b) and blocked.isdisjoint([(a, c), (b, c)]) and b in known[c] for c in healthy
-            )
+            and any(c not in (a, b) and blocked.isdisjoint([(a, c), (b, c)]) for c in healthy)
         ]
-
-    def _known_to(self, name: str) -> set[str]:
-        """The members that this node lists. If it lists any, or keeps the log, also the nodes with the log."""
-        sim = self._sim
-        listed = {sim.short(member.node) for member in sim.node(name).members()}
-        return listed | set(sim.keepers) if listed or name in sim.keepers else listed
 
     def _waiting(self) -> list[Pair]:
         before_s = self._sim.now - self._links.heartbeat_timeout_s
