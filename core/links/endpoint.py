@@ -28,7 +28,8 @@ class Membership(Protocol):
     def creation(self, name: str) -> int | None:
         """That of a member. None if this is no member, or the topology does not allow a link with it.
 
-        0 for a node that keeps the log, but has no known record: voters know none until they have a leader.
+        0 for a node that keeps the log, but has no known record: nobody knows any until there is a leader. A node that does not
+        even know who keeps the log takes its contacts for those.
         """
         ...
 

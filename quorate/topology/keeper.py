@@ -79,7 +79,7 @@ class TopologyKeeper:
     def creation(self, name: str) -> int | None:
         if (member := self._allowed(name)) is not None:
             return member.creation
-        return 0 if self._members is not None and name in self._replicas() else None
+        return 0 if self._members is not None and name in (self._replicas() or self._contacts) else None
 
     def may_relay(self, name: str) -> bool:
         return (member := self._allowed(name)) is not None and bool(member.library)

@@ -178,12 +178,17 @@ def test_the_only_node_that_reaches_both_is_found_among_thirty(bridge):
     simulate(main)
 
 
-def test_voters_that_start_without_a_link_between_them_elect_a_leader_through_a_member():
+@pytest.mark.parametrize("knows_the_cluster", [True, False])
+def test_voters_that_start_without_a_link_between_them_elect_a_leader_through_a_member(knows_the_cluster):
     async def main():
         async with Simulation(seed=1, nodes=4, members=1) as sim:
             await sim.start("n4", sim.node("n4").ready())
             for name in sim.keepers:
                 sim.kill(name)
+            if not knows_the_cluster:
+                sim.kill("n4")
+                sim.restart("n4")
+                await sim.up("n4")
             for pair in combinations(sim.keepers, 2):
                 sim.cut(*pair)
             for name in sim.keepers:
