@@ -39,6 +39,7 @@ from .processes.status import ProcessInfo
 from .processes.tasks.multicall import NodeResults
 from .processes.tasks.tasks import Tasks
 from .runtime.ports import Runtime
+from .runtime.slices import Overtime
 from .runtime.timers import MessageTimer, timeout
 from .scheduling.output_gate import OUTPUT_GATE
 from .scheduling.tracing import Tracer
@@ -88,6 +89,7 @@ class ProcessNode:
         self.runtime = runtime
         self.exports = exports if exports is not None else Exports()
         self._config = config or ProcessConfig()
+        self._overtime = Overtime(runtime.clock)
         self._kernel: Kernel | None = None
         self._applications: Applications | None = None
         for kind in (ChildInfo, ChildCounts):  # under fixed names, so that the classes can be moved
@@ -133,6 +135,7 @@ class ProcessNode:
             exports=self.exports,
             config=self._config,
             remote=self._remote,
+            overtime=self._overtime,
         )
         if self.runtime.monitor_loop is not None and self._config.slow_s < math.inf:
             kernel.scheduler.monitor = self.runtime.monitor_loop(self._config.slow_s)

@@ -647,6 +647,7 @@ class Node(ProcessNode):
             on_demand=settings.hidden or (not settings.setup.keeps_log and settings.setup.joins),
             policy=self._topology,
             listens=listens,
+            overtime=self._overtime,
         )
         if self._data_dir is not None:
             links.set_left(cluster_left(self._data_dir))

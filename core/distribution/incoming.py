@@ -17,7 +17,7 @@ from quorate.core.links.link import Peer
 from quorate.core.processes.calls import Request
 from quorate.core.processes.cell import Cell
 from quorate.core.processes.kernel import Kernel
-from quorate.core.runtime.slices import SLICE_S, URGENT
+from quorate.core.runtime.slices import SLICE_S
 from quorate.core.scheduling.call_context import check_cycle
 from quorate.core.scheduling.tracing import portable
 from quorate.core.values.pid import NOCONNECTION, NOPROC, NUMBER_LIMIT, Alias, Down, Pid
@@ -33,7 +33,7 @@ from .signals import CALL, LARGE_BYTES, REFUSED, REPLY, SEND, Undecodable
 Starter = Callable[[str, tuple[Any, ...], dict[str, Any]], Pid | Awaitable[Pid]]
 ENDED_LIMIT = 10_000  # dead processes of other nodes that are remembered
 _CALL_LENGTH = 11  # of a `CALL` without a trace
-_UNTIMED_CALLS = 16  # between two readings of the clock
+_UNTIMED_CALLS = 8  # between two readings of the clock
 
 
 class Peers(Protocol):
@@ -72,7 +72,7 @@ class Incoming:
         peer, kernel = self._remote.peers.get(sender.name), self._kernel
         if peer is None or peer.link_number != sender.link_number:
             return None
-        calls, ends_at, self._size_bytes = 0, 0.0, 0
+        calls, began, self._size_bytes = 0, 0.0, 0
         try:
             batch = rest or iter(signals.decode(self._codec, frame))
             if rest is None and (len(frame) >= LARGE_BYTES or type(frame) is Attached):
@@ -100,8 +100,8 @@ class Incoming:
                 elif (fields := signals.fields_of(signal)) is not None:
                     _HANDLERS[signal[0]](self, peer, *fields)
                 now = kernel.clock.monotonic()
-                ends_at = ends_at or now + URGENT * SLICE_S
-                if now > ends_at and not peer.over:
+                began = began or now
+                if now - began > SLICE_S and not (peer.over or kernel.scheduler.overtime.allows(began, now)):
                     return self._handle_rest(sender, frame, batch)
         except DecodeError as error:
             self._invalid(peer, error)

@@ -26,7 +26,7 @@ from quorate.core.authentication.handshake import (
 )
 from quorate.core.lanes.clocks import STAMP, HybridClock
 from quorate.core.runtime.ports import Clock, Timer
-from quorate.core.runtime.slices import SLICE_S, URGENT, fair_share
+from quorate.core.runtime.slices import SLICE_S, URGENT, Overtime, fair_share
 from quorate.core.values.frames import HEADER, HEADER_BYTES, FrameParser, Internal
 
 _HELD_LIMIT_BYTES = 64 * 1024  # of frames that arrive before the other lane has finished its handshake
@@ -62,6 +62,7 @@ class Postponed:
     """Counts the connections whose frames wait for the next turn. They divide a long slice, or each would lengthen that of the others."""
 
     count: int = 0
+    overtime: Overtime | None = None  # which they share with other jobs
 
 
 class ConnectionOwner(Protocol):
@@ -297,7 +298,7 @@ class Connection(asyncio.Protocol):
         """Pass frames to the sink for some milliseconds, then write its replies. The rest follows in the next turns."""
         assert self._parser is not None and self._sink is not None
         parser, sink, counters = self._parser, self._sink, self._counters
-        ends_at = self._clock.monotonic() + SLICE_S * share
+        began = self._clock.monotonic()
         self.soon = self._after_read.append
         try:
             while True:
@@ -307,7 +308,11 @@ class Connection(asyncio.Protocol):
                     if self._closing:
                         return
                     timed = count % self._frames_at_once == 0 or channel == _NAMES  # those take milliseconds
-                    if self.frames_held or (timed and self._clock.monotonic() > ends_at):
+                    if self.frames_held or (
+                        timed
+                        and (now := self._clock.monotonic()) > began + SLICE_S
+                        and not self._goes_on(began, now, share)
+                    ):
                         self._postpone(frames[count:])
                         return
                 if not parser.backlog:
@@ -319,6 +324,10 @@ class Connection(asyncio.Protocol):
             self.soon = self._next_turn
             while self._after_read:
                 self._after_read.pop(0)()
+
+    def _goes_on(self, began: float, now: float, share: float) -> bool:
+        overtime = self.postponed.overtime
+        return now <= began + SLICE_S * share and (overtime is None or overtime.allows(began, now))
 
     def after_read(self, callback: Callable[[], object]) -> None:
         """For the sink: call back when the frames of this turn have been delivered."""

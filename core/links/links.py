@@ -25,6 +25,7 @@ from quorate.core.lanes.rate import Rate
 from quorate.core.lanes.signal_lane import AwaitedLane, SignalLane
 from quorate.core.lanes.stats import LinkStats
 from quorate.core.runtime.ports import Runtime, Server, Timer
+from quorate.core.runtime.slices import Overtime
 from quorate.core.runtime.timers import sleep, timeout
 from quorate.core.values.address import NAME_LIMIT, NodeName, has_no_port, parse_seed
 from quorate.core.values.frames import Channel, Lane
@@ -125,6 +126,7 @@ class Links:
         discovery: Discovery | None = None,
         tls: TLS | None = None,
         listens: bool = True,
+        overtime: Overtime | None = None,
     ) -> None:
         self._listens = listens
         self._name = NodeName.parse(name, own=True)
@@ -141,6 +143,7 @@ class Links:
             description=b"" if policy is None else policy.description,
             tls=tls,
         )
+        self._endpoint.postponed.overtime = overtime
         self._listener = listener
         self._limited_log = self._endpoint.limited_log
         self._policy = policy

@@ -20,6 +20,7 @@ from typing import Any
 from quorate.core.errors import Busy, CallCycle, CallError, EncodeError, QuorateError, RemoteError
 from quorate.core.runtime.ports import Clock
 from quorate.core.runtime.safe_logger import LimitedLogger, SafeLogger, Summaries
+from quorate.core.runtime.slices import Overtime
 from quorate.core.runtime.timers import MessageTimer
 from quorate.core.scheduling.call_context import check_cycle, current_call_chain
 from quorate.core.scheduling.output_gate import when_due
@@ -61,6 +62,7 @@ class Kernel:
         exports: Exports,
         config: ProcessConfig,
         remote: Remote,
+        overtime: Overtime,
     ) -> None:
         self.name = name
         self.creation = creation
@@ -75,6 +77,7 @@ class Kernel:
         self.scheduler = Scheduler(
             loop,
             clock,
+            overtime,
             slice_messages=config.slice_messages,
             turn_messages=config.turn_messages,
             slow_s=config.slow_s,

@@ -34,7 +34,7 @@ if sys.platform != "win32":
 FREE_THREADED = bool(sysconfig.get_config_var("Py_GIL_DISABLED"))  # the build, also while its GIL is on
 THRESHOLDS = (2_000, 0, 0)
 RECENT_LIMIT = 5_000  # objects; examining them takes some milliseconds
-COLLECTOR_S, BUSY_S = 0.2, 0.04  # between two calls of `Collector.look`; the same while the process is busy
+COLLECTOR_S, BUSY_S = 0.2, 0.02  # between two calls of `Collector.look`; the same while the process is busy
 COUNT_S = 5.0  # between two counts of the allocated blocks, which take longer the more there are
 GROWTH = 6_000_000  # allocated blocks; about half a gigabyte
 LEAST_GROWTH = 200_000  # the same, if they have turned out to be large, and mostly garbage
@@ -173,7 +173,7 @@ class Tuning:
 
     def _look(self) -> None:
         used_s = sum(os.times()[:2])
-        busy = used_s - self._used_s >= BUSY_S / 2
+        busy = used_s - self._used_s > BUSY_S / 4
         if used_s > self._used_s:  # it counts in steps of 10 ms, so an idle process is seldom examined
             self._used_s = used_s
             COLLECTOR.look(self._clock.monotonic())

@@ -20,6 +20,9 @@ SLICE_S = 0.002  # for one job in one turn, if turns are short
 URGENT = 4  # the urgency of jobs on which everything else depends
 _NORMAL_TURN_S = 0.05  # slices grow once a turn takes longer ...
 _MAX_SHARE = 5.0  # ... up to this many times the urgency
+TURN_S = 0.008  # the slice of a job that has all the `Overtime`
+OVERTIME_S = TURN_S - SLICE_S  # in one turn, for all jobs together
+_TURNS = 16  # that count as recent
 
 
 def fair_share(waited_s: float, *, urgency: int = 1) -> float:
@@ -30,6 +33,46 @@ def fair_share(waited_s: float, *, urgency: int = 1) -> float:
     higher `urgency` grows earlier. Even that is only a sixth of the turn, or the slices of several jobs would keep each other long.
     """
     return min(urgency * _MAX_SHARE, max(1.0, urgency * waited_s / _NORMAL_TURN_S))
+
+
+class Overtime:
+    """The time in each turn for which the jobs that carry a node's messages may exceed `SLICE_S`.
+
+    A job that is alone may take all of it. Jobs that have competed in one turn get equal parts in the next, so a burst that reaches
+    them all does not add up their longest slices. A turn that is already unusually long has none.
+    Where the application keeps all turns long, the time grows with them (see `fair_share`).
+    """
+
+    __slots__ = ("_all_s", "_clock", "_each_s", "_ends_at", "_taken", "_turns_left", "_usual_s")
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._taken: dict[float, float] = {}  # in this turn, by the beginning of the slice
+        self._all_s = self._each_s = OVERTIME_S
+        self._usual_s = 0.0  # the mean of recent busy turns
+        self._ends_at: float | None = None  # None unless this turn is timed
+        self._turns_left = 0  # that are timed although no job asks
+
+    def allows(self, began: float, now: float) -> bool:
+        """Whether a slice that has exceeded `SLICE_S` may go on."""
+        ends_at = self._time_turn(began) if self._ends_at is None else self._ends_at
+        self._taken[began] = own_s = now - began - SLICE_S
+        return now < ends_at and own_s < self._each_s and sum(self._taken.values()) < self._all_s
+
+    def _time_turn(self, began: float) -> float:
+        asyncio.get_running_loop().call_soon(self._next_turn, began, context=Context())
+        self._ends_at = began + max(_NORMAL_TURN_S / 2, self._usual_s + self._all_s)
+        return self._ends_at
+
+    def _next_turn(self, began: float) -> None:
+        now, jobs = self._clock.monotonic(), len(self._taken)
+        self._taken.clear()
+        self._usual_s += (now - began - self._usual_s) / _TURNS
+        self._all_s = OVERTIME_S * fair_share(self._usual_s)
+        self._each_s, self._ends_at = self._all_s / max(1, jobs), None
+        self._turns_left = _TURNS if jobs else self._turns_left - 1
+        if self._turns_left and now - began > SLICE_S:
+            self._time_turn(now)
 
 
 class slices(Generic[T]):
@@ -62,29 +105,30 @@ class slices(Generic[T]):
 class Backlog:
     """Actions that wait for their turn. If none are waiting, `add` runs the first ones immediately.
 
-    However often `add` is called, one turn of the loop runs at most `at_once` actions, and takes little more than `slice_s`.
-    On a busy node, both limits grow (see `fair_share`).
+    However often `add` is called, one turn of the loop runs at most `at_once` actions, and takes little more than `SLICE_S`, unless
+    it gets `overtime`. On a busy node, both limits grow (see `fair_share`).
     """
 
     __slots__ = (
         "_at_once",
+        "_began",
         "_clock",
         "_ends_at",
         "_left",
+        "_overtime",
         "_running",
         "_runs",
-        "_slice_s",
         "_waiting",
         "size",
     )
 
-    def __init__(self, clock: Clock, at_once: int = AT_ONCE, slice_s: float = SLICE_S) -> None:
+    def __init__(self, clock: Clock, at_once: int = AT_ONCE, overtime: Overtime | None = None) -> None:
         self.size = 0  # the number of actions that wait
         self._clock = clock
         self._runs: deque[tuple[Callable[..., object], deque[object]]] = deque()
-        self._at_once, self._slice_s = at_once, slice_s
+        self._at_once, self._overtime = at_once, overtime
         self._left = at_once  # actions that may still run in this turn
-        self._ends_at = 0.0  # the time limit of this turn
+        self._began = self._ends_at = 0.0  # of this turn's slice
         self._running = False
         self._waiting = False  # the next turn is scheduled
 
@@ -111,7 +155,8 @@ class Backlog:
         self._running = True
         before = self._left
         if not self._waiting:  # the first run in this turn
-            self._ends_at = self._clock.monotonic() + self._slice_s * share
+            self._began = self._clock.monotonic()
+            self._ends_at = self._began + SLICE_S * share
         try:
             while self._runs and self._left:
                 act, items = self._runs[0]
@@ -119,7 +164,9 @@ class Backlog:
                     self._left -= 1
                     self.size -= 1
                     act(items.popleft())
-                    if self._clock.monotonic() > self._ends_at:
+                    if (now := self._clock.monotonic()) > self._ends_at and not (
+                        self._overtime and self._overtime.allows(self._began, now)
+                    ):
                         self._left = 0
                 if not items:
                     self._runs.popleft()

@@ -15,14 +15,14 @@ from typing import NoReturn, Protocol
 
 from quorate.core.runtime.ports import Clock, LoopMonitor
 from quorate.core.runtime.safe_logger import SafeLogger
+from quorate.core.runtime.slices import SLICE_S, Overtime
 from quorate.core.values.pid import Pid
 
 from .profile import Profile
 
 log = SafeLogger("quorate.process")
 
-TURN_S = 0.01  # a longer turn ends at the next tick of the loop monitor ...
-UNTIMED = 32  # ... or after so many more messages
+UNTIMED = 16  # messages after which a turn looks at the clock, unless the loop monitor ticks before
 DEPTH_LIMIT = 10  # for nested calls that are handled in their callers' turns
 
 
@@ -101,6 +101,7 @@ class Scheduler:
         self,
         loop: asyncio.AbstractEventLoop,
         clock: Clock,
+        overtime: Overtime,
         *,
         slice_messages: int,
         turn_messages: int,
@@ -109,6 +110,7 @@ class Scheduler:
         self.loop = loop
         self.slice_messages = slice_messages
         self._clock = clock
+        self.overtime = overtime
         self._turn_messages = turn_messages
         self.slow_s = slow_s
         self.ready: deque[Runnable] = deque()
@@ -181,7 +183,8 @@ class Scheduler:
             elif timed_at - budget < UNTIMED:
                 continue
             timed_at = budget
-            if self._clock.monotonic() - self._turned > TURN_S:
+            now = self._clock.monotonic()
+            if now - self._turned > SLICE_S and not self.overtime.allows(self._turned, now):
                 break
         if ready and not self._armed:
             self.arm()

@@ -18,7 +18,7 @@ from typing import Any
 
 from quorate.core import CalleeExited, CallRejected, Request
 from quorate.core.processes.status import ALIVE
-from quorate.core.scheduling.scheduler import TURN_S
+from quorate.core.runtime.slices import TURN_S
 from quorate.core.scheduling.task_driver import Steps
 from quorate.core.scheduling.withheld import Withheld
 from quorate.core.servers.inline_cell import InlineServerCell

@@ -94,6 +94,7 @@ class Site:
             store,
             self.groups,
             self.clock,
+            node.kernel.scheduler.overtime,
             transport.task,
             states,
             self._readable,

@@ -45,7 +45,7 @@ from quorate.consensus import (
 from quorate.consensus.engines.sql.port import DatabaseProblem
 from quorate.core import Backlog, Backoff, Clock, DecodeError, Subject, TooLarge, sleep, timeout
 from quorate.core.goals import reachable
-from quorate.core.scheduling.scheduler import TURN_S
+from quorate.core.runtime.slices import Overtime
 from quorate.registry.errors import ClaimLost, StaleFence, StateUnavailable
 from quorate.registry.records.batcher import UNDER_WAY, Batcher
 from quorate.registry.records.keys import (
@@ -118,6 +118,7 @@ class Stores:
         store: Store,
         groups: TxnGroups,
         clock: Clock,
+        overtime: Overtime,
         task: Callable[[Coroutine[Any, Any, Any]], "asyncio.Task[Any]"],
         states: StateStore | None,
         readable: Callable[[], int],
@@ -133,7 +134,7 @@ class Stores:
         self._batches: dict[Home, Batcher[Owned, Batch]] = {}
         self._report_at = -inf
         # The end of a save sends its replies. It gets as much time as the run queue, or a busy node would save less than it runs.
-        self._ends = Backlog(clock, UNDER_WAY * BATCH_OWNERS, TURN_S)
+        self._ends = Backlog(clock, UNDER_WAY * BATCH_OWNERS, overtime)
 
     @property
     def states(self) -> States:

@@ -4,13 +4,15 @@ import asyncio
 from unittest.mock import Mock
 
 from quorate.core.processes.calls import EXPIRED_LIMIT, Deadlines
-from quorate.core.scheduling.scheduler import TURN_S, UNTIMED, Scheduler
+from quorate.core.runtime.slices import TURN_S
+from quorate.core.scheduling.scheduler import UNTIMED, Scheduler
 
 
 def test_a_turn_of_the_run_queue_ends_in_time_without_a_tick_of_the_monitor():
     loop, ran = Mock(), []
     clock = Mock(monotonic=lambda: 0.6 * TURN_S * len(ran))
-    scheduler = Scheduler(loop, clock, slice_messages=128, turn_messages=1024, slow_s=1)
+    overtime = Mock(allows=lambda began, now: now - began < TURN_S)
+    scheduler = Scheduler(loop, clock, overtime, slice_messages=128, turn_messages=1024, slow_s=1)
     scheduler.monitor = Mock(tick=0)
     for _ in range(5):
         scheduler.wake(Mock(scheduled=False, run=lambda budget: ran.append(budget) or UNTIMED))

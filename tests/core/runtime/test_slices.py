@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from quorate.core import SLICE_S
-from quorate.core.runtime.slices import AT_ONCE, Backlog, slices
+from quorate.core.runtime.slices import AT_ONCE, OVERTIME_S, TURN_S, Backlog, Overtime, slices
 from tests.support import ManualClock, run, turns
 
 
@@ -99,6 +99,54 @@ def test_a_turn_ends_after_some_milliseconds_even_if_few_acts_are_done() -> None
         assert done == [0, 1, 2, 3, 4, 5]
 
     run(main())
+
+
+def times_of_jobs(jobs: int, others_s: list[float]) -> list[list[float]]:
+    """For each turn, the time that each of some endless jobs gets. The turns begin with other work, which takes `others_s`."""
+    clock, times = ManualClock(), list[list[float]]()
+    overtime = Overtime(clock)
+
+    def job() -> float:
+        began = clock.monotonic()
+        clock.skip(SLICE_S)
+        while overtime.allows(began, clock.monotonic()):
+            clock.skip(0.0001)
+        return clock.monotonic() - began
+
+    async def main() -> None:
+        for other_s in others_s:
+            clock.skip(other_s)
+            times.append([job() for _ in range(jobs)])
+            await asyncio.sleep(0)
+
+    run(main())
+    return times
+
+
+def test_a_backlog_uses_its_overtime() -> None:
+    async def main() -> None:
+        clock = ManualClock()
+        backlog = Backlog(clock, overtime=Overtime(clock))
+        backlog.add(clock.skip, [TURN_S / 9.5] * 20)
+        assert backlog.size == 10
+
+    run(main())
+
+
+def test_a_job_that_is_alone_gets_all_the_overtime() -> None:
+    assert times_of_jobs(1, [0] * 5) == [[pytest.approx(TURN_S, abs=0.0003)]] * 5
+
+
+def test_jobs_that_compete_divide_the_overtime() -> None:
+    first, *later = times_of_jobs(3, [0] * 5)
+    assert sum(first) == pytest.approx(3 * SLICE_S + OVERTIME_S, abs=0.0006)
+    assert later == [[pytest.approx(SLICE_S + OVERTIME_S / 3, abs=0.0003)] * 3] * 4
+
+
+def test_an_unusually_long_turn_has_no_overtime_but_a_node_whose_turns_are_all_long_has_more() -> None:
+    times = [own_s for [own_s] in times_of_jobs(1, [0, 0, 0, 0.03, 0] + [0.1] * 60)]
+    assert times[3] == pytest.approx(SLICE_S, abs=0.0003)
+    assert times[-1] > 1.5 * TURN_S
 
 
 @pytest.mark.parametrize(("count", "sizes"), [(0, []), (2, [2]), (3, [3]), (7, [3, 3, 1])])
