@@ -22,7 +22,9 @@ from quorate.dashboard.playground import COUNTERS, keep_busy, playground
 from quorate.dashboard.query import KEYS, VIEWS
 from quorate.dashboard.shop import CARTS, COURIERS, Shop
 from quorate.demo.workload import Demo
+from quorate.jepsen_like.nemesis import topology
 from quorate.jepsen_like.real.cluster import RealCluster
+from quorate.jepsen_like.real.networks.backend import Shape
 from tests import servers
 from tests.jepsen_like.report.test_browser import BROWSER
 
@@ -184,6 +186,30 @@ def test_the_page_follows_a_killed_leader_and_a_cut_off_node_without_an_error() 
                 await one.fits(view)
             busy.cancel()
 
+    asyncio.run(main())
+
+
+def test_the_page_shows_a_relayed_link_and_a_node_that_only_reaches_postgresql() -> None:
+    async def main() -> None:
+        async with scene(store="postgresql") as one:
+            first, second, third = one.cluster.machines
+            busy = asyncio.create_task(keep_busy(one.cluster, print, restart_s=1000))
+            await one.view("nodes")
+            await one.cluster.cut(first, second)
+            await one.says(f"{first} and {second} are linked only through {third}")
+            await expect(one.page.locator(".grid tbody .mark.warning")).to_have_text(["↷"] * 2)
+            await one.fits("relayed")
+            links = topology.all_of(first, (first, second, third))
+            await one.cluster.network.shape(dict.fromkeys(links, Shape(cut=True)))
+            await one.says(f"no other node reaches {first}")
+            await expect(one.page.locator(".badge", has_text="isolated")).to_have_count(1)
+            await one.says("all owned")
+            await one.fits("isolated")
+            await one.cluster.heal()
+            await expect(one.page.locator(".badge")).to_have_text(["up"] * 3)
+            busy.cancel()
+
+    servers.program("postgres")
     asyncio.run(main())
 
 
