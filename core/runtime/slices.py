@@ -49,13 +49,15 @@ class Overtime:
         self._clock = clock
         self._taken: dict[float, float] = {}  # in this turn, by the beginning of the slice
         self._all_s = self._each_s = OVERTIME_S
-        self._usual_s = 0.0  # the mean of recent busy turns
+        self._usual_s = 0.0  # the mean of recent turns, since the loop was last idle
         self._ends_at: float | None = None  # None unless this turn is timed
         self._turns_left = 0  # that are timed although no job asks
 
     def allows(self, began: float, now: float) -> bool:
         """Whether a slice that has exceeded `SLICE_S` may go on."""
         ends_at = self._time_turn(began) if self._ends_at is None else self._ends_at
+        while self._taken and next(reversed(self._taken)) > began:  # those were parts of this slice
+            self._taken.popitem()
         self._taken[began] = own_s = now - began - SLICE_S
         return now < ends_at and own_s < self._each_s and sum(self._taken.values()) < self._all_s
 
@@ -67,11 +69,12 @@ class Overtime:
     def _next_turn(self, began: float) -> None:
         now, jobs = self._clock.monotonic(), len(self._taken)
         self._taken.clear()
-        self._usual_s += (now - began - self._usual_s) / _TURNS
+        turn_s = min(now - began, _MAX_SHARE * _NORMAL_TURN_S)
+        self._usual_s = self._usual_s + (turn_s - self._usual_s) / _TURNS if turn_s > SLICE_S else 0.0
         self._all_s = OVERTIME_S * fair_share(self._usual_s)
         self._each_s, self._ends_at = self._all_s / max(1, jobs), None
         self._turns_left = _TURNS if jobs else self._turns_left - 1
-        if self._turns_left and now - began > SLICE_S:
+        if self._turns_left and turn_s > SLICE_S:
             self._time_turn(now)
 
 

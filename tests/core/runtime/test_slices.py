@@ -149,6 +149,10 @@ def test_an_unusually_long_turn_has_no_overtime_but_a_node_whose_turns_are_all_l
     assert times[-1] > 1.5 * TURN_S
 
 
+def test_a_single_stall_does_not_lengthen_later_slices() -> None:
+    assert times_of_jobs(1, [0, 30, 0, 0])[-1] == [pytest.approx(TURN_S, abs=0.0003)]
+
+
 @pytest.mark.parametrize(("count", "sizes"), [(0, []), (2, [2]), (3, [3]), (7, [3, 3, 1])])
 def test_each_slice_has_its_own_turn_of_the_loop(count, sizes) -> None:
     async def main() -> None:
