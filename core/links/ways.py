@@ -9,6 +9,7 @@ The node that has dialled a relayed link keeps dialling directly, and moves the 
 
 import asyncio
 import logging
+import math
 import ssl
 from collections.abc import Iterator
 from contextlib import suppress
@@ -47,6 +48,7 @@ class _Search:
     asked: set[str] = field(default_factory=set)
     patient: bool = False  # the last one has given up a relay that may only have been slow
     exhausted: bool = False  # all were asked once
+    until: float = math.inf  # a later dial begins anew, because the peer may have been linked meanwhile
 
 
 class Ways:
@@ -79,7 +81,9 @@ class Ways:
     async def _race(self, name: str, dials: list[LaneDial]) -> Found:
         loop, step_s = asyncio.get_running_loop(), self._endpoint.config.probe_s / STEPS
         under_way = {loop.create_task(dials[0].identified(), context=Context()): dials[0]}
-        search = self._searches.get(name) or _Search()
+        config, now, search = self._endpoint.config, self._clock.monotonic(), self._searches.get(name)
+        search = search if search is not None and now < search.until else _Search()
+        search.until = now + 4 * (config.handshake_s + config.backoff_max_s)
         sweeps = bool(search.asked) and not (search.exhausted or self._sweeping)
         self._sweeping |= sweeps
         relays, patient, search.patient = self._relays(name, search, sweeps=sweeps), search.patient, False
