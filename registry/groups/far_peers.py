@@ -7,6 +7,9 @@ The neighbours of a node watch it for all. If they lose their link and it does n
 node then decides for itself: a peer that does not answer for two heartbeat timeouts is hidden. Two nodes in doubt may be the
 edges of a partition, so then all are asked. A failure also breaks the ways to healthy peers, so it gives these more time.
 
+A way may also be broken or slow between two healthy nodes. So before a peer is hidden, it is asked directly, and if it answers,
+both bypass the ring for a while. Only few such trials are open at a time, or a partition would make all dial all.
+
 Published messages are sent again only if a later question was answered, because then they were lost, and not just slow.
 
 Each node decides from its own view whether the cluster is large. So it serves the ring also while it follows others directly.
@@ -18,6 +21,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from operator import attrgetter
 from typing import Protocol
 
 from quorate.core import (
@@ -37,7 +41,7 @@ from .overlay import PUBLISHED, Overlay
 from .pace import Paced
 from .stream_machine import FLIGHT_BYTES, NOTE_BYTES, Incoming, Outgoing
 
-ASK, ANSWER, PAGE, SEEN, DOUBT = range(PUBLISHED + 1, 6)  # the other kinds of parcels
+ASK, ANSWER, PAGE, SEEN, DOUBT, BYPASS = range(PUBLISHED + 1, 7)  # the other kinds of parcels
 PUSH_S = 0.05  # between two pages
 ASK_S = 0.01  # between two rounds of questions, or of answers
 ANSWERS_BYTES = 2 * 1024 * 1024  # of all pages that one round asks for
@@ -51,6 +55,12 @@ MORE_PATIENCE, MESSAGE_PATIENCE = (
     6,
 )  # times the usual one: while other nodes fail; for unconfirmed messages
 DOUBTS = 100  # names in one message
+TRIAL_BEATS, BYPASS_BEATS = (
+    3,
+    60,
+)  # without an answer, before a peer is asked directly; for which that way is used
+TRIALS, MOST_TRIALS = 2, 32  # at a time. Each that has just succeeded allows one more
+LAST_TRIALS = 100  # when the node closes
 # A node's cursor of the receiver's rows, whether they are visible, and the creation and number of its last message.
 _STATUS = struct.Struct(">QQQ?QQ")
 
@@ -81,6 +91,7 @@ class _Far:
     probed: int = 0  # the round whose answer tells whether unconfirmed messages were lost
     taken_bytes: int = 0  # of its messages, since the last confirmation
     quiet: int = 0  # beats for which it has not answered
+    tried: int = 0  # the beat in which it was last asked directly
     lost: bool = False
     given_up: bool = False  # it is lost, and questions are not repeated
 
@@ -102,6 +113,7 @@ class FarPeers:
         self._tasks = tasks
         self._owner = owner
         self._close_s = config.close_s
+        self._bypass_s = BYPASS_BEATS * beat_s
         self._patience = round(2 * config.heartbeat_timeout_s / beat_s)  # in beats
         self._incoming = Incoming()
         self._far: dict[str, _Far] = {}
@@ -115,6 +127,8 @@ class FarPeers:
         self._questions: dict[tuple[Cursor, int], dict[_Far, bytes]] = {}  # by the page that they ask for
         self._replies: deque[tuple[Cursor, int, dict[_Far, bytes]]] = deque()  # the same, being answered
         self._in_doubt: set[str] = set()  # or lost, while they are on the ring
+        self._trials: dict[str, _Far] = {}  # peers that were asked directly, and have not answered
+        self._successes = 0  # of trials, since no peer was overdue
         self._witnessed: dict[str, int] = {}  # lost neighbours that nobody has reported, with the round
         self._warned_until = -math.inf  # by another node, of several failures
         self._warning_s = config.heartbeat_timeout_s
@@ -132,12 +146,25 @@ class FarPeers:
 
     async def finish(self) -> None:
         """Pass on the last changes. Published messages get as much time as a link gives what it has queued."""
-        with suppress(TimeoutError):
-            async with timeout(self._clock, self._close_s):
-                while any(not self._far[name].lost for name in self.outgoing.unconfirmed()):
-                    await self._copies.await_news()
+        await self._confirmations(self._close_s / 4)
+        for name in self._owing()[:LAST_TRIALS]:  # there is no time to find out whether their ways are broken
+            self._bypass(name)
+            self.outgoing.go_back(name, 0)
+            self._sending.soon()
+        await self._confirmations(self._close_s * 3 / 4)
+        for name in self._owing():
+            self._give_up_messages(name)
         self._push()
         self.overlay.flush()
+
+    def _owing(self) -> list[str]:
+        return [name for name in self.outgoing.unconfirmed() if not self._far[name].lost]
+
+    async def _confirmations(self, limit_s: float) -> None:
+        with suppress(TimeoutError):
+            async with timeout(self._clock, limit_s):
+                while any(not self._far[name].lost for name in self.outgoing.unconfirmed()):
+                    await self._copies.await_news()
 
     # For the replicator
 
@@ -154,6 +181,7 @@ class FarPeers:
     def forget(self, name: str) -> None:
         self.strike(name)
         self._far.pop(name, None)
+        self._end_trial(name)
         self.outgoing.forget(name)
         self._incoming.forget(name)
 
@@ -314,6 +342,8 @@ class FarPeers:
                 self._take_question(far, cursor, unpack(content))
             elif kind == ANSWER:
                 await self._take_answer(far, unpack(content), unpack(note[_STATUS.size :]))
+        elif kind == BYPASS:
+            self.overlay.bypass(sender, self._bypass_s)
         elif kind == PAGE:
             await self._take_page(far, unpack(content))
         elif kind in (PUBLISHED, DOUBT):
@@ -327,7 +357,8 @@ class FarPeers:
         self._copies.confirmed(
             far.peer, (self._pushed if cursor == self._pushed else cursor) if visible else NOTHING
         )
-        self.outgoing.confirm(far.peer.name, number if creation == self._own.creation else 0)
+        if self.outgoing.confirm(far.peer.name, number if creation == self._own.creation else 0):
+            far.quiet = 0  # the question only waits behind the messages
         if self.outgoing.has_ready():
             self._sending.soon()
         return cursor
@@ -354,6 +385,8 @@ class FarPeers:
         page = decode_page(peer.name, data)
         far.answered, far.quiet = number, 0
         self._in_doubt.discard(peer.name)
+        if self._trials.pop(peer.name, None) is not None:
+            self._successes += 1
         if 0 < far.probed <= number:
             far.probed = 0
             if self.outgoing.go_back(peer.name, STALLED_BEATS):
@@ -470,6 +503,7 @@ class FarPeers:
         self._beat_number += 1
         self._report_witnessed(due_round)
         busy, searches = self._look_after_messages() or bool(self._witnessed), False
+        overdue: list[_Far] = []
         for name, far in list(self._far.items()):
             peer = far.peer
             if far.given_up and peer.far:
@@ -477,6 +511,7 @@ class FarPeers:
                 searches = searches or name in self.overlay.ring
                 if not self._beat_number % SEARCH_BEATS:
                     self._forget_if_gone(far)
+                    overdue.append(far)
             elif far.answered < far.asked:
                 busy = True
                 far.quiet += 1
@@ -484,6 +519,8 @@ class FarPeers:
                     self._lose(far)
                 elif far.asked <= due_round:
                     self._ask(far)
+                if far.quiet >= TRIAL_BEATS and not far.given_up:
+                    overdue.append(far)
             elif (peer.far or far.asks) and peer.has_seen is not self._pushed:
                 seen = peer.has_seen or NOTHING
                 busy = busy or not seen.includes(self._pushed)
@@ -491,8 +528,35 @@ class FarPeers:
                     self._ask(far)
         if searches and not self._beat_number % SEARCH_BEATS:
             self._ask_all()  # also those that answer, because their neighbours may be on the other side
-        if busy:
+        self._try_directly(overdue)
+        if busy or self._trials:
             self._beats.soon()
+
+    def _try_directly(self, overdue: list[_Far]) -> None:
+        """Ask some members directly, first those that were not tried for the longest time."""
+        for name, far in list(self._trials.items()):
+            if self._beat_number > far.tried + self._patience:
+                self._end_trial(name)
+        self._successes *= bool(overdue)
+        if (room := min(TRIALS + self._successes, MOST_TRIALS) - len(self._trials)) > 0:
+            for far in sorted(overdue, key=attrgetter("tried")):
+                name = far.peer.name
+                if name in self.overlay.ring and name not in self._trials and self._owner.is_member(name):
+                    self._trials[name], far.tried = far, self._beat_number
+                    if not (room := room - 1):
+                        break
+        for name, far in self._trials.items():
+            self._bypass(name)
+            self._ask(far)
+
+    def _bypass(self, name: str) -> None:
+        self.overlay.bypass(name, self._bypass_s)
+        self.overlay.send(BYPASS, b"", {name: b""})
+
+    def _end_trial(self, name: str) -> None:
+        """The direct way is no better."""
+        self._trials.pop(name, None)
+        self.overlay.bypass(name, 0)
 
     def _has_had_its_time(self, far: _Far) -> bool:
         if far.peer.name in self._in_doubt:
@@ -507,10 +571,7 @@ class FarPeers:
         for name, stalled in self.outgoing.beat():
             busy, far = True, self._far[name]
             if stalled > MESSAGE_PATIENCE * self._patience:
-                if count := sum(piece.kind == PUBLISHED for piece in self.outgoing.give_up(name)):
-                    self._log.warning(
-                        "%s has not confirmed %d published messages, which may be lost", name, count
-                    )
+                self._give_up_messages(name)
                 self._copies.news.set()
             elif stalled < STALLED_BEATS:
                 far.probed = 0
@@ -518,6 +579,10 @@ class FarPeers:
                 far.probed = self._round + 1
                 self._ask(far)
         return busy
+
+    def _give_up_messages(self, name: str) -> None:
+        if count := sum(piece.kind == PUBLISHED for piece in self.outgoing.give_up(name)):
+            self._log.warning("%s has not confirmed %d published messages, which may be lost", name, count)
 
     def _lose(self, far: _Far) -> None:
         peer = far.peer

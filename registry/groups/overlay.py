@@ -4,7 +4,7 @@ A parcel lists its receivers, and each node on the way divides the list among it
 and visits only nodes that lie on the way to a receiver. Parcels may be lost or overtaken; `far_peers.py` repairs that.
 
 If no linked neighbour is closer to a receiver, a node dials that receiver itself. So each side of a network partition stays
-connected, however the neighbours are divided.
+connected, however the neighbours are divided. A sender that gets no answer over the ring may `bypass` it.
 """
 
 import asyncio
@@ -93,6 +93,7 @@ class Overlay:
         self._routes_until = math.inf
         self._careful_until = -math.inf
         self._dialled: set[str] = set()  # while it is careful
+        self._bypassed: dict[str, float] = {}  # receivers, with the time until which they are
         self._queues: dict[str, _Queue] = {}
         self._arrived: deque[bytes] = deque()
         self._arrived_bytes = 0
@@ -147,9 +148,22 @@ class Overlay:
             self._careful_until, self._dialled = now + CAREFUL_BEATS * self._beat_s, set()
         self._lost(event.node)
 
+    def bypass(self, name: str, seconds: float) -> None:
+        """For this long, send to this node directly. 0 ends that."""
+        if seconds:
+            self._bypassed[name] = self._clock.monotonic() + seconds
+        else:
+            self._bypassed.pop(name, None)
+
     def send(self, kind: int, content: bytes, notes: Mapping[str, bytes]) -> None:
         """Send a parcel to the nodes that `notes` names."""
         names = sorted(notes, key=position)
+        if self._bypassed:
+            now = self._clock.monotonic()
+            direct = dict.fromkeys(name for name in names if now < self._bypassed.get(name, now))
+            names = [name for name in names if name not in direct]
+            for name in direct:
+                self._queue(name, (kind, self._name, self._node.creation, content, [name], [notes[name]]))
         for start in range(0, len(names), RECEIVERS):
             some = names[start : start + RECEIVERS]
             self._route((kind, self._name, self._node.creation, content, some, [notes[one] for one in some]))

@@ -114,10 +114,11 @@ class Outgoing:
                 break
         return [(piece, found[piece]) for piece in sorted(found, key=attrgetter("number"))]
 
-    def confirm(self, name: str, number: int) -> None:
-        """This node has all its pieces up to this one."""
+    def confirm(self, name: str, number: int) -> bool:
+        """This node has all its pieces up to this one. Returns whether that is news."""
         if (stream := self._streams.get(name)) is None:
-            return
+            return False
+        before_bytes = stream.size_bytes
         for entries in (stream.sent, stream.unsent):
             while entries and entries[0][0].number <= number:
                 cost_bytes = entries.popleft()[0].cost_bytes
@@ -127,6 +128,7 @@ class Outgoing:
         self._review(name, stream)
         if stream.last_number <= number and not stream.held:
             self.forget(name)
+        return stream.size_bytes < before_bytes
 
     def beat(self) -> Iterator[tuple[str, int]]:
         """Call this regularly. Yields the nodes that have unconfirmed pieces, with the beats since they have confirmed one."""

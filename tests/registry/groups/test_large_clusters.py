@@ -1,13 +1,14 @@
 """Groups and available names keep their promises when the cluster has left the mesh. Here, it does so with seven nodes."""
 
 import asyncio
+from itertools import pairwise
 
 import pytest
 
-from quorate import Missed, Topic, Topology
+from quorate import LinkConfig, Missed, Topic, Topology
 from quorate.registry.groups import replicator, stream_machine
 from quorate.registry.groups.copies import KEEP_S
-from quorate.registry.groups.ring import Routes
+from quorate.registry.groups.ring import Routes, position
 
 from .support import Box, alive, entries_in, member, merge, on, owner, simulated
 
@@ -35,6 +36,19 @@ def neighbours(sim, name):
 
 async def items(sim, ref):
     return await sim.start(sim.short(ref.pid.node), ref.call(Box.read))
+
+
+def a_way(sim):
+    """A sender, the next node on its way, and a receiver behind that. None of them votes."""
+    plain = sim.names[3:]
+    for sender in plain:
+        near = neighbours(sim, sender)
+        routes = Routes(sim.full(sender), map(sim.full, near))
+        for receiver in plain:
+            hop = sim.short(routes.hop(sim.full(receiver)))
+            if hop in plain and receiver not in (sender, *near) and hop != sender:
+                return sender, hop, receiver
+    raise AssertionError("all are neighbours")
 
 
 async def publish_slowly(sim, name, count):
@@ -251,6 +265,53 @@ async def test_nodes_on_the_way_that_fail_one_after_the_other_cost_no_message(si
     await publishing
     await sim.run_for(2)
     assert await items(sim, ref) == list(range(240))
+
+
+@pytest.mark.long
+@simulated(**LARGE)
+async def test_a_slow_node_on_the_way_hides_nobody_and_costs_no_message(sim):
+    refs = await everywhere(sim)
+    sender, slow, receiver = a_way(sim)
+    for name in set(sim.names) - {slow}:
+        sim.link(name, slow).bandwidth_bytes_s = 1e5
+    messages = [bytes([number]) * 20_000 for number in range(120)]
+    for message in messages:
+        await on(sim, sender, lambda node, message=message: node.groups.publish("g", message))
+        await sim.run_for(0.1)
+    await member(sim, sender, "other")  # the others owe a confirmation, which waits behind the messages
+    for _ in range(15):
+        await sim.run_for(1)
+        assert seen_by(sim, sender) == set(sim.names)
+    assert await items(sim, refs[receiver]) == messages
+
+
+@pytest.mark.long
+@simulated(**LARGE, links=LinkConfig(relay=False))
+async def test_a_cut_link_that_nobody_relays_harms_no_third_node(sim):
+    refs = await everywhere(sim)
+    circle = sorted(sim.names, key=lambda name: position(sim.full(name)))
+    ends = next(pair for pair in pairwise(circle) if set(pair).isdisjoint(sim.keepers))
+    others = [name for name in sim.names if name not in ends]
+    sim.cut(*ends)
+    await sim.run_for(20)
+    for name in others:
+        await on(sim, name, lambda node, name=name: node.groups.publish("g", name))
+    await sim.run_for(10)
+    assert all(seen_by(sim, name) == set(sim.names) for name in others)
+    for end in ends:
+        assert sorted(await items(sim, refs[end])) == sorted(others)
+
+
+@simulated(**LARGE)
+async def test_the_last_messages_of_a_node_that_stops_pass_a_node_that_has_just_crashed(sim):
+    refs = await everywhere(sim)
+    sender, hop, _ = a_way(sim)
+    sim.crash(hop)
+    await publish_slowly(sim, sender, 3)
+    await sim.stop(sender)
+    await sim.run_for(1)
+    for name in set(sim.names) - {sender, hop}:
+        assert await items(sim, refs[name]) == [0, 1, 2]
 
 
 @pytest.mark.long
