@@ -1,11 +1,12 @@
-"""`quorate entities`: counts, lists, shows and deletes entities.
+"""`quorate entities`: counts, lists, shows, exports and deletes entities.
 
 Keys and states are the users' text, so nothing is printed that a terminal would interpret.
 """
 
+import asyncio
 import json as json_module
 import sys
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from datetime import UTC, datetime
 from typing import Annotated, Any
@@ -19,12 +20,14 @@ from quorate.operations.local_client import Client
 
 from . import connect, output
 from .failures import UNREACHABLE, CommandFailed
+from .json_text import json_text
 from .options import ACCESS, Access, At, Json
 
 ANSWER_S = 120.0  # partitions that do not answer are waited for
 PAGE_KEYS = 10_000
 STATE_BYTES = 1024 * 1024
 TRIED_NODES = 3
+EXPORTED_AT_ONCE = 16
 NEED_A_NODE = {
     "delete_entity": "nothing was deleted",
     "outbox": "the outbox was not read",
@@ -47,8 +50,11 @@ def entities(
     at: At = None,
     access: Access = ACCESS,
     json: Json = False,
+    export: Annotated[
+        bool, typer.Option("--export", help="Print each entity of CLASS with its state, as JSON Lines.")
+    ] = False,
 ) -> None:
-    """Count the entities of each class, list the keys of one, or show or delete an entity.
+    """Count the entities of each class, list or export those of one, or show or delete an entity.
 
     Give a KEY as it is listed: user-7, 7, '7', ('a', 1) or UUID('...'). Exit code 3 if an answer is incomplete.
 
@@ -60,9 +66,13 @@ def entities(
         raise typer.BadParameter("give --show or --delete, not both")
     if key is not None and (kind is None or prefix):
         raise typer.BadParameter("--show and --delete need a CLASS, and no PREFIX")
+    if export and (kind is None or key is not None):
+        raise typer.BadParameter("--export needs a CLASS, and neither --show nor --delete")
     node = connect.chosen_node(at, access)
     if kind is None:
         _print_classes(run_command(ask(node, access, "entity_classes", True)), json)
+    elif export:
+        _require_complete(run_command(_export(node, access, kind, prefix)))
     elif key is None:
         _require_complete(run_command(_print_keys(node, access, kind, prefix, json)))
     elif show is not None:
@@ -93,20 +103,52 @@ async def _print_keys(node: str | None, access: Access, kind: str, prefix: str, 
     """Returns what is missing."""
     keys: list[str] = []
     missing: list[Any] = []
-    after = b""
     async with _client(node, access) as (client, _):
-        while True:
-            page = await _request(client, "entity_keys", [kind, prefix, after, PAGE_KEYS])
+        async for page in _key_pages(client, kind, prefix):
             missing += page["missing"]
             if json:
                 keys += page["keys"]
             else:
                 sys.stdout.write("".join(f"{key}\n" for key in page["keys"]))
-            if not (after := page["after"]):
-                break
     if json:
         output.print_json({"class": kind, "keys": keys, "missing": missing})
     return missing
+
+
+async def _key_pages(client: Client, kind: str, prefix: str) -> AsyncIterator[dict[str, Any]]:
+    after = b""
+    while True:
+        yield (page := await _request(client, "entity_keys", [kind, prefix, after, PAGE_KEYS]))
+        if not (after := page["after"]):
+            return
+
+
+async def _export(node: str | None, access: Access, kind: str, prefix: str) -> list[Any]:
+    """Returns what is missing."""
+    missing: dict[str, set[int]] = {}
+
+    def note(gaps: Sequence[Mapping[str, Any]]) -> None:
+        for gap in gaps:
+            missing.setdefault(gap["why"], set()).update(gap["partitions"])
+
+    async def export(client: Client, keys: Iterator[str]) -> None:
+        for key in keys:
+            if (found := await _request(client, "entity", [kind, key, STATE_BYTES])) is None:
+                continue  # it was deleted meanwhile
+            line = {name: found[name] for name in ("key", "state", "version", "reminders", "omitted")}
+            sys.stdout.write(json_text(line) + "\n")
+            note(found["missing"])
+            if found["omitted"]:
+                note(
+                    [{"why": 'states over 1 MiB are cut: see "omitted"', "partitions": [found["partition"]]}]
+                )
+
+    async with _client(node, access) as (client, _):
+        async for page in _key_pages(client, kind, prefix):
+            note(page["missing"])
+            keys = iter(page["keys"])
+            await asyncio.gather(*(export(client, keys) for _ in range(EXPORTED_AT_ONCE)))
+    return [{"why": why, "partitions": sorted(numbers)} for why, numbers in missing.items()]
 
 
 def _print_entity(found: dict[str, Any] | None, kind: str, key: str, json: bool) -> None:

@@ -92,6 +92,29 @@ def test_a_node_without_the_class_counts_lists_shows_and_deletes(url, typed, tmp
     run(main())
 
 
+def test_an_export_has_each_state_once_and_says_when_one_is_cut(url, typed, monkeypatch):
+    monkeypatch.setattr("quorate.cli.entities.PAGE_KEYS", 4)
+
+    async def exported(*arguments):
+        return [json.loads(line) for line in (await typed("shop.Chat", *arguments, "--export")).splitlines()]
+
+    async def main():
+        async with running(url, f"a@127.0.0.1:{await free_port()}", exports=[Chat]) as node:
+            await fill(node)
+            lines = await exported()
+            assert sorted(one["key"] for one in lines) == sorted((await typed("shop.Chat")).splitlines())
+            for one in lines:
+                assert (one["state"], one["version"], one["omitted"]) == ({"lines": {"0": HOSTILE}}, 2, 0)
+                assert [reminder["method"] for reminder in one["reminders"]] == ["say"]
+            assert [one["key"] for one in await exported("user")] == ["user-1"]
+        assert len(await exported()) == len(KEYS)  # from the database alone
+        monkeypatch.setattr("quorate.cli.entities.STATE_BYTES", 1)
+        assert "are cut" in await typed("shop.Chat", "--export", code=UNREACHABLE)
+        assert "needs a CLASS" in await typed("--export", code=USAGE)
+
+    run(main())
+
+
 def test_the_database_alone_answers_and_says_what_it_cannot_know(url, typed):
     async def main():
         async with running(url, exports=[Chat], topology="none") as node:
