@@ -11,6 +11,7 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 from typing import Any, Generic, TypeVar
 
@@ -25,6 +26,7 @@ from quorate.jepsen_like.verdict import judge
 from quorate.jepsen_like.watchdogs import Watchdogs
 
 from .checking import Checked
+from .node_logs import NodeLogs
 from .owners import Owners
 from .spec import RunSpec
 
@@ -47,6 +49,7 @@ class Body(ABC):
     goals: Sequence[GoalEvent] = ()
     command = ""
     timing: Timing | None = None  # if not that of the preset
+    keeps_logs = False  # in the record
 
     @abstractmethod
     async def play(self, run: "Run[Body]") -> None:
@@ -88,6 +91,7 @@ class Run(Generic[B_co]):
         self._findings: Sequence[str] = ()
         self._leaders: list[LeaderRecord] = []
         self._owners = Owners()
+        self._logs = NodeLogs()
         self._watching: asyncio.Task[None] | None = None
         self._figures: dict[str, Any] = {"attempt": body.spec.attempt} if body.spec.attempt else {}
         self._trace_hash = ""
@@ -138,6 +142,7 @@ class Run(Generic[B_co]):
             trace_hash=self._trace_hash,
             command=body.command,
             figures=self._figures,
+            logs=self._logs.texts(),
             goals=tuple(self.goals.events),
             marks=dict(sorted(self._marks.items())),
         )
@@ -160,8 +165,9 @@ class Run(Generic[B_co]):
         ) as sim:
             self.sim = sim
             watchdogs = Watchdogs(sim, late=LATE_WATCHDOGS) if spec.watchdog else None
+            logging = self._logs.collecting(sim.loop) if self.body.keeps_logs else nullcontext()
             try:
-                with watching(self._count):
+                with watching(self._count), logging:
                     await sim.run_for(WARM_UP_S)
                     await self._play(Nemesis(sim, spec.plan, self.history))
             finally:

@@ -38,5 +38,14 @@ def test_the_pauses_of_slow_clients_are_no_gaps() -> None:
     assert gaps(lambda *_: SERVED, every_s=2.0) == []
 
 
+def test_a_time_in_which_nobody_asks_is_no_gap() -> None:
+    history = History()
+    for start_s, refused_s in ((0, 99), (70, 2), (140, 99)):
+        for time_s in (number / 10 for number in range(31)):
+            reply = REFUSED if time_s > refused_s else SERVED
+            history.complete(start_s + time_s, history.invoke(start_s + time_s, 0, "cas", "a"), *reply)
+    assert [(gap.from_ns, gap.until_ns) for gap in gaps_of(marks_of(history))] == [(72 * S, 73 * S)]
+
+
 def test_a_run_without_any_service_is_one_gap() -> None:
     assert [(gap.key, gap.ns) for gap in gaps(lambda *_: REFUSED)] == [(None, 9_900_000_000)]

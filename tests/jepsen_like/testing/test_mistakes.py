@@ -1,5 +1,6 @@
 """A mistake in a user's test or workload never passes, and is named in one sentence."""
 
+import logging
 import re
 import sys
 from collections.abc import Awaitable, Callable
@@ -125,6 +126,24 @@ def test_the_report_of_a_test_names_its_faults_and_the_owners_of_its_singletons(
     first, second = read(page).data["claims"]
     assert (first["key"], first["owner"], second["until"]) == ("echo", "n1", None)
     assert first["fence"] < second["fence"] and first["until"] < second["from"]
+
+
+def test_the_report_of_a_test_has_the_log_of_each_node(run: Run, tmp_path: Path) -> None:
+    async def complain() -> None:
+        logging.getLogger("shop").error("out of %s", "tea", exc_info=LookupError("no shelf"))
+
+    async def fails(sim: Any) -> None:
+        await sim.start("n2", complain())
+        raise KeyError
+
+    handlers = list(logging.root.handlers)
+    with pytest.raises(KeyError):
+        run(fails, nodes=2, shrink_s=0)
+    page = next(tmp_path.glob("*.html")).read_text()
+    assert re.search(
+        r"<b>n2</b>((?!<b>).)*1\.\d+ ERROR shop: out of tea\nLookupError: no shelf", page, re.DOTALL
+    )
+    assert logging.root.handlers == handlers
 
 
 class Nothing(SimpleWorkload):
