@@ -55,10 +55,8 @@ MORE_PATIENCE, MESSAGE_PATIENCE = (
     6,
 )  # times the usual one: while other nodes fail; for unconfirmed messages
 DOUBTS = 100  # names in one message
-TRIAL_BEATS, BYPASS_BEATS = (
-    3,
-    60,
-)  # without an answer, before a peer is asked directly; for which that way is used
+TRIAL_BEATS = 3  # without an answer, before a peer is asked directly
+BYPASS_BEATS = 60  # for which the direct way is used then
 TRIALS, MOST_TRIALS = 2, 32  # at a time. Each that has just succeeded allows one more
 LAST_TRIALS = 100  # when the node closes
 # A node's cursor of the receiver's rows, whether they are visible, and the creation and number of its last message.
