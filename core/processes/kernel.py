@@ -62,7 +62,7 @@ class Kernel:
         exports: Exports,
         config: ProcessConfig,
         remote: Remote,
-        overtime: Overtime,
+        overtime: Overtime | None = None,
     ) -> None:
         self.name = name
         self.creation = creation
@@ -77,7 +77,7 @@ class Kernel:
         self.scheduler = Scheduler(
             loop,
             clock,
-            overtime,
+            overtime or Overtime(clock),
             slice_messages=config.slice_messages,
             turn_messages=config.turn_messages,
             slow_s=config.slow_s,
