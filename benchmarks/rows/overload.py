@@ -15,7 +15,7 @@ from benchmarks.worker import LIMIT_S, Host, TurnMeter, for_each, rate, resident
 
 WORKERS, CLIENTS = 3, 64  # clients on each worker, while the capacity is measured
 TIMES, AFTERWARDS = 3.0, 0.5  # the capacity
-CAPACITY_S, BURST_S, AFTER_S = 3.0, 30.0, 6.0
+CAPACITY_S, BURST_S, AFTER_S = 5.0, 30.0, 6.0
 NORMAL_S = 0.5  # the longest normal call
 TICK_S, ACCEPTED_S = 0.005, 0.2  # a worker accepts requests each tick, and only those that are this recent
 AT_A_TURN = 100  # requests, as many as a server of asyncio accepts. The others wait for the next turn
@@ -90,11 +90,15 @@ async def _overload(site: Site, keys: int) -> Round:
     await asyncio.gather(*(one.run(warm, keys) for one in workers))
     capacity_s, burst_s, after_s = (one / site.size.divisor for one in (CAPACITY_S, BURST_S, AFTER_S))
 
+    async def measured() -> float:
+        return sum(await asyncio.gather(*(one.run(capacity, keys, capacity_s) for one in workers)))
+
     async def figures() -> list[float]:
-        per_s = sum(await asyncio.gather(*(one.run(capacity, keys, capacity_s) for one in workers)))
+        before = await measured()
         found = await asyncio.gather(
-            *(one.run(burst, keys, per_s / WORKERS, burst_s, after_s) for one in workers)
+            *(one.run(burst, keys, before / WORKERS, burst_s, after_s) for one in workers)
         )
+        per_s = (before + await measured()) / 2  # the speed of a machine drifts
 
         def each(name: str) -> list[float]:
             return [one.get(name, 0) for one in found]
@@ -123,8 +127,8 @@ def rows() -> list[Row]:
                 Figure(f"{title}: growth of a worker", "MB"),
                 Figure(f"{title}: lost sessions", "", Target(most=0, absolute=True)),
             ],
-            f'{WORKERS} workers with only `store="postgresql://..."`. The capacity is the writes of {CLIENTS} clients on each. Then '
-            f"the workers begin {TIMES:g} times as many calls for {BURST_S:g} s, without waiting for replies, and {AFTERWARDS:g} times "
+            f'{WORKERS} workers with only `store="postgresql://..."`. The capacity is the writes of {CLIENTS} clients on each, '
+            f"as the mean of {CAPACITY_S:g} s before and after the burst. In the burst, the workers begin {TIMES:g} times as many calls for {BURST_S:g} s, without waiting for replies, and {AFTERWARDS:g} times "
             f"as many for {AFTER_S:g} s. A worker begins at most {AT_A_TURN} in a turn of its loop, so it may offer fewer. "
             f"A normal call succeeds within {NORMAL_S:g} s.",
             partial(_overload, keys=keys),

@@ -24,7 +24,7 @@ PERIOD_S = 0.5
 PERIODS = 4
 FEW = 4  # calls that may always wait, so that replies keep coming, and each caller's node gets a share
 SHORT, LONG = 0.1, 0.8  # the wait that is admitted, as a part of the timeout: at least, and at most
-RISE_S = 0.5  # of the delay, below which there is no growth
+RISE_S = 0.125  # of the delay for each period, below which there is no growth
 STEP = 1.25  # a value is clearly greater than another if it is this many times as great
 FLOOD = 1000  # waiting calls
 CALM_S = 2.0  # without a refusal, after which a queue sheds no more
@@ -179,6 +179,6 @@ class Queue:
         )
         return (
             all(one.offered > one.replies for one in periods)
-            and last.delay_s > max(early[-1].delay_s, STEP * self._level_s + RISE_S)
+            and last.delay_s > max(early[-1].delay_s, STEP * self._level_s + len(periods) * RISE_S)
             and (_rate(late) < STEP * _rate(early) or is_swamped)
         )

@@ -154,7 +154,7 @@ def test_a_rare_call_to_an_idle_callee_is_admitted_among_many_overloaded_ones():
 def test_a_flood_is_refused_sooner():
     calls = World(mailboxes(0.01)).offer(3000, 0, 3).run()
 
-    assert 1 < next(call.at for call in calls if call.delay_s is None) < 2
+    assert 1 < next(call.at for call in calls if call.delay_s is None) < 1.25
 
 
 def test_a_flood_is_refused_although_its_replies_become_more_frequent():
