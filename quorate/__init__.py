@@ -127,6 +127,7 @@ if TYPE_CHECKING:
     from quorate.core.goals import always, reachable, sometimes
     from quorate.hashing import Ring
     from quorate.jepsen_like.testing.decorator import sim_test
+    from quorate.jepsen_like.testing.sandbox import Sandbox
     from quorate.registry import (
         Change,
         Changes,
@@ -343,6 +344,7 @@ __all__ = [
     "Ring",
     "RunnerLost",
     "Runtime",
+    "Sandbox",
     "ServerStatus",
     "SessionLost",
     "Singleton",
@@ -432,6 +434,7 @@ _HOMES = (
     "background",
 )
 # Submodules that need no import of their own. Those that are no home are loaded with all homes.
+_FOR_TESTS = {"sim_test": "decorator", "Sandbox": "sandbox"}
 _SUBMODULES = (
     "asgi",
     "client",
@@ -459,9 +462,9 @@ if TYPE_CHECKING:
 else:  # with these, type checkers would accept any misspelt name
 
     def __getattr__(name: str) -> object:
-        if name == "sim_test":
+        if name in _FOR_TESTS:
             _load("Node")
-            value = _importlib.import_module("quorate.jepsen_like.testing.decorator").sim_test
+            value = getattr(_importlib.import_module(f"quorate.jepsen_like.testing.{_FOR_TESTS[name]}"), name)
         elif name == "__version__":
             value = _importlib.import_module("quorate.release").VERSION
         elif name in __all__ or name in _SUBMODULES:

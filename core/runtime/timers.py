@@ -17,6 +17,19 @@ def check_delay(delay_s: float) -> None:
         raise ValueError(f"a delay or timeout must be a number of seconds, not {delay_s}")
 
 
+def call_routinely(
+    clock: Clock, period_s: float, callback: Callable[[], object], latest_s: float = math.inf
+) -> Timer:
+    """Set the timer for a routine look, which finds nothing while nothing happens. It fires within `latest_s`.
+
+    A clock that skips idle days, as in a unit test, has a method of this name, and may wait longer than `period_s`.
+    """
+    routinely: Callable[..., Timer] | None = getattr(clock, "call_routinely", None)
+    if routinely is None or latest_s <= period_s:
+        return clock.call_later(min(period_s, latest_s), callback)
+    return routinely(period_s, callback, latest_s)
+
+
 async def sleep(clock: Clock, delay_s: float) -> None:
     """Suspend the caller for `delay_s` seconds of `clock`."""
     woken: asyncio.Future[None] = asyncio.get_running_loop().create_future()

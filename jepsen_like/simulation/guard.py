@@ -93,12 +93,24 @@ Simulated = Callable[..., Any]
 @contextmanager
 def guarded(loop: SimLoop) -> Iterator[None]:
     """Simulate the standard library in this thread until the end of the block. Raises what has ended the run early."""
-    program, outer = Program(loop), RUNNING.program
-    loop.executor = partial(_in_executor, program)
+    program = Program(loop)
+    with entered(program):
+        program.seed(0)
+        try:
+            yield
+        finally:
+            RUNNING.program = None
+            program.close()
+
+
+@contextmanager
+def entered(program: Program) -> Iterator[None]:
+    """Like `guarded`, for a program that goes on after the block."""
+    outer = RUNNING.program
+    program.loop.executor = partial(_in_executor, program)
     with suppress(OSError):
         tempfile.gettempdir()  # its first call draws a name, which a replay in the same process would not
     with _patches().applied():
-        program.seed(0)
         RUNNING.program = program
         try:
             yield
@@ -107,7 +119,6 @@ def guarded(loop: SimLoop) -> Iterator[None]:
                 raise
         finally:
             RUNNING.program = outer
-            program.close()
     if program.failure is not None:
         raise program.failure
 

@@ -358,7 +358,7 @@ class Simulation:
         start_s = self.tape.stream(f"clock/{name}").uniform(1.0, 100_000.0)
         group = Group(name, world_s=self.now, local_s=start_s, rate=machine.rate)
         group.slowness = machine.slowness
-        clock = SimClock(self.loop, group)
+        clock = self._make_clock(group)
         clock.wall_offset_s = machine.wall_offset_s
         settings = self._settings | self._own_settings[name]
         runtime = Runtime(
@@ -609,6 +609,9 @@ class Simulation:
             self._database.tables.read_rows = self._database.tables.trim_rows = 16
         if stream.chance(0.3):
             self._with_disk = self.names[:1]
+
+    def _make_clock(self, group: Group) -> SimClock:
+        return SimClock(self.loop, group)
 
     def _make_node(self, group: Group, name: str, runtime: Runtime) -> Node:
         founders = [self.full(each) for each in self.founders]

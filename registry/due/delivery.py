@@ -190,6 +190,11 @@ class Deliveries:
         self._stopped = True
         self._timetable.close()
 
+    def owed(self) -> list[Reminder]:
+        """Those whose time has come, also if they wait for a retry. This looks at all."""
+        now = self._clock.wall()
+        return [one for one in self._places if not one.given_up and (one.tries or one.left_s(now) <= 0)]
+
     def is_current(self, reminder: Reminder) -> bool:
         return reminder in self._places
 

@@ -7,6 +7,7 @@ from math import inf
 from typing import Generic, Protocol, TypeVar
 
 from quorate.core import Clock, Timer
+from quorate.core.runtime.timers import call_routinely
 
 from .budget import Budget
 
@@ -117,13 +118,13 @@ class Timetable(Generic[T]):
         if self._asks or not self._heap:
             return
         now = self._clock.monotonic()
-        at = min(now + WAIT_S, self._heap[0][0])
+        at = self._heap[0][0]
         if len(self._under_way) >= self._limit:
             at = max(at, next(iter(self._under_way.values())) + UNDER_WAY_S)
         if max(at, now) < self._looks_at:
             self._disarm()
             self._looks_at = max(at, now)
-            self._timer = self._clock.call_later(max(at - now, 0.001), self._look)
+            self._timer = call_routinely(self._clock, WAIT_S, self._look, max(at - now, 0.001))
 
     def _follow_wall_clock(self) -> None:
         """If the wall clock was set, move the items that are for a time of day."""

@@ -14,6 +14,7 @@ from typing import NamedTuple, Protocol
 
 from quorate.core import CallerError, Clock, Exit, Pid, QuorateError, current_log, safe_repr, timeout
 from quorate.core.goals import reachable
+from quorate.core.runtime.timers import call_routinely
 from quorate.core.values.pid import NORMAL
 from quorate.registry.logs import LOGGER
 from quorate.registry.records.job_records import (
@@ -114,7 +115,7 @@ class JobRunner:
                     await work.do(self._sampled(record, run))
 
     async def _wait(self, seconds: float) -> None:
-        timer = self._clock.call_later(min(seconds, WAIT_S), self._changed.set)
+        timer = call_routinely(self._clock, WAIT_S, self._changed.set, seconds)
         try:
             await self._changed.wait()
         finally:

@@ -35,6 +35,7 @@ from quorate.core import (
 )
 from quorate.core.goals import reachable
 from quorate.registry.due.delivery import Deliveries, Due
+from quorate.registry.due.reminder import Reminder
 from quorate.registry.due.waker import WAKE, Wake, Waker
 from quorate.registry.logs import log_about
 from quorate.registry.objects.durable import Durable
@@ -881,6 +882,9 @@ class Shard:
             if self.over:  # a write has ended after the shard
                 self._waker.stop()
         return self._waker
+
+    def owed_reminders(self) -> list[Reminder]:
+        return [] if self._reminders is None else self._reminders.deliveries.owed()
 
     def reminders(self) -> Reminders:
         """Those of earlier owners are delivered from the first call on."""

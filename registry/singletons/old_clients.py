@@ -15,7 +15,6 @@ from contextlib import suppress
 from math import inf
 
 from quorate.consensus import Delete, Put, SessionInfo, StoreError
-from quorate.core import sleep
 from quorate.registry.records.keys import HISTORIES, OLD_CLIENTS, PARTITION, RELEASES, UNLISTED
 from quorate.registry.records.members import member_key
 from quorate.registry.shards.site import Site
@@ -42,7 +41,7 @@ class OldClients:
         self._store = site.store
         self._unknown: dict[int, float] = {}  # sessions without a record, and since when
         self._suspects: list[SessionInfo] = []  # those of them that have had the time to write one
-        self._left_at = self._kept_until = -inf
+        self._left_at = self._kept_until = self._next_at = -inf
         self._announces = self._searches = False
 
     def look(self) -> None:
@@ -57,7 +56,7 @@ class OldClients:
             site.task(self._announce(session.id))
         if not self._store.leads() or site.directory.has_old_members():
             self._unknown = {}
-        elif not self._searches:
+        elif not self._searches and site.now() >= self._next_at:
             self._searches = True
             site.task(self._search())
 
@@ -81,7 +80,7 @@ class OldClients:
         except StoreError:
             self._unknown = {}
         in_doubt = self._unknown and self._store.peek(OLD_CLIENTS).value is None
-        await sleep(self._site.clock, FOLLOW_S if in_doubt else LOOK_S)
+        self._next_at = self._site.now() + (FOLLOW_S if in_doubt else LOOK_S)
         self._searches = False
 
     def _note_ended(self, alive: set[int]) -> None:

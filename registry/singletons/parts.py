@@ -13,6 +13,7 @@ from typing import Any
 
 from quorate.consensus import Store, StoreError
 from quorate.core import DecodeError, Disk, Pid, ProcessNode, Ref, Timer, sleep
+from quorate.core.runtime.timers import call_routinely
 from quorate.registry.custody.unlisted import offer_unlisted
 from quorate.registry.entities.catalog import Catalog
 from quorate.registry.errors import RegistryError
@@ -280,7 +281,7 @@ class Parts:
         now = self._clock.monotonic()
         self._late_s.append(now - self._due)
         self._due = now + TICK_S
-        self._tick_timer = self._clock.call_later(TICK_S, self._tick, get)
+        self._tick_timer = call_routinely(self._clock, TICK_S, partial(self._tick, get))
         self.directory.tick(self._clock.monotonic())
         self._renames.look(self._clock.monotonic(), records=self._declares)
         self.transport.submit(self.host.tick)

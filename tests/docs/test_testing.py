@@ -2,6 +2,7 @@
 
 import re
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -15,6 +16,13 @@ PAGE = "testing.md"
 def test_the_page_prints_the_example(name: str) -> None:
     _docstring, code = (ROOT / "examples/testing" / name).read_text().split("\n\n", 1)
     assert programs(PAGE)[name] == f"# {name}\n{code}"
+
+
+def test_the_unit_test_passes() -> None:
+    page: dict[str, Any] = {"__name__": __name__}
+    exec(programs(PAGE)["test_cart.py"], page)  # noqa: S102 -- our own page
+
+    page["test_a_cart_is_cleared_after_a_day"]()
 
 
 def fails(reader: Reader, part: str, varying: str) -> str:

@@ -1,0 +1,84 @@
+"""Runs a simulation in steps, for a test without an event loop of its own. Between the steps, nothing is simulated."""
+
+import asyncio
+import random
+from asyncio import events
+from collections.abc import Coroutine, Iterator
+from concurrent.futures import Future
+from contextlib import contextmanager
+from typing import Any, TypeVar
+
+from quorate.client import LoopThread
+
+from .errors import SimulationError, described
+from .guard import entered
+from .program import RUNNING, Program
+from .resting import RestingLoop
+
+R = TypeVar("R")
+
+
+class Steps(LoopThread):
+    """Stands in for the thread of a `SyncClient`. A step that is not over after `limit_s` simulated seconds raises `Hang`."""
+
+    def __init__(self, limit_s: float) -> None:
+        self.loop = RestingLoop()
+        self.limit_s = limit_s
+        self._program = Program(self.loop)
+        self._random: tuple[Any, ...] | None = None  # the state of the module `random` in the simulation
+        self._unhandled: list[dict[str, Any]] = []
+        self.loop.set_exception_handler(lambda _, context: self._unhandled.append(context))
+
+    def forked(self) -> bool:
+        return False
+
+    def submit(self, work: Coroutine[Any, Any, R]) -> Future[R]:
+        """The work goes on in the next step. A finalizer may call this at any moment."""
+        if self.loop.is_closed():
+            work.close()
+            raise RuntimeError("this sandbox is closed, so nothing was done: use it inside its `with` block")
+        return asyncio.run_coroutine_threadsafe(work, self.loop)
+
+    def run(self, work: Coroutine[Any, Any, R], more_s: float = 0.0) -> R:
+        """`more_s` is added to the limit."""
+        if self.loop.is_closed():
+            self.submit(work)
+        if self.loop.is_running():
+            work.close()
+            raise RuntimeError(
+                "this call blocks, and was made inside the sandbox, so nothing was done. There, await the methods of the node"
+            )
+        self.loop.limit_s = self.loop.now + self.limit_s + more_s
+        self.loop.wake()
+        with self._entered():
+            result = self.loop.run_until_complete(work)
+        unhandled, self._unhandled = self._unhandled, []
+        if unhandled:
+            error = SimulationError(f"an error was not handled: {described(unhandled[0])}")
+            raise error from unhandled[0].get("exception")
+        return result
+
+    def end(self) -> None:
+        self._program.failure = None  # its step has raised it
+        try:
+            with self._entered():
+                self.loop.finish()
+                RUNNING.program = None
+                self._program.close()
+        finally:
+            self.loop.close()
+
+    @contextmanager
+    def _entered(self) -> Iterator[None]:
+        outer = events._get_running_loop()  # that of an `async def` test
+        events._set_running_loop(None)
+        try:
+            with entered(self._program):
+                if self._random is not None:
+                    random.setstate(self._random)
+                try:
+                    yield
+                finally:
+                    self._random = random.getstate()
+        finally:
+            events._set_running_loop(outer)

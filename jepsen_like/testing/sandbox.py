@@ -1,0 +1,128 @@
+"""Unit tests of objects, without a server and on simulated time.
+
+with quorate.Sandbox(Cart) as box:
+    box.entity(Cart, "ada").call(Cart.add, "tea")
+    box.advance(days=1)
+    assert box.entity(Cart, "ada").call(Cart.items) == []
+"""
+
+from datetime import UTC, datetime, timedelta
+from typing import Any, Self
+
+from quorate.client import LoopThread, SyncClient
+from quorate.core import ConfigError
+from quorate.jepsen_like.simulation.clock import EPOCH_S
+from quorate.jepsen_like.simulation.errors import Hang
+from quorate.jepsen_like.simulation.pair import CALLER, OWNER, Pair
+from quorate.jepsen_like.simulation.steps import Steps
+from quorate.node import Node
+
+from .unfinished import unfinished
+
+LIMIT_S = 3600.0  # for a call without a timeout
+SETTLE_S = 600.0
+QUIET_S = 0.02  # without an event, after which nothing is on its way
+GRACE_S = 1.0  # at most, to wait for that
+
+
+class Sandbox(SyncClient):
+    """A private cluster for one test, as a context manager. It has the methods of `SyncClient`.
+
+    `exports` are the classes, loops and jobs. They run on one node, and the test calls them from another, so arguments,
+    results and errors pass through the codec. Time stands still between calls, and each call takes a few milliseconds.
+    It begins at `now`, which needs a time zone. `seed` decides the random numbers.
+
+    As in a `Simulation`, the objects' code sees that time in `datetime.now()`, and raises `NotSimulated` for a real socket.
+    """
+
+    def __init__(self, *exports: Any, now: datetime | None = None, seed: int = 0) -> None:
+        if now is not None and (not isinstance(now, datetime) or now.tzinfo is None):
+            raise ConfigError(f"now must be a datetime with a time zone, not {now!r:.100}")
+        if any(isinstance(one, list | tuple) for one in exports):
+            raise ConfigError("a Sandbox takes each export as an argument: write Sandbox(*exports)")
+        self._pair = Pair(exports, seed)
+        self._offset_s = 0.0 if now is None else now.timestamp() - EPOCH_S
+        self._steps: Steps | None = None
+
+    def __enter__(self) -> Self:
+        if self._steps is not None:
+            raise RuntimeError("this sandbox was used before: make a new one")
+        self._steps = Steps(LIMIT_S)
+        try:
+            self._steps.run(self._open())
+        except BaseException:
+            self._steps.end()
+            raise
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self._opened().end()
+
+    @property
+    def now(self) -> datetime:
+        """The time that the objects see."""
+        return datetime.fromtimestamp(EPOCH_S + self._offset_s + self._opened().loop.now, UTC)
+
+    def advance(self, seconds: float = 0, *, minutes: float = 0, hours: float = 0, days: float = 0) -> None:
+        """Let time pass. Reminders, jobs and sleeps take place at their times, and idle entities stop."""
+        seconds = timedelta(days, seconds, minutes=minutes, hours=hours).total_seconds()
+        if seconds < 0:
+            raise ValueError(f"time cannot go back, so it was not advanced by {seconds:g} s")
+        self._opened().run(self._advance(seconds), seconds)
+
+    def settle(self) -> None:
+        """Wait until nothing is due: casts, outboxes, jobs that have begun, and reminders with their retries.
+
+        After ten simulated minutes, raises `Hang`, which says what is left and why.
+        """
+        self._opened().run(self._settle())
+
+    def restart(self, *, crash: bool = False) -> None:
+        """Stop the objects' node in order, or kill it, and start it again. References stay valid."""
+        self._opened().run(self._restart(crash))
+
+    def _opened(self) -> Steps:
+        if self._steps is None:
+            raise RuntimeError("this sandbox is not open: write `with quorate.Sandbox(...) as box:`")
+        return self._steps
+
+    def _running(self) -> tuple[Node, LoopThread]:
+        steps = self._opened()
+        return self._pair.node(CALLER), steps
+
+    async def _open(self) -> None:
+        await self._pair.__aenter__()
+        for name in (CALLER, OWNER):
+            self._pair.jump(name, self._offset_s)
+            await self._pair.open(name)
+        await self._quiet()
+
+    async def _advance(self, seconds: float) -> None:
+        await self._opened().loop.rest(seconds)
+        await self._quiet()
+
+    async def _settle(self) -> None:
+        loop = self._opened().loop
+        began = loop.now
+        await self._quiet()
+        while left := list(unfinished(self._pair.node(OWNER))):
+            if loop.now - began > SETTLE_S:
+                raise Hang(f"not settled after {SETTLE_S:g} simulated seconds: {'; '.join(left[:10])}")
+            await self._advance(min(1.0, (loop.now - began) / 4))
+
+    async def _restart(self, crash: bool) -> None:
+        await self._quiet()
+        if crash:
+            self._pair.kill(OWNER)
+        else:
+            await self._pair.stop(OWNER)
+        await self._pair.open(OWNER)
+        await self._quiet()
+
+    async def _quiet(self) -> None:
+        """Let what has just begun go on. Otherwise the test's next call could overtake a reminder that is due."""
+        loop = self._opened().loop
+        until = loop.now + GRACE_S
+        await loop.rest(QUIET_S)
+        while loop.now - loop.active_at < QUIET_S and loop.now < until:
+            await loop.rest(QUIET_S)

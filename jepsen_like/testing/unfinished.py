@@ -1,0 +1,32 @@
+"""What the objects of a node still have to do now, in words."""
+
+from collections.abc import Iterator
+
+from quorate.node import Node
+from quorate.registry.shards.intake import Work, work_of
+from quorate.registry.shards.lifecycle import Stage
+from quorate.registry.shards.shard import Shard
+
+
+def unfinished(node: Node) -> Iterator[str]:
+    """Loops, and reminders and jobs for later, do not count."""
+    host = node.singletons._host
+    for shard in host.shards.values():
+        yield from _of_shard(shard)
+    for outbox in host.site.post.failing.values():
+        for row in (outbox.rows[number] for number in outbox.failed):
+            if not row.refused:
+                yield f"the message {row.method} in an outbox has failed {row.attempts} times: {row.error_type}: {row.error}"
+
+
+def _of_shard(shard: Shard) -> Iterator[str]:
+    for key in shard.waiting:
+        yield f"{shard.describe(key)} has not started"
+    for one in shard.active.values():
+        if one.stage is Stage.STARTING or work_of(one) is not Work.NONE:
+            yield f"{one} is still at work"
+        if one.mail is not None and one.mail.sender.rows and not one.mail.sender.is_stalled:
+            yield f"{one} is still sending its outbox"
+    for reminder in shard.owed_reminders():
+        why = f"has failed {reminder.tries} times: {reminder.error}" if reminder.tries else "is due"
+        yield f"the reminder {reminder.title!r} of {shard.describe(reminder.key)} {why}"
