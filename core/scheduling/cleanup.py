@@ -4,7 +4,7 @@ Libraries clean up with `await`: a rollback, a connection that goes back to its 
 closed gate, an open transaction would block the next owner for as long as this process lives. So the chain of
 coroutines that await each other is inspected, and two kinds of code are told apart:
 
-- *Library code* is in the standard library or in `site-packages`, but not in the packages of the gated class.
+- *Library code* is in a package that `libraries.py` names, but not in the packages of the gated class. Its path does not matter.
 - A *release* is a call of library code that only gives something back, as far as its name tells (`_RELEASES`), or an
   `__aexit__` that was given an exception. An `__aexit__` without one is no release, because it commits.
 
@@ -17,8 +17,6 @@ A release is resumed as usual, for at most `RELEASE_S`, while only library code 
 
 import asyncio
 import gc
-import inspect
-import os
 import sys
 from collections import Counter
 from collections.abc import Callable, Generator, Iterable, Iterator
@@ -32,6 +30,7 @@ from quorate.core.runtime.ports import Clock
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.values.text import safe_repr
 
+from .libraries import LIBRARIES
 from .system_exit import arguments
 
 log = SafeLogger("quorate.process")
@@ -39,7 +38,6 @@ log = SafeLogger("quorate.process")
 RELEASE_S = 5.0  # then a release is cancelled too, and most libraries drop the connection
 CANCELLATIONS = 3  # of one call of a library. If it still goes on, it is closed like the program's own code
 _RELEASES = frozenset({"aclose", "close", "disconnect", "release", "rollback"})
-_STANDARD_LIBRARY = os.path.dirname(inspect.__file__) + os.sep
 # These types have no public names.
 _WRAPPERS = ("async_generator_asend", "async_generator_athrow", "coroutine_wrapper")
 _NOTHING = object()
@@ -73,13 +71,15 @@ class Program:
         self.closing = False  # code that is being closed runs now, so nothing that it starts may run
 
     def is_library(self, frame: FrameType) -> bool:
-        file = frame.f_code.co_filename
-        if not ("site-packages" in file or "dist-packages" in file or file.startswith(_STANDARD_LIBRARY)):
-            return False
+        return (package := _package(frame)) in LIBRARIES and not self._is_own(package)
+
+    def is_unknown(self, frame: FrameType) -> bool:
+        """Whether the code may be that of the program, or that of a library that is not listed."""
         package = _package(frame)
-        return package != "quorate" and all(
-            base.__module__.partition(".")[0] != package for base in self._kind.__mro__
-        )
+        return package not in LIBRARIES and package != "quorate" and not self._is_own(package)
+
+    def _is_own(self, package: str) -> bool:
+        return any(base.__module__.partition(".")[0] == package for base in self._kind.__mro__)
 
     def library_call(self, chain: list[Link]) -> list[Link]:
         """The end of a chain that is library code. Empty if the innermost coroutine is the program's own."""
@@ -125,13 +125,14 @@ class Cleanup:
     cancellations of the task do not interrupt the library.
     """
 
-    __slots__ = ("_awaited", "_program", "_steps", "_until")
+    __slots__ = ("_awaited", "_program", "_steps", "_until", "_warned")
 
     def __init__(self, steps: Any) -> None:
         self._steps = steps
         self._program = program = PROGRAM.get()
         self._until = 0.0 if program is None else program.clock.monotonic() + RELEASE_S
         self._awaited: Any = _NOTHING  # by the library that cleans up
+        self._warned = False
 
     @property
     def waiting(self) -> bool:
@@ -150,6 +151,7 @@ class Cleanup:
         if self._resumes(before):
             awaited = self._steps.send(None)
         else:
+            self._warn_of_unknown(_chain(self._steps))
             try:
                 awaited = self._steps.throw(
                     error if isinstance(error, asyncio.CancelledError) else may_not_go_on()
@@ -185,6 +187,7 @@ class Cleanup:
             elif (frame, frame.f_lasti) not in closed:
                 closed.add((frame, frame.f_lasti))
                 error = GeneratorExit
+                self._warn_of_unknown(chain[start:])
             else:  # a loop that catches everything
                 chain[start:], call = [], []
                 continue
@@ -233,6 +236,18 @@ class Cleanup:
         else:
             return _chain(link.steps)
         return []
+
+    def _warn_of_unknown(self, interrupted: list[Link]) -> None:
+        for _, frame in interrupted:
+            if not self._warned and self._program and self._program.is_unknown(frame) and _is_release(frame):
+                self._warned = True
+                log.warning(
+                    "%s of %s was interrupted, because its owner had to stop, and Quorate does not know that package as a "
+                    "library. If the call has to give a connection back, write `await asyncio.shield(asyncio.create_task(call, "
+                    "context=contextvars.Context()))`. It then goes on beside the next owner",
+                    frame.f_code.co_qualname,
+                    frame.f_globals.get("__name__"),
+                )
 
     def _library_call(self, chain: list[Link]) -> list[Link]:
         return [] if self._program is None else self._program.library_call(chain)

@@ -1,4 +1,4 @@
-"""A pool whose code counts as that of an installed library, and which needs `await` to give a connection back."""
+"""A pool whose code counts as that of a library, and which needs `await` to give a connection back."""
 
 SOURCE = """
 import asyncio
@@ -28,6 +28,11 @@ class Pool:
             await asyncio.shield(self.release())
 """
 
-_module = {"__name__": "some_driver"}
-exec(compile(SOURCE, "/site-packages/some_driver.py", "exec"), _module)  # noqa: S102 -- our own text
-Pool = _module["Pool"]
+
+def pool_of(package, folder):
+    module = {"__name__": f"{package}.pool"}
+    exec(compile(SOURCE, f"{folder}/{package}/pool.py", "exec"), module)  # noqa: S102 -- our own text
+    return module["Pool"]
+
+
+Pool = pool_of("aiomysql", "/site-packages")

@@ -1,6 +1,7 @@
 """Behind a closed gate, a library releases what the code holds, and nothing else goes on."""
 
 import asyncio
+import contextvars
 import signal
 import sys
 from contextlib import suppress
@@ -12,7 +13,7 @@ import pytest
 from quorate.core import GenServer, RemoteError
 from quorate.core.scheduling.cleanup import RELEASE_S
 from tests.core.nodes import World, run_on
-from tests.core.servers.library import Pool
+from tests.core.servers.library import Pool, pool_of
 from tests.core.servers.test_control import Gate
 from tests.core.servers.test_dependents import begin, held, tasks
 from tests.support import turns
@@ -86,6 +87,81 @@ def test_a_method_of_the_program_is_no_release_whatever_its_name(play):
         assert pool.sent == [] and tasks[-1].done()
 
     play.one(main)
+
+
+@pytest.mark.parametrize("left_s", [0.0, 1.0])
+@pytest.mark.parametrize("folder", ["/srv/shop", "/usr/lib/python3/site-packages"])
+@pytest.mark.parametrize(("package", "sent"), [("escrow", []), ("aiomysql", ["reset"])])
+def test_what_goes_on_does_not_depend_on_where_it_is_installed(play, caplog, package, sent, folder, left_s):
+    async def main(node, world):
+        pool = pool_of(package, folder)()
+
+        async def work():
+            try:
+                await asyncio.Event().wait()
+            finally:
+                await pool.release()
+
+        await expired(node, work, left_s)
+        await turns(40)
+        assert pool.sent == sent and tasks[-1].done()
+
+    play.one(main)
+    assert ("Pool.release of escrow.pool was interrupted" in caplog.text) == (package == "escrow")
+
+
+@pytest.mark.parametrize("left_s", [0.0, 1.0])
+def test_an_unknown_library_releases_in_a_task_with_a_context_of_its_own(play, left_s):
+    async def main(node, world):
+        pool = pool_of("rare_driver", "/site-packages")()
+
+        async def work():
+            try:
+                await asyncio.Event().wait()
+            finally:
+                await asyncio.shield(asyncio.create_task(pool.release(), context=contextvars.Context()))
+
+        await expired(node, work, left_s)
+        await turns(40)
+        assert pool.sent == ["reset"]
+
+    play.one(main)
+
+
+@pytest.mark.parametrize("left_s", [0.0, 1.0])
+def test_httpx_gets_its_only_connection_back(left_s):
+    async def main():
+        world, asked, writers = World(None), asyncio.Event(), []
+
+        async def answer(reader, writer):
+            writers.append(writer)
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf")
+
+        async def work():
+            async with client.stream("GET", url) as response:
+                asked.set()
+                await response.aread()
+
+        server = await asyncio.start_server(answer, "127.0.0.1", 0)
+        url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/"
+        async with (
+            server,
+            httpx.AsyncClient(trust_env=False, limits=httpx.Limits(max_connections=1)) as client,
+        ):
+            gate = Gate()
+            control = held(await world.node(), gate, lambda: left_s)
+            await control.run(lambda _: begin(work()))
+            await asked.wait()
+            gate.open = False
+            control.dependents.end()
+            async with client.stream("GET", url) as response:
+                assert response.status_code == 200
+            for writer in writers:
+                writer.close()
+        await world.close()
+
+    run_on("asyncio", main)
 
 
 def test_what_a_late_finally_block_starts_does_not_run_during_the_hand_over(play):
