@@ -3,6 +3,9 @@
 It is no fork, because a fork of a process with threads inherits locks that nobody releases, half-imported modules, and the
 connections of every pool. Messages travel on a pair of sockets (`child_frames.py`). Log records are lines of JSON on a pipe of their
 own, so that any thread or fork of the child may write them.
+
+A service manager sends SIGTERM to each process of a service, while the node may still want to finish the child's work. So the child
+obeys a SIGTERM only when the parent has closed a third channel, which it does before it has the guard send one.
 """
 
 import asyncio
@@ -80,8 +83,9 @@ class Interpreter(GuardedChild):
         self._received: deque[Any] = deque()  # None is the last
         self._news: asyncio.Future[None] | None = None
         records, log = os.pipe()
+        wanted, self._wants = socket.socketpair()
         try:
-            for fd in (self._socket.fileno(), records, log):
+            for fd in (self._socket.fileno(), records, log, self._wants.fileno()):
                 FORK_GUARD.add(fd)
             self._logging = threading.Thread(
                 target=_handle_records, args=(records, fields), name="quorate-log", daemon=True
@@ -89,14 +93,29 @@ class Interpreter(GuardedChild):
             self._logging.start()
             variables = {**environment, IN_CHILD: "1"}
             super().__init__(
-                command, lasts_s, grace_s=grace_s, environment=variables, fds=(theirs.fileno(), log)
+                command,
+                lasts_s,
+                grace_s=grace_s,
+                environment=variables,
+                fds=(theirs.fileno(), log, wanted.fileno()),
             )
         except BaseException:
             self._socket.close()
+            self._wants.close()
             raise
         finally:
             theirs.close()
+            wanted.close()
             os.close(log)
+
+    def stop(self) -> None:
+        self._stop_wanting()
+        super().stop()
+
+    def _stop_wanting(self) -> None:
+        with suppress(OSError):  # unlike `close`, this also ends the copy of a fork that is about to `exec`
+            self._wants.shutdown(socket.SHUT_WR)
+        self._wants.close()
 
     async def exchange(self, message: Sequence[object]) -> Any:
         """Send a message, and return the child's next one. None: it has ended, or is about to.
@@ -161,6 +180,7 @@ class Interpreter(GuardedChild):
 
     def _ended(self, ending: Ending) -> None:
         super()._ended(ending)
+        self._wants.close()
         if not self._exchanges:
             self._close()
         with suppress(OSError):  # another process may have inherited the child's end
@@ -193,12 +213,15 @@ def _handle_records(fd: int, fields: Mapping[str, object]) -> None:
 
 
 class Parent:
-    """The child's side. The first SIGTERM raises `SystemExit` in the main thread (not within `with`), and sets `terminated`."""
+    """The child's side. The parent's SIGTERM raises `SystemExit` in the main thread (not within `with`), and sets `terminated`."""
 
     def __init__(self) -> None:
-        channel, log = map(int, os.environ.pop(PASSED).split())
-        for fd in (channel, log):
+        # A parent of an earlier release passes no third one. It starts this code if the files have changed under it.
+        channel, log, *self._wanted = map(int, os.environ.pop(PASSED).split())
+        for fd in (channel, log, *self._wanted):
             os.set_inheritable(fd, False)
+        for fd in self._wanted:
+            os.set_blocking(fd, False)
         self._socket = socket.socket(fileno=channel)
         self._socket.setblocking(True)
         self._incoming = self._socket.makefile("rb")
@@ -258,9 +281,17 @@ class Parent:
             self._exit_if_owed()
 
     def _terminate(self, *_: object) -> None:
-        if not self.terminated:
+        if not (self.terminated or self._is_wanted()):
             self._owes_exit = self.terminated = True
             self._exit_if_owed()
+
+    def _is_wanted(self) -> bool:
+        try:
+            for fd in self._wanted:
+                os.read(fd, 1)
+        except OSError as error:
+            return isinstance(error, BlockingIOError)
+        return False
 
     def _exit_if_owed(self) -> None:
         if self._owes_exit and not self._shields:

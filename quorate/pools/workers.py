@@ -11,6 +11,7 @@ sends `CALL`, or `OPEN` and then `NEXT` for each further item, or `CLOSE`. The c
 
 import asyncio
 import inspect
+import signal
 import sys
 import traceback
 from collections.abc import AsyncGenerator, Callable, Generator, Iterator, Mapping, Sequence
@@ -27,6 +28,7 @@ from quorate.core.errors import (
     TooLarge,
 )
 from quorate.core.processes.kernel import Kernel
+from quorate.core.runtime.guard import EXITED
 from quorate.core.runtime.interpreter import Parent, ToParent
 from quorate.core.runtime.ports import Child, Runtime
 from quorate.core.runtime.program import end_call, require_result
@@ -106,7 +108,7 @@ class Workers:
         """
         request = self._request(CALL, fn, args, kwargs)
         if not (worker := self._idle_worker()).leased:
-            await self._admit(worker, fn)
+            worker = await self._admitted(worker, fn)
         if accepted is not None:
             accepted()
         reply = await self._ask(worker, request, fn)
@@ -119,7 +121,7 @@ class Workers:
         """Yield the items of an exported generator, which runs only while its next item is awaited. Raises as `call` does."""
         request = self._request(OPEN, fn, args, kwargs)
         if not (worker := self._idle_worker()).leased:
-            await self._admit(worker, fn)
+            worker = await self._admitted(worker, fn)
         while (reply := await self._ask(worker, request, fn))[0] == VALUE:
             try:
                 yield self._value(reply)
@@ -149,6 +151,17 @@ class Workers:
         attachments: list[bytes] = []
         data = kernel.codec.encode_attached([list(args), dict(kwargs)], attachments, "arguments")
         return [verb, kernel.exports.name_of(fn), data, *attachments]
+
+    async def _admitted(self, worker: Worker, fn: object) -> Worker:
+        """Returns a child that is ready. A SIGTERM for the whole service ends one that still imports, so another takes its place."""
+        try:
+            await self._admit(worker, fn)
+        except RunnerLost:
+            if worker.child.ending != (EXITED, -signal.SIGTERM):
+                raise
+            if not (worker := self._idle_worker()).leased:
+                await self._admit(worker, fn)
+        return worker
 
     async def _admit(self, worker: Worker, fn: object) -> None:
         """Prepare a child for its first call."""

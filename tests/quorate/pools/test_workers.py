@@ -229,3 +229,14 @@ def test_messages_arrive_whole_however_they_are_cut(sizes: list[list[int]], step
     cuts = [*range(0, min(len(data), 100), 3), *range(102, len(data), step + 1000), len(data)]
     pieces = [data[begin:end] for begin, end in pairwise(cuts)]
     assert [one for piece in pieces for one in parser.feed(piece)] == messages
+
+
+@pytest.mark.long
+@on_loop
+async def test_a_sigterm_from_elsewhere_costs_no_call(folder: Path) -> None:
+    os.environ[app.INTERRUPT] = str(folder / "interrupted")
+    async with real(app.interrupted) as workers:
+        child = await workers.call(app.process, [], {})
+        await workers.call(app.dies, [int(signal.SIGTERM)], {})
+        assert await workers.call(app.process, [], {}) == child
+    assert os.path.exists(os.environ.pop(app.INTERRUPT))  # noqa: ASYNC240 -- a test

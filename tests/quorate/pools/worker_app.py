@@ -81,3 +81,14 @@ def main() -> None:
 
 def broken() -> None:
     workers.work(lambda: __import__("no_such_library"))
+
+
+INTERRUPT = "WORKER_TEST_INTERRUPT"
+
+
+def interrupted() -> None:
+    """The first child gets SIGTERM while it imports."""
+    if not (once := Path(os.environ[INTERRUPT])).exists():
+        once.touch()
+        signal.raise_signal(signal.SIGTERM)
+    main()
