@@ -320,6 +320,8 @@ class ProcessControl:
             ended = await self.drained(cell.kernel.clock, cell.kernel.config.exit_deadline_s)
             while not ended and cell.reprieved():
                 ended = await self.drained(cell.kernel.clock, REPRIEVE_S)
+            if self.dependents is not None:  # its commands were spared for `terminate`
+                await self.dependents.ended()
 
     @overload
     async def run(self, function: Callable[[Any], Awaitable[T]], *, concurrent: bool = False) -> T: ...

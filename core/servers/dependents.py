@@ -3,7 +3,8 @@
 A process with a gate (`start_held`) must not act while the gate is closed, and neither must anything that its
 code has started. Everything created in the process's context, or in a copy of it, belongs to the process:
 `asyncio.create_task`, task groups, `tasks.run`, child processes, and whatever these start in turn. The gate
-is checked before each of their steps.
+is checked before each of their steps. Its threads and commands belong to it too (`offshoots.py`). The commands are
+stopped after the tasks, which may do that themselves, and after `hand_over` and `terminate`, which may too.
 
 A task factory finds the tasks. It is installed on the event loop while a node has gated processes there. It
 passes all other tasks to the program's own factory, or to `asyncio.Task`.
@@ -29,21 +30,26 @@ from typing import Any
 from quorate.core.processes.cell import DEPENDENTS, Cell, Gate, subject_of
 from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.ports import Timer
+from quorate.core.runtime.safe_logger import SubjectLogger
 from quorate.core.scheduling.cleanup import PROGRAM, RELEASE_S, Cleanup, Program, Purpose, Waits
 from quorate.core.scheduling.system_exit import as_error
 from quorate.core.values.pid import KILLED, SHUTDOWN, MonitorRef
 
+from .offshoots import Hooks, Offshoots
+
 
 class Dependents:
-    """The tasks and processes that belong to one gated process."""
+    """The tasks, processes, threads and commands that belong to one gated process."""
 
     __slots__ = (
         "_dead",
         "_gate",
         "_gate_now",
+        "_hook_began",
         "_kernel",
         "_label",
         "_lasts_s",
+        "_offshoots",
         "_over",
         "_owner",
         "_pid",
@@ -66,6 +72,8 @@ class Dependents:
         self._pid, self._label = owner.pid, owner.label
         self._tasks: dict[asyncio.Task[Any], DependentSteps] = {}  # in the order in which they were created
         self._processes: dict[Cell, None] = {}
+        self._offshoots: Offshoots | None = None  # until it is needed
+        self._hook_began = False  # `exempt` was called since `allow`
         self._over: asyncio.Future[None] | None = None  # resolved when no dependent is left
         self._timer: Timer | None = None  # runs while the dependents are being stopped
         self._until = 0.0  # the deadline for that
@@ -77,7 +85,8 @@ class Dependents:
         self.used = False  # there has been a dependent. The owner may reset it
 
     def __len__(self) -> int:
-        return len(self._tasks) + len(self._processes)
+        offshoots = self._offshoots
+        return len(self._tasks) + len(self._processes) + (0 if offshoots is None else len(offshoots))
 
     def protects(self, cell: Cell) -> bool:
         """Whether this is the gated process itself, and it is being stopped.
@@ -93,15 +102,19 @@ class Dependents:
 
     def allow(self) -> None:
         """Let tasks and processes created from now on run while the gate is open. This is the default."""
+        if self._stopped and self._offshoots is not None:  # they were spared for a hook, but the stop is off
+            self._offshoots.changed = None
+            self._offshoots.stop(self._kernel.loop, kill=True)
+            self._offshoots = None
         self._gate_now = self._gate
-        self._stopped = False
+        self._stopped = self._hook_began = False
 
     def exempt(self) -> None:
         """Do not gate tasks and processes created from now on, because the process runs code that is not gated either."""
-        self._gate_now = _open
+        self._gate_now, self._hook_began = _open, True
 
     def end(self) -> None:
-        """Cancel all tasks and shut down all processes.
+        """Cancel all tasks and shut down all processes. Then stop the commands.
 
         The rest are abandoned at the exit deadline, or earlier if another process may act in place of this one.
         """
@@ -118,7 +131,9 @@ class Dependents:
             parent = None if parent_info is None else self._kernel.find(parent_info.parent)
             if parent not in self._processes:  # if its parent is in the list, that stops it
                 cell.begin_exit(reason)
-        if not self:
+        if self._offshoots is not None:
+            self._stop_commands(self._offshoots)
+        if not self._awaited():
             self._all_ended()
         else:
             if self._timer is None:
@@ -128,7 +143,7 @@ class Dependents:
     async def ended(self) -> None:
         """Call `end`, and wait until no dependent is left."""
         self.end()
-        if self:
+        if self._timer is not None:
             if self._over is None:
                 self._over = self._kernel.loop.create_future()
             await asyncio.wait([self._over])
@@ -164,6 +179,40 @@ class Dependents:
             lambda _: self._process_dead(cell),
         )
 
+    def offshoots(self) -> Offshoots:
+        """Where a thread or a command that is being started is added."""
+        if self._offshoots is None:
+            self._offshoots = Offshoots(self._check)
+        self.used = True
+        return self._offshoots
+
+    def end_part(self, part: Offshoots, who: str, then: Callable[[], None]) -> None:
+        """See `Offshoots.end`."""
+        part.end(self._kernel, self._logger(), who, then)
+
+    def _stop_commands(self, offshoots: Offshoots) -> None:
+        if not self._gate():
+            offshoots.stop(self._kernel.loop, kill=True)
+        elif not (self._tasks or self._processes):
+            offshoots.stop(self._kernel.loop, everything=not self._hook_follows())
+
+    def _hook_follows(self) -> bool:
+        """Whether `hand_over` or `terminate` is still to come."""
+        if self._dead or self._owner is None:
+            return False
+        server, control = getattr(self._owner, "server", None), getattr(self._owner, "control", None)
+        terminates = getattr(server, "_quorate_terminates", False) and not (control and control.terminated)
+        return terminates or (getattr(server, "_quorate_hands_over", False) and not self._hook_began)
+
+    def _awaited(self) -> bool:
+        """Whether `ended` has to wait."""
+        return bool(self._tasks or self._processes) or (
+            self._offshoots is not None and self._offshoots.awaited
+        )
+
+    def _logger(self) -> SubjectLogger:
+        return self._kernel.summaries.about("quorate.process", subject_of(self._pid, self), self._label)
+
     def _gate_of_next(self) -> Callable[[], bool]:
         return _closed if self.program.closing else self._gate_now
 
@@ -176,14 +225,17 @@ class Dependents:
         self._check()
 
     def _check(self) -> None:
-        if not self and self._timer is not None:
-            self._all_ended()
+        if self._timer is not None:
+            if self._offshoots is not None:
+                self._stop_commands(self._offshoots)
+            if not self._awaited():
+                self._all_ended()
 
     def _all_ended(self) -> None:
         self._gate_now = _closed
         if self._dead:
             # These lead back to the process, and its context to this object.
-            self._owner, self._gate, self._lasts_s = None, _closed, _over
+            self._owner, self._gate, self._lasts_s, self._offshoots = None, _closed, _over, None
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -210,13 +262,13 @@ class Dependents:
         """Stop the remaining dependents without waiting: none of their code runs again."""
         overdue = self._lasts_s() > 0
         deadline_s = self._kernel.config.exit_deadline_s
-        logger = self._kernel.summaries.about("quorate.process", subject_of(self._pid, self), self._label)
-        if not overdue:
+        logger = self._logger()
+        if not overdue and (self._tasks or self._processes):
             logger.info(
                 "%s (%s) may already run on another node, so its %d remaining tasks and processes were abandoned",
                 self._pid,
                 self._label,
-                len(self),
+                len(self._tasks) + len(self._processes),
             )
         tasks, self._tasks = self._tasks, {}
         for task, steps in tasks.items():
@@ -237,6 +289,13 @@ class Dependents:
                 cell.overdue(deadline_s)
             else:
                 cell.abandon()
+        if (offshoots := self._offshoots) is not None:
+            who = f"{self._pid} ({self._label})"
+            everything = not (overdue and self._hook_follows())
+            offshoots.abandon(self._kernel, logger, who, overdue=overdue, everything=everything)
+            if offshoots.awaited:  # the killed commands, for a moment. `_check` follows
+                self._gate_now = _closed
+                return
         self._all_ended()
 
 
@@ -435,14 +494,17 @@ def guard(cell: Cell, gate: Callable[[], bool], lasts_s: Callable[[], float]) ->
     if factory is None:  # not installed yet, or replaced by the program
         factory = TaskFactory(kernel.loop.get_task_factory())
         factory.install(kernel.loop)
+        Hooks.install(kernel.loop)
     factory.kernels[kernel] = None
     return dependents
 
 
 def release_loop(kernel: Kernel) -> None:
-    """Remove the task factory from the loop when this node has no gated processes left, unless another node needs it."""
+    """Remove the task factory and the hooks from the loop when this node has no gated processes left, unless another node needs it."""
     factory = TaskFactory.of(kernel.loop)
     if factory is not None:
         factory.kernels.pop(kernel, None)
         if not factory.kernels:
             kernel.loop.set_task_factory(factory.inner)
+            if (hooks := Hooks.of(kernel.loop)) is not None:
+                hooks.remove()

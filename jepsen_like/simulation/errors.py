@@ -88,6 +88,11 @@ _BETWEEN = frozenset(
         "uuid",
     ]
 )
+_HOOKS = ("quorate.core.servers.offshoots", "quorate.core.runtime.commands")  # they pass an owner's calls on
+
+
+def _is_between(frame: Any) -> bool:
+    return package_of(frame) in _BETWEEN or frame.f_globals.get("__name__") in _HOOKS
 
 
 def frame_of_caller(frame: Any) -> Any:
@@ -95,7 +100,7 @@ def frame_of_caller(frame: Any) -> Any:
 
     The search ends at a frame that `runs_callbacks`, because the code that has started the loop is not the caller.
     """
-    while frame.f_back is not None and (package_of(frame) in _BETWEEN or in_simulation(frame)):
+    while frame.f_back is not None and (_is_between(frame) or in_simulation(frame)):
         if runs_callbacks(frame):
             break
         frame = frame.f_back

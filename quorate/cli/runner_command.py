@@ -24,7 +24,7 @@ from quorate.core import ConfigError
 from quorate.core.runtime.worker import Worker
 from quorate.node import Node
 from quorate.node_options import MAKES_NODE
-from quorate.pools import Orders, workers
+from quorate.pools import Orders, kept_log, workers
 from quorate.pools.keeper import LOST
 from quorate.pools.runner import serve
 from quorate.runner_node import HOST_VARIABLE, runner_node
@@ -149,7 +149,8 @@ async def _serve(application: Node, orders: Orders, host: str | None, first: Wor
         async with await runner_node(application, orders, host) as node:
             sessions: list[object] = [node.store.session.id] if node.store.session.valid() else []
             node.store.session.subscribe(lambda session, _: sessions.append(session))
-            ending = await serve(node, orders, first=first, drain=drain)
+            log = os.environ.pop(kept_log.VARIABLE, None)
+            ending = await serve(node, orders, first=first, drain=drain, log=log)
             failure = FAILED if node.store.session.valid() else LOST if sessions else UNREACHABLE
             _exit_after(EXIT_S, f"{ending.reason}; the runner has not stopped")
     except asyncio.CancelledError:

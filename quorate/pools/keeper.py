@@ -8,7 +8,7 @@ the starter, which may die. Invariants:
 * The named pipe has a reader for as long as the runner lives. A byte on it stops the runner.
 * Only the keeper signals the runner, which is its own child. So no signal reaches a process that has got the same pid.
 * On Linux, the runner's process group is killed when the keeper exits or is killed.
-* The files are removed with the runner. Only the log of one that has failed stays, for `Subprocess.output`.
+* The files are removed with the runner. Only the log of one that has failed stays, for `Subprocess.output`. See also `kept_log.py`.
 """
 
 import os

@@ -3,7 +3,8 @@
 The runner writes a key in its session, which the manager sees. The manager's first `report` call admits it. From then on, it
 accepts work while it has a free slot. It is the authority over its slots, so a manager that is mistaken causes only a refusal.
 
-The `Runner` process is gated by that session, as a singleton is, and so is all work.
+The `Runner` process is gated by that session, as a singleton is, and so is all work. The threads and commands of work that
+has returned stay with the runner, since later work may use them. Those of other work are ended before its slot is free.
 """
 
 import asyncio
@@ -11,6 +12,7 @@ import math
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from contextvars import ContextVar
+from functools import partial
 from typing import Any, NamedTuple, Protocol
 
 from quorate.consensus import Get, Put, Session, SessionLost, Store, StoreError, absent
@@ -29,6 +31,7 @@ from quorate.core import (
     RemoteError,
     ResultLost,
     Timer,
+    current_log,
     sleep,
     timeout,
 )
@@ -37,12 +40,15 @@ from quorate.core.lanes.stats import LinkStats
 from quorate.core.processes.tasks.task import start_task
 from quorate.core.runtime.worker import Worker
 from quorate.core.servers.dependents import Dependents
+from quorate.core.servers.offshoots import PART, Offshoots
 from quorate.core.servers.start import start
 from quorate.core.values.pid import SHUTDOWN
 from quorate.registry.records.keys import RUNNERS
 
 from .declaration import Declaration, exported_pool
 from .errors import RunnerLost
+from .kept_log import KeptLog
+from .launcher import LOGGER
 from .orders import Orders
 from .replies import DONE, EXITED, INVALID, LOST, OF_WORKERS, REFUSED, Reply
 from .source import END, Source
@@ -77,14 +83,18 @@ class Member(Protocol):
 
 
 async def serve(
-    node: Any, orders: Orders, drain: asyncio.Event | None = None, first: Worker | None = None
+    node: Any,
+    orders: Orders,
+    drain: asyncio.Event | None = None,
+    first: Worker | None = None,
+    log: str | None = None,
 ) -> Ending:
     """Work for a pool on an open `Node`, which need not be ready. When `drain` is set, finish the work and return.
 
     `first` is a child for `def` functions that is running already. No work or child is left when this returns. The caller then
-    closes the node.
+    closes the node. `log` is the path of the runner's log, if it has one.
     """
-    life = _Life(node, orders, first)
+    life = _Life(node, orders, first, KeptLog(log))
     steps = [asyncio.ensure_future(life.join())]
     if drain is not None:
         steps.append(asyncio.ensure_future(life.drain_at(drain)))
@@ -100,7 +110,8 @@ async def serve(
 class _Life:
     """The part of a runner that is not gated: it joins, and decides when to exit."""
 
-    def __init__(self, node: Any, orders: Orders, first: Worker | None) -> None:
+    def __init__(self, node: Any, orders: Orders, first: Worker | None, log: KeptLog) -> None:
+        self.log = log
         self.node: ProcessNode = node
         self.ending: asyncio.Future[Ending] = self.node.kernel.loop.create_future()
         self.workers = Workers(node, self._lasts_s, first, orders.version)
@@ -123,6 +134,10 @@ class _Life:
 
     def sends(self) -> bool:
         return any(link.signals.queued_bytes for link in self._member.link_stats().values())
+
+    def end_part(self, part: Offshoots, who: str, then: Callable[[], None]) -> None:
+        assert self._dependents is not None
+        self._dependents.end_part(part, who, then)
 
     def _lasts_s(self) -> float:
         return self._session.lasts_s(self._id)
@@ -182,8 +197,10 @@ class _Life:
         self._watch.cancel()
         if self._runner is not None:
             self.node.kernel.stop_process(self._runner.pid, SHUTDOWN)
-        if self._dependents is not None:
+        if self._runner is not None and self._dependents is not None:
             await self._dependents.ended()
+            await self.node.down(self._runner.pid)
+            await self._dependents.ended()  # the commands, which are spared until then
         await self.workers.close()
 
 
@@ -193,10 +210,15 @@ _DRAIN = "drain"  # a message to the runner
 class _Work:
     """The use of one slot. It is the `Caller` of the task that does the work."""
 
-    __slots__ = ("caller", "node", "pid", "reported", "runner", "streams", "ticket")
+    __slots__ = ("caller", "keeps", "name", "node", "part", "pid", "reported", "runner", "streams", "ticket")
 
-    def __init__(self, runner: "Runner", ticket: str, node: str | None, caller: From[Reply] | None) -> None:
+    def __init__(
+        self, runner: "Runner", ticket: str, name: str, node: str | None, caller: From[Reply] | None
+    ) -> None:
         self.runner = runner
+        self.name = name
+        self.part = Offshoots()
+        self.keeps = True  # its threads and commands, if it returns
         self.ticket = ticket
         self.node = node  # the work ends with the link to it
         self.caller = caller
@@ -215,14 +237,18 @@ class _Work:
 
     def reply(self, value: Any) -> None:
         self.tell(*value)
-        self.runner._ended(self)
+        self.runner._ended(self, returned=True)
 
     def fail(self, error: Exception) -> None:
         if isinstance(error, CalleeExited):
+            if self.caller is None and self.node is None:
+                current_log(LOGGER).error(
+                    "the detached work %s was stopped before its end: %s", self.name, error
+                )
             self.tell(EXITED if self.runner._stays() else LOST, str(error))
         elif self.caller is not None:
             self.caller.fail(error)
-        self.runner._ended(self)
+        self.runner._ended(self, returned=False)
 
 
 class Runner(GenServer):
@@ -334,7 +360,8 @@ class Runner(GenServer):
         thing = exports.startable(name) if kind == SERVER else exports.function(name)
         if (refusal := self._refusal(ticket, name, thing)) is not None:
             return refusal
-        work = self._begin(ticket, None if kind == DETACH else node, caller)
+        work = self._begin(ticket, name, None if kind == DETACH else node, caller)
+        work.keeps = kind != SERVER
         if kind == STREAM:
             return DONE, self._open(work, thing)
         body: Callable[..., Awaitable[Reply]] = self._hold if kind == SERVER else self._call
@@ -350,9 +377,12 @@ class Runner(GenServer):
 
     def _open(self, work: _Work, fn: object) -> Pid:
         kernel = self._node.kernel
-        work.pid = pid = start(kernel, Source, (fn, self._life.workers, self._failure), {}).pid
+        cell = start(kernel, Source, (fn, self._life.workers, self._failure), {})
+        source, pid = cell.server, cell.pid
+        assert isinstance(source, Source)
+        work.pid = pid
         work.streams = work.reported = True
-        kernel.watch(pid, lambda _: self._ended(work))
+        kernel.watch(pid, lambda _: self._ended(work, returned=source.returned))
         self._report()
         return pid
 
@@ -362,6 +392,7 @@ class Runner(GenServer):
             self._note_end(ticket)
         elif work.pid is not None:
             work.reported, kernel = True, self._node.kernel
+            work.keeps = work.streams  # a reader may cancel a stream that is at its end
             if work.streams:  # the end of its stream cancels the generator, which gets time to clean up
                 kernel.send(work.pid, END)
                 self._clock.call_later(kernel.config.exit_deadline_s, kernel.stop_process, work.pid, SHUTDOWN)
@@ -382,13 +413,26 @@ class Runner(GenServer):
             return REFUSED, ""
         return None
 
-    def _begin(self, ticket: str, node: str | None, caller: From[Reply] | None) -> _Work:
-        work = self._work[ticket] = _Work(self, ticket, node, caller)
+    def _begin(self, ticket: str, name: str, node: str | None, caller: From[Reply] | None) -> _Work:
+        work = self._work[ticket] = _Work(self, ticket, name, node, caller)
+        PART.set(work.part)  # its process copies this context
+        if node is None:
+            self._life.log.begun()
         if self._report_timer is None:
             self._report_timer = self._clock.call_later(REPORT_S, self._report_lasting)
         return work
 
-    def _ended(self, work: _Work) -> None:
+    def _ended(self, work: _Work, *, returned: bool) -> None:
+        if work.node is None:
+            self._life.log.ended(lost=not returned and work.caller is None)
+        if returned and work.keeps:
+            self._free(work)
+            return
+        self._life.end_part(work.part, f"the work {work.name}", partial(self._free, work))
+        if work.ticket in self._work:
+            self._report()
+
+    def _free(self, work: _Work) -> None:
         del self._work[work.ticket]
         self._idle_since = self._clock.monotonic()
         if work.reported:

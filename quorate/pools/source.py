@@ -22,6 +22,7 @@ class Source(GenServer):
         self, fn: Callable[..., Any], workers: Workers, failure: Callable[[BaseException], Reply]
     ) -> None:
         self._fn, self._workers, self._failure = fn, workers, failure
+        self.returned = False  # the generator has reached its end
 
     async def items(self, skip: int, /, *args: Any, **kwargs: Any) -> AsyncIterator[Reply]:
         """Yield what the generator yields, but for the first `skip` items."""
@@ -35,6 +36,7 @@ class Source(GenServer):
                 async for item in items:
                     if (skip := skip - 1) < 0:
                         yield DONE, item
+            self.returned = True
         except (GeneratorExit, KeyboardInterrupt):
             raise
         except BaseException as error:

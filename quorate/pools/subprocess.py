@@ -25,7 +25,7 @@ from quorate.core.runtime.guarded_child import PASSED, can_guard, python
 from quorate.core.runtime.program import IN_CHILD
 from quorate.core.values.exports import name_of_module
 
-from . import keeper
+from . import keeper, kept_log
 from .backend import Launch
 
 OUTPUT_BYTES = 4096  # of the end of a log, for `output`
@@ -60,7 +60,7 @@ class Subprocess:
     * `directory`: where the folder `quorate-runners-UID` for the runners' files is made, if not in `/tmp`. All processes need the same.
 
     A runner outlives the process that has started it. Its output goes to the stderr of that process, and its last megabyte
-    is in `ID.log` in that folder while it runs.
+    is in `ID.log` in that folder while it runs. If detached work has failed or was lost, the log stays for a week, as `ID.kept`.
 
     With nodes on several machines, a runner starts on the machine of the node that calls the back end. `list` and `stop` see only
     that machine. Runners on other machines go on working, count for `max`, and exit by themselves.
@@ -156,7 +156,12 @@ class Subprocess:
                 stdin=orders,
                 stdout=_kept(lent, theirs),
                 stderr=subprocess.STDOUT,
-                env={**inherited, **self._env, **launch.environment},
+                env={
+                    **inherited,
+                    **self._env,
+                    **launch.environment,
+                    kept_log.VARIABLE: f"{pipe}{keeper.LOG}",
+                },
                 start_new_session=True,
             )
             on_failure.callback(process.wait)
@@ -171,8 +176,9 @@ class Subprocess:
         living = dict.fromkeys(path.name for path in paths if path.is_fifo() and _tell(path))
         for path in paths:
             with suppress(FileNotFoundError):
-                is_dead = (path.is_fifo() or path.suffix == keeper.LOG) and path.stem not in living
-                if is_dead and time.time() - path.stat().st_mtime > STALE_S:
+                is_kept = path.suffix == kept_log.KEPT
+                is_dead = (is_kept or path.is_fifo() or path.suffix == keeper.LOG) and path.stem not in living
+                if is_dead and time.time() - path.stat().st_mtime > (kept_log.KEPT_S if is_kept else STALE_S):
                     path.unlink()
         return living
 

@@ -15,6 +15,7 @@ from typing import NamedTuple, Protocol
 from quorate.core import CallerError, Clock, Exit, Pid, QuorateError, current_log, safe_repr, timeout
 from quorate.core.goals import reachable
 from quorate.core.runtime.timers import call_routinely
+from quorate.core.servers.offshoots import PART, Offshoots, end_part
 from quorate.core.values.pid import NORMAL
 from quorate.registry.logs import LOGGER
 from quorate.registry.records.job_records import (
@@ -174,11 +175,13 @@ class JobRunner:
         at = local_time(run.at, self._schedule.zone)
         limit_s = self._schedule.timeout_s
         patience_s = limit_s or self._schedule.period_at(run.at)
-        with awaited_task(self._invoked(at)) as task:
+        part, who = Offshoots(), f"the run of the job {self._job.label}"
+        with awaited_task(self._invoked(at, part)) as task:
             if not await self._ends(task, patience_s):
                 if limit_s is not None:
                     reachable("jobs: a run has timed out")
                     await self._cancel(task)
+                    await end_part(part, who)
                     return self._failed(TIMED_OUT, TimeoutError(f"it has not ended within {limit_s:g} s"))
                 self._tell_if_slow(at, patience_s)
                 await asyncio.wait([task])
@@ -188,9 +191,11 @@ class JobRunner:
             raise error
         if error is None or (isinstance(error, Exit) and error.reason == NORMAL):
             return OK, None
+        await end_part(part, who)
         return self._failed(FAILED, error.error if isinstance(error, CallerError) else error)
 
-    async def _invoked(self, at: datetime) -> None:
+    async def _invoked(self, at: datetime, part: Offshoots) -> None:
+        PART.set(part)
         await (self._job.method(at) if self._takes_time else self._job.method())
         if (journal := running_journal()) is not None:
             journal.view.changes(None)  # raises for a change outside a transaction

@@ -1,6 +1,8 @@
 """What an object of any kind does beside its messages ends with it: its tasks, and its hold on a pool of the program."""
 
 import asyncio
+import threading
+import time
 from contextlib import suppress
 
 import pytest
@@ -87,6 +89,54 @@ async def test_code_that_catches_its_cancellation_does_not_act_after_the_next_ow
     await lose_the_lease(stage, fault)
     await calls
     assert_one_owner_after_the_other(stage)
+
+
+class Reads(Probe):
+    """Its thread notices within 2 s that it has to stop."""
+
+    async def run(self):
+        stop = threading.Event()
+        try:
+            await asyncio.to_thread(self.consume, stop, self.world.acts[self.name], self.fence)
+        finally:
+            stop.set()
+
+    def consume(self, stop, acts, fence):
+        while not stop.is_set():
+            time.sleep(2)
+            acts.append(fence)
+
+
+class ReadsForEver(Reads):
+    def consume(self, stop, acts, fence):
+        super().consume(threading.Event(), acts, fence)
+
+
+@on_stage(Reads)
+async def test_a_move_waits_for_a_thread(stage, caplog):
+    await stage.tell("read")
+    await stage.sim.run_for(2.1)
+    await stage.pin(SECOND)
+    await stage.until_on(SECOND)
+    await stage.tell("read")
+    seen = stage.seen(lambda key: stage.world.acts[key].count(stage.world.acts[key][0]))
+    await stage.sim.run_for(3)
+    assert stage.seen(lambda key: stage.world.acts[key].count(stage.world.acts[key][0])) == seen
+    assert_one_owner_after_the_other(stage)
+    assert "in a thread" not in caplog.text
+
+
+@pytest.mark.parametrize("fault", ["move", "cut"])
+@on_stage(ReadsForEver)
+async def test_a_thread_that_goes_on_is_reported(stage, caplog, fault):
+    await stage.tell("read")
+    await stage.sim.run_for(1)
+    if fault == "move":
+        await stage.pin(SECOND)
+        await stage.until_on(SECOND)
+    else:
+        await lose_the_lease(stage, fault)
+    assert caplog.text.count("ReadsForEver.consume still runs in a thread") >= len(stage.subjects)
 
 
 class InACall(Probe):

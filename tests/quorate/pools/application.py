@@ -26,6 +26,18 @@ def held(port: int) -> str:
     return own_id()
 
 
+async def commands(port: int, *, waits: bool = True) -> None:
+    """Run `held` in the child of a command."""
+    program = (
+        f"import socket; s = socket.create_connection(('127.0.0.1', {port})); s.send(b'here\\n'); s.recv(1)"
+    )
+    command = await asyncio.create_subprocess_exec(
+        "sh", "-c", '"$@"; true', "-", sys.executable, "-c", program
+    )
+    if waits:
+        await command.wait()
+
+
 async def directory() -> str:
     return os.getcwd()
 
@@ -38,7 +50,7 @@ def pool(target: str = f"{__name__}:node") -> Pool:
 
 def node(work: Pool | None = None, **own) -> quorate.Node:
     shared = json.loads(os.environ[SETTINGS])
-    return quorate.Node(cookie=COOKIE, exports=[work or pool(), held, directory], **shared | own)
+    return quorate.Node(cookie=COOKIE, exports=[work or pool(), held, commands, directory], **shared | own)
 
 
 async def main() -> None:

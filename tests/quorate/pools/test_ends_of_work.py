@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import time
 
 import pytest
 
@@ -59,7 +60,15 @@ class Boss(quorate.GenServer):
         self.task = asyncio.create_task(later())
 
 
-EXPORTS += [aborts, stubborn, cleans_up, starts_more, large]
+async def in_a_thread(seconds):
+    def compute():
+        time.sleep(seconds)
+        events.append("computed")
+
+    await asyncio.to_thread(compute)
+
+
+EXPORTS += [in_a_thread, aborts, stubborn, cleans_up, starts_more, large]
 
 
 async def busy(pool):
@@ -150,5 +159,19 @@ async def test_a_stream_goes_on_in_another_task_when_its_first_reader_is_cancell
         await handed.wait()
         asyncio.get_running_loop().call_later(0.5, reader.cancel)
         assert [frame async for frame in frames] == [1, 2]
+
+    await s.on(work)
+
+
+@scene(max=1)
+async def test_the_slot_of_cancelled_work_waits_for_its_thread_until_the_exit_deadline(s):
+    async def work(pool):
+        for seconds, computed in ((3, True), (100, False)):
+            events.clear()
+            task = await pool.start(in_a_thread, seconds)
+            await asyncio.sleep(1)
+            task.cancel()
+            await pool.run(nap, "next")
+            assert ("computed" in events) == computed
 
     await s.on(work)

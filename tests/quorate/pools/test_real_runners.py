@@ -295,6 +295,56 @@ def test_sigterm_lets_the_work_of_a_runner_finish(machine):
     assert machine.files() == []
 
 
+@pytest.mark.long
+def test_commands_end_with_cancelled_work_and_otherwise_with_the_runner(machine):
+    async def main():
+        work = Pool("work", application.pool().backend, max=1, idle_s=60, boot_s=60)
+        async with application.node(work) as node, reports() as (port, arrived), asyncio.timeout(PATIENCE_S):
+            await node.ready()
+            pool = node.pool(work)
+            await pool.run(application.commands, port, waits=False)
+            _, kept, _ = await arrived.get()
+            task = await pool.start(application.commands, port)
+            _, cancelled, _ = await arrived.get()
+            task.cancel()
+            assert await cancelled.read() == b""
+            await pool.run(application.directory)
+            assert not kept.at_eof()
+            (runner,) = (await pool.status()).runners
+            machine.runner(runner.id).terminate()
+            assert await kept.read() == b""
+
+    run(main())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("end", ["finished", "killed", "second SIGTERM"])
+def test_sigterm_to_each_process_loses_no_detached_work_and_a_loss_keeps_the_log(machine, end):
+    async def main():
+        work = application.pool()
+        async with application.node(work) as node, reports() as (port, arrived), asyncio.timeout(PATIENCE_S):
+            await node.ready()
+            pool = node.pool(work)
+            await pool.detach(application.held, port)
+            id, _, writer = await arrived.get()
+            runner = machine.runner(id)
+            for process in [runner.parent(), runner, *runner.children(recursive=True)]:
+                process.terminate()
+            while (id, "draining") not in [(one.id, one.stage) for one in (await pool.status()).runners]:  # noqa: ASYNC110 -- as an operator does
+                await asyncio.sleep(0.05)
+            {"finished": writer.close, "killed": runner.kill, "second SIGTERM": runner.terminate}[end]()
+            while (await pool.status()).runners:  # noqa: ASYNC110 -- as an operator does
+                await asyncio.sleep(0.05)
+
+    run(main())
+    machine.wait_until_only()
+    logs = [one.read_text() for one in machine.files() if one.suffix == ".kept"]
+    if end == "finished":
+        assert machine.files() == []
+    else:
+        assert ("signal 9" if end == "killed" else "held was stopped before its end") in logs[0]
+
+
 PLATFORM = """
 import os, pathlib, subprocess, sys
 verb, name, *rest = sys.argv[1:]

@@ -1,0 +1,327 @@
+"""The threads and commands that the code of a gated process has started. Cancelling a task reaches neither.
+
+A *thread* is a call of `loop.run_in_executor` with a pool of threads, as by `asyncio.to_thread` and asgiref's `sync_to_async`.
+It cannot be stopped, so it is waited for, and then reported. A *command* is a subprocess of the loop, or a `subprocess.Popen`
+that is made on the loop or in such a thread. It is ended with its descendants (`runtime/commands.py`).
+
+`Dependents` has the `Offshoots` of a whole process. A *part* has those of one job's run, or of one work of a pool. What is
+started in a part belongs to the process too, so a part that nobody ends needs no cleanup.
+
+`Hooks` finds them. It is on the loop for as long as the task factory is. The hook in `Popen` is global, and stays. Neither
+changes a call from code that belongs to no gated process.
+"""
+
+import asyncio
+import os
+import threading
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from contextvars import Context, ContextVar
+from functools import partial, wraps
+from inspect import iscoroutinefunction
+from subprocess import Popen
+from typing import Any, Protocol, cast
+
+from quorate.core.processes.cell import DEPENDENTS
+from quorate.core.processes.kernel import Kernel
+from quorate.core.runtime.commands import Commands, Reaper, marked
+from quorate.core.runtime.safe_logger import SubjectLogger
+
+_LOOKUPS = ("getaddrinfo", "getnameinfo")  # asyncio makes them in threads, and they change nothing
+_ENV_POSITION = 10  # among the arguments of `Popen`
+
+
+class Owner(Protocol):
+    """A gated process, as `Dependents` represents it."""
+
+    def offshoots(self) -> "Offshoots": ...
+
+    def end_part(self, part: "Offshoots", who: str, then: Callable[[], None]) -> None: ...
+
+
+class Offshoots:
+    """Some threads and commands. `changed` is called when a thread has ended, or commands that were stopped."""
+
+    __slots__ = ("_commands", "_ending", "_of_threads", "changed", "threads")
+
+    def __init__(self, changed: Callable[[], None] | None = None) -> None:
+        self.changed = changed
+        self.threads: dict[ThreadCall, None] = {}
+        self._commands: Commands | None = None
+        self._of_threads: Commands | None = None  # a subset
+        self._ending: dict[Commands, None] = {}
+
+    def __len__(self) -> int:
+        commands = bool(self._ending) or (self._commands is not None and self._commands.running())
+        return len(self.threads) + commands
+
+    @property
+    def awaited(self) -> bool:
+        """Whether a thread runs, or a command that was told to stop."""
+        return bool(self.threads or self._ending)
+
+    def sets(self, *, in_thread: bool) -> list[Commands]:
+        """The sets to which a new command belongs."""
+        with _NEW_SET:
+            self._commands = self._commands or Commands()
+            if not in_thread:
+                return [self._commands]
+            self._of_threads = self._of_threads or Commands()
+            return [self._commands, self._of_threads]
+
+    def stop(self, loop: asyncio.AbstractEventLoop, *, everything: bool = True, kill: bool = False) -> None:
+        """Send SIGTERM or SIGKILL to all commands, or only to those that threads have started."""
+        commands = self._commands if everything else self._of_threads
+        if not (everything or self.awaited):  # it is only done so that the threads can end
+            return
+        if commands is None:
+            return
+        if (kill and not commands.kills) if commands in self._ending else commands.unswept:
+            commands.kills, self._ending[commands] = kill, None
+            Hooks.reaper_of(loop).end(commands, partial(self._ended, commands))
+
+    def abandon(
+        self, kernel: Kernel, log: SubjectLogger, who: str, *, overdue: bool, everything: bool = True
+    ) -> None:
+        """Kill the commands, and report and forget the threads. If not `overdue`, another process may act by now."""
+        deadline_s = kernel.config.exit_deadline_s
+        if overdue and not all(one.kills for one in self._ending):
+            log.warning(
+                "a command of %s has not ended within the exit deadline of %g s, so it was killed",
+                who,
+                deadline_s,
+            )
+        calls = list(self.threads)
+        for call in calls:
+            call.abandoned = True
+        self.stop(kernel.loop, everything=everything, kill=True)
+        for call in calls:
+            call.leave(but=self)
+            if not call.runs:
+                continue
+            log.warning(
+                "%s still runs in a thread, although %s has stopped (%s). A thread cannot be stopped, so it may act beside "
+                "later work or the next owner. Let it check a threading.Event that you set in a `finally` block, or use a plain "
+                "`def` loop, job or function of a pool, which runs in a process that can be killed",
+                call.name(),
+                who,
+                f"it was waited for {deadline_s:g} s" if overdue else "its node no longer holds its lease",
+            )
+
+    def end(self, kernel: Kernel, log: SubjectLogger, who: str, then: Callable[[], None]) -> None:
+        """For a part: stop the commands, and call `then` when nothing is left, or the exit deadline has passed."""
+
+        def look() -> None:
+            self.stop(kernel.loop)
+            if not self.awaited:
+                self.changed = None
+                timer.cancel()
+                then()
+
+        def give_up() -> None:
+            self.abandon(kernel, log, who, overdue=True)
+            look()
+
+        self.stop(kernel.loop)
+        if self.awaited:
+            self.changed, timer = look, kernel.clock.call_later(kernel.config.exit_deadline_s, give_up)
+        else:
+            then()
+
+    def _ended(self, commands: Commands) -> None:
+        del self._ending[commands]
+        if self.changed is not None:
+            self.changed()
+
+
+PART: ContextVar[Offshoots | None] = ContextVar("quorate_part", default=None)
+"""Set it in the task of a job's run or a pool's work."""
+
+_NEW_SET = threading.Lock()
+
+
+async def end_part(part: Offshoots, who: str) -> None:
+    """Call `Offshoots.end` for a part of the running code's process, and wait for it."""
+    if (owner := cast("Owner | None", DEPENDENTS.get())) is not None:
+        ended = asyncio.Event()
+        owner.end_part(part, who, ended.set)
+        await ended.wait()
+
+
+def _homes() -> list[Offshoots]:
+    """To which an offshoot of the code that runs on the loop belongs."""
+    if (owner := cast("Owner | None", DEPENDENTS.get())) is None:
+        return []
+    return [owner.offshoots()] if (part := PART.get()) is None else [owner.offshoots(), part]
+
+
+class ThreadCall:
+    """One call of a function in a pool of threads. It stays in its `homes` until the function has ended, or can no longer begin.
+
+    Its future tells of that, unless it is cancelled. Then each side sets its own flag before it reads the other's, so one notices.
+    """
+
+    __slots__ = ("_begun", "_cancelled", "_finished", "_function", "_loop", "abandoned", "homes", "pid")
+
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, function: Callable[..., Any], homes: list[Offshoots]
+    ) -> None:
+        self._loop, self._function, self.homes, self.pid = loop, function, homes, os.getpid()
+        self._begun = self._finished = self._cancelled = self.abandoned = False
+
+    def __call__(self, *args: Any) -> Any:
+        self._begun = True
+        outer, _THREAD.call = _THREAD.call, self
+        try:
+            if self.abandoned:
+                raise RuntimeError(
+                    "the function was not called, because the code that has queued it has stopped"
+                )
+            return None if self._cancelled else self._function(*args)
+        finally:
+            _THREAD.call, self._finished = outer, True
+            if self._cancelled:
+                with suppress(RuntimeError):  # the loop is closed
+                    self._loop.call_soon_threadsafe(self.leave)
+
+    def follow(self, future: "asyncio.Future[Any]") -> None:
+        for home in self.homes:
+            home.threads[self] = None
+        future.add_done_callback(self._done)
+
+    @property
+    def runs(self) -> bool:
+        return self._begun and not self._finished
+
+    def leave(self, but: Offshoots | None = None) -> None:
+        """Leave its homes, and tell all but one of them."""
+        left = [home for home in self.homes if self in home.threads]
+        for home in left:
+            del home.threads[self]
+        for home in left:
+            if home is not but and home.changed is not None:
+                home.changed()
+
+    def name(self) -> str:
+        """The name of the user's function, without the wrappers of asyncio and asgiref."""
+        function: Any = self._function
+        while isinstance(function, partial):
+            runs = isinstance(getattr(function.func, "__self__", None), Context) and function.args
+            function = function.args[0] if runs else function.func
+        if getattr(function, "__module__", None) == "asgiref.sync":
+            function = getattr(getattr(function, "__self__", None), "func", function)
+        return str(getattr(function, "__qualname__", type(function).__qualname__))
+
+    def _done(self, future: "asyncio.Future[Any]") -> None:
+        self._cancelled = True
+        if self._finished or not self._begun:
+            self.leave()
+
+
+class _Thread(threading.local):
+    call: ThreadCall | None = None
+
+    def own_call(self) -> ThreadCall | None:
+        """None in a fork of the thread, which may be the worker of a pool that all owners share."""
+        return self.call if self.call is not None and self.call.pid == os.getpid() else None
+
+
+_THREAD = _Thread()
+
+
+class Hooks:
+    """Takes the place of the methods by which an event loop starts threads and commands."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
+        self._reaper: Reaper | None = None
+        self._inner = loop.run_in_executor
+        self._hooks: dict[str, object] = {"run_in_executor": self.run_in_executor}
+        if not isinstance(loop, asyncio.BaseEventLoop):  # uvloop does not use `Popen`
+            self._hooks["subprocess_exec"] = partial(_start_command, loop.subprocess_exec)
+            self._hooks["subprocess_shell"] = partial(_start_command, loop.subprocess_shell)
+        own = vars(loop)
+        self._before = {name: own[name] for name in self._hooks if name in own}
+
+    @staticmethod
+    def of(loop: asyncio.AbstractEventLoop) -> "Hooks | None":
+        """Those that are installed on a loop."""
+        return getattr(loop, "_quorate_hooks", None)
+
+    @staticmethod
+    def reaper_of(loop: asyncio.AbstractEventLoop) -> Reaper:
+        if (hooks := Hooks.of(loop)) is None:
+            return Reaper(loop)
+        hooks._reaper = hooks._reaper or Reaper(loop)
+        return hooks._reaper
+
+    @staticmethod
+    def install(loop: asyncio.AbstractEventLoop) -> None:
+        if not getattr(Popen.__init__, "_quorate_hook", False):
+            cast("Any", Popen).__init__ = _hooked(Popen.__init__)
+        if Hooks.of(loop) is None and hasattr(loop, "__dict__"):
+            hooks = Hooks(loop)
+            vars(loop).update(hooks._hooks, _quorate_hooks=hooks)
+
+    def remove(self) -> None:
+        """A hook that the program has wrapped meanwhile has to stay."""
+        own = vars(self._loop)
+        if all(own.get(name) is hook for name, hook in self._hooks.items()):
+            for name in (*self._hooks, "_quorate_hooks"):
+                del own[name]
+            own.update(self._before)
+
+    def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> "asyncio.Future[Any]":
+        if DEPENDENTS.get() is None or not _is_threaded(executor, func):
+            return self._inner(executor, func, *args)
+        call = ThreadCall(self._loop, func, _homes())
+        future = self._inner(executor, call, *args)
+        call.follow(future)
+        return future
+
+
+def _is_threaded(executor: object, function: object) -> bool:
+    """Other executors pickle the function. Their processes are shared, and belong to no owner."""
+    threads = (
+        isinstance(executor, ThreadPoolExecutor) and type(executor).__name__ != "InterpreterPoolExecutor"
+    )
+    ordinary = getattr(function, "__name__", None) not in _LOOKUPS and not iscoroutinefunction(function)
+    return (executor is None or threads) and ordinary
+
+
+def _sets_of_command() -> list[Commands]:
+    """The sets to which a command of the running code belongs. Raises `ChildProcessError` in a thread that was given up."""
+    if (call := _THREAD.own_call()) is None:
+        homes = _homes() if asyncio._get_running_loop() is not None else []
+    elif call.abandoned:
+        raise ChildProcessError(
+            "the command was not started, because the owner or the work that has started this thread has stopped"
+        )
+    else:
+        homes = call.homes
+    return [one for home in homes for one in home.sets(in_thread=call is not None)]
+
+
+async def _start_command(start: Callable[..., Any], *args: Any, **options: Any) -> Any:
+    if sets := _sets_of_command():
+        options["env"] = marked(options.get("env"), sets)
+    transport, protocol = await start(*args, **options)
+    for one in sets:
+        one.add(transport.get_pid())
+    return transport, protocol
+
+
+def _hooked(init: Callable[..., None]) -> Callable[..., None]:
+    @wraps(init)
+    def __init__(self: "Popen[Any]", *args: Any, **options: Any) -> None:
+        if (sets := _sets_of_command()) and len(args) <= _ENV_POSITION:
+            options["env"] = marked(options.get("env"), sets)
+        init(self, *args, **options)
+        for one in sets:
+            one.add(self.pid)
+        if (call := _THREAD.own_call()) is not None and call.abandoned:  # during the start
+            self.kill()
+
+    cast("Any", __init__)._quorate_hook = True
+    return __init__

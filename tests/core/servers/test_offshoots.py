@@ -1,0 +1,294 @@
+"""The commands of a gated process end with it, and its threads are waited for."""
+
+import asyncio
+import contextvars
+import os
+import subprocess
+import threading
+import time
+from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+
+import psutil
+import pytest
+from asgiref.sync import sync_to_async
+
+from quorate.core import GenServer, start_held
+from tests.core.conftest import Play
+from tests.core.nodes import LOOPS
+from tests.core.servers.test_control import Gate
+from tests.core.servers.test_dependents import begin, held
+from tests.support import turns
+
+pytestmark = pytest.mark.skipif(os.name != "posix", reason="the commands are those of a shell")
+
+DEADLINE_S = 5.1
+# Each writes the id of a process that has to end.
+FAMILIES = {
+    "child": "sleep 600 & echo $! > {}; wait",
+    "orphan": "sleep 600 >/dev/null & echo $! > {}",
+    "own session": "setsid sleep 600 >/dev/null & echo $! > {}",
+    "no environment": "env -i sleep 600 & echo $! > {}; wait",
+}
+STUBBORN = "trap '' TERM; " + FAMILIES["child"]
+
+
+@pytest.fixture(params=LOOPS)
+def real(request):
+    return Play(request.param)
+
+
+class Watched:
+    """A file for the id of a process."""
+
+    def __init__(self, path):
+        self.path, self.process = path, None
+
+    async def started(self):
+        while not (self.path.exists() and self.path.read_text().endswith("\n")):  # noqa: ASYNC110 -- a file has no events
+            await asyncio.sleep(0.002)
+        self.process = psutil.Process(int(self.path.read_text()))
+        while self.process.name() != "sleep":  # noqa: ASYNC110 -- nor has `exec`
+            await asyncio.sleep(0.002)
+        await turns()  # asyncio hangs in a subprocess whose start is cancelled together with its own task
+
+    def lives(self):
+        with suppress(psutil.NoSuchProcess):
+            return self.process.is_running() and self.process.status() != psutil.STATUS_ZOMBIE
+        return False
+
+
+@pytest.fixture
+def watch(tmp_path):
+    made = []
+
+    def watch():
+        made.append(Watched(tmp_path / str(len(made))))
+        return made[-1]
+
+    yield watch
+    for one in made:
+        if one.process is not None and one.lives():
+            one.process.kill()
+
+
+started = []
+
+
+async def by_shell(script):
+    started.append(await asyncio.create_subprocess_shell(script))
+    await started[-1].wait()
+
+
+async def by_exec(script):
+    started.append(await asyncio.create_subprocess_exec("sh", "-c", script, env={"PATH": os.environ["PATH"]}))
+    await started[-1].wait()
+
+
+async def in_a_thread(script):
+    await asyncio.to_thread(subprocess.run, script, shell=True)
+
+
+async def in_an_executor(script):
+    await asyncio.get_running_loop().run_in_executor(None, subprocess.call, ["sh", "-c", script])
+
+
+async def reaped():
+    while started:
+        await started.pop().wait()
+
+
+@pytest.mark.parametrize("family", FAMILIES)
+@pytest.mark.parametrize("way", [by_shell, by_exec, in_a_thread, in_an_executor])
+def test_a_command_ends_with_its_descendants(real, watch, caplog, way, family):
+    async def main(node, world):
+        control, one = held(node), watch()
+        await control.run(lambda _: begin(way(FAMILIES[family].format(one.path))))
+        await one.started()
+        await control.dependents.ended()
+        assert not one.lives() and not control.dependents
+        await reaped()
+
+    real.one(main)
+    assert caplog.text == ""
+
+
+def test_commands_of_others_are_left_alone(real, watch):
+    async def main(node, world):
+        control, neighbour, watched = held(node), held(node), [watch() for _ in range(4)]
+        own, other, apart, plain = [by_shell(FAMILIES["child"].format(one.path)) for one in watched]
+        await control.run(lambda _: begin(own))
+        await neighbour.run(lambda _: begin(other))
+        await control.run(lambda _: contextvars.Context().run(begin, apart))
+        begin(plain)
+        for one in watched:
+            await one.started()
+        await control.dependents.ended()
+        assert [one.lives() for one in watched] == [False, True, True, True]
+        for one in watched[1:]:
+            one.process.kill()
+        await reaped()
+
+    real.one(main)
+
+
+def test_the_workers_of_a_shared_pool_of_processes_are_left_alone(real):
+    async def main(node, world):
+        control = held(node)
+        with ProcessPoolExecutor(1) as pool:
+            ask = partial(asyncio.get_running_loop().run_in_executor, pool, os.getpid)
+            worker = await control.run(lambda _: ask())
+            await control.run(lambda _: by_shell("true"))
+            await control.dependents.ended()
+            assert await ask() == worker
+
+    real.one(main)
+
+
+@pytest.mark.parametrize("why", ["deadline", "lease"])
+def test_a_command_that_ignores_sigterm_is_killed(real, watch, caplog, why):
+    async def main(node, world):
+        gate, one = Gate(), watch()
+        control = held(node, gate)
+        await control.run(lambda _: begin(by_shell(STUBBORN.format(one.path))))
+        await one.started()
+        gate.open = why != "lease"
+        ending = asyncio.create_task(control.dependents.ended())
+        await turns()
+        if why == "deadline":
+            assert one.lives() and not ending.done()
+            await world.clock.pass_time(DEADLINE_S)
+        await ending
+        assert not one.lives()
+        await reaped()
+
+    real.one(main)
+    assert ("within the exit deadline of 5 s" in caplog.text) == (why == "deadline")
+
+
+def test_a_task_and_terminate_can_still_stop_their_commands_themselves(real):
+    codes = []
+
+    class Server(GenServer):
+        async def open(self):
+            self.command = await asyncio.create_subprocess_exec("cat", stdin=subprocess.PIPE)
+
+        async def terminate(self, reason):
+            await self.command.communicate(b"")
+            codes.append(self.command.returncode)
+
+    async def work(ready):
+        command = await asyncio.create_subprocess_exec("cat", stdin=subprocess.PIPE)
+        try:
+            ready.set()
+            await asyncio.Event().wait()
+        finally:
+            command.stdin.close()
+            codes.append(await command.wait())
+
+    async def main(node, world):
+        ready, plain = asyncio.Event(), held(node)
+        await plain.run(lambda _: begin(work(ready)))
+        await ready.wait()
+        await plain.dependents.ended()
+        _, control = contextvars.Context().run(start_held, node.kernel, Server, lambda: True)
+        await control.run(Server.open)
+        await control.dependents.ended()
+        await control.terminate("moved")
+        assert codes == [0, 0]
+
+    real.one(main)
+
+
+def test_a_command_that_terminate_has_left_is_ended(real, watch):
+    class Server(GenServer):
+        def terminate(self, reason):
+            pass
+
+    async def main(node, world):
+        one = watch()
+        _, control = contextvars.Context().run(start_held, node.kernel, Server, lambda: True)
+        await control.run(lambda _: begin(by_shell(FAMILIES["child"].format(one.path))))
+        await one.started()
+        await control.dependents.ended()
+        assert one.lives()
+        await control.terminate("moved")
+        assert not one.lives()
+        await reaped()
+
+    real.one(main)
+
+
+class Reader:
+    def __init__(self):
+        self.begun, self.stop, self.refused = threading.Event(), threading.Event(), threading.Event()
+
+    def consume(self):
+        self.begun.set()
+        self.stop.wait(60)
+        try:
+            subprocess.run(["true"], check=True)
+        except ChildProcessError:
+            self.refused.set()
+
+
+THREADS = {
+    "to_thread": asyncio.to_thread,
+    "run_in_executor": lambda function: asyncio.get_running_loop().run_in_executor(None, function),
+    "sync_to_async": lambda function: sync_to_async(function)(),
+}
+
+
+@pytest.mark.parametrize("ends", [True, False])
+@pytest.mark.parametrize("way", THREADS)
+def test_a_thread_is_waited_for_and_then_reported(real, caplog, way, ends):
+    async def main(node, world):
+        control, reader = held(node), Reader()
+
+        async def work():
+            await THREADS[way](reader.consume)
+
+        await control.run(lambda _: begin(work()))
+        await asyncio.to_thread(reader.begun.wait)
+        ending = asyncio.create_task(control.dependents.ended())
+        await turns(40)
+        try:
+            assert not ending.done()
+            if not ends:
+                await world.clock.pass_time(DEADLINE_S)
+                await ending
+        finally:
+            reader.stop.set()
+        await ending
+        assert ends or await asyncio.to_thread(reader.refused.wait, 60)
+
+    real.one(main)
+    assert ("Reader.consume still runs in a thread" in caplog.text) != ends
+
+
+def test_a_cancelled_call_that_has_not_begun_is_not_waited_for(real):
+    async def main(node, world):
+        control, free, calls = held(node), threading.Event(), []
+
+        async def work():
+            await asyncio.get_running_loop().run_in_executor(pool, calls.append, time.time())
+
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(free.wait, 60)
+            await control.run(lambda _: begin(work()))
+            await turns()
+            await control.dependents.ended()
+            free.set()
+        assert calls == []
+
+    real.one(main)
+
+
+def test_the_loop_gets_its_methods_back(real):
+    async def main(node, world):
+        held(node)
+        await node.close()
+        assert "run_in_executor" not in vars(asyncio.get_running_loop())
+
+    real.one(main)
