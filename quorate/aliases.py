@@ -1,9 +1,9 @@
 """The names, arguments and ports of earlier releases, so that programs written for them keep working.
 
 Each one warns with a `DeprecationWarning` that names its replacement and points at the caller's line. None is ever removed.
-Only the members that have moved to `node.lowlevel` are silent.
+Only modules that have moved, and the members that have moved to `node.lowlevel`, are silent.
 
-The rest of the library knows only today's names. The last line of a package's `__init__.py` calls its `install_in_...`,
+The rest of the library knows only today's names, and a test runs it without this module. The last line of a package's `__init__.py` calls its `install_in_...`,
 which adds the old ones from outside. So they are there however a name is reached. Type checkers and the reference do not
 see them. To rename something public, add a line to the function of its package, and a use to
 `tests/quorate/test_aliases.py`.
@@ -16,11 +16,13 @@ from __future__ import annotations
 import contextlib
 import dis
 import functools
+import importlib
 import inspect
 import sys
 import warnings
 from collections.abc import Callable, Collection, Iterable, Mapping
-from types import SimpleNamespace
+from importlib.machinery import ModuleSpec
+from types import ModuleType, SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
@@ -40,6 +42,16 @@ _IMPORTING = ("IMPORT_NAME", "IMPORT_STAR", "CALL_INTRINSIC_1")  # the last is `
 def install_in_root() -> None:
     """Add the old names to `quorate` itself."""
     _exported_later("quorate", "Reply", lambda: sys.modules["quorate"].CallerError, "CallerError")
+    sys.meta_path.append(
+        _MovedModules(
+            move="configuration.move",
+            node_config="configuration.config",
+            node_name="configuration.name",
+            node_options="node configuration.options",
+            rejoining="configuration.rejoining",
+            runner_node="node configuration.runner",
+        )
+    )
 
 
 def install_in_core(package: Any) -> None:
@@ -277,6 +289,25 @@ def _exported_later(module_name: str, old: str, load: Callable[[], object], new:
 
     _set(module, "__getattr__", find)
     vars(module).get("__all__", []).append(old)
+
+
+class _MovedModules:
+    """Keeps modules of `quorate`: `old="new other"`. Each has the names of the modules that now have its content."""
+
+    def __init__(self, **homes: str) -> None:
+        self._homes = {f"quorate.{old}": new.split() for old, new in homes.items()}
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        loader: Any = self
+        return ModuleSpec(name, loader) if name in self._homes else None
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, module: ModuleType) -> None:
+        for home in self._homes[module.__name__]:
+            names = vars(importlib.import_module(f"quorate.{home}"))
+            vars(module).update({name: one for name, one in names.items() if not name.startswith("__")})
 
 
 def _added(kind: type, old: str, new: str, function: Function) -> None:

@@ -12,54 +12,50 @@ directory is released last.
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from contextvars import Context
 from dataclasses import asdict, replace
 from functools import cached_property, partial
-from pathlib import Path
-from typing import Any, ClassVar, TypeVar, cast
+from typing import Any, ClassVar, TypeVar, Unpack
 
 from quorate.consensus import (
-    SNAPSHOT_AFTER_BYTES,
     DataDir,
     LogCorrupt,
     MemberStore,
     NoQuorum,
     RaftStore,
     Store,
-    Timing,
     Watch,
     open_data_dir,
 )
 from quorate.consensus.engines.client.store_client import StoreClient
-from quorate.consensus.engines.sql.port import Identity, LogDatabase, Password
+from quorate.consensus.engines.sql.port import Identity
 from quorate.consensus.engines.sql.store import SqlStore
 from quorate.consensus.storage.set_aside import cluster_left, set_aside_if_decided
 from quorate.core import (
     AdminClient,
-    Application,
     ApplicationFailed,
+    Channel,
     ConfigError,
-    Discovery,
     Disk,
     GenServer,
     Lane,
-    LinkConfig,
     LinkError,
-    LinkListener,
     Links,
     LinkStats,
     NodeName,
-    ProcessConfig,
+    Peer,
     ProcessNode,
     QuorateError,
     Rate,
     Ref,
-    Runtime,
     timeout,
 )
-from quorate.core.authentication.cookie import Cookie, keys_of, report_exposure
-from quorate.core.authentication.tls import TLSArgument
+from quorate.core.authentication.cookie import keys_of, report_exposure
+from quorate.core.lanes.signal_lane import SignalLane
+from quorate.core.links.connection import Connection
+from quorate.core.links.endpoint import Endpoint
+from quorate.core.links.link import Handler
 from quorate.core.runtime.collector import Tuning
 from quorate.core.runtime.real import real_runtime
 from quorate.core.runtime.real_disk import RealDisk
@@ -75,41 +71,34 @@ from quorate.registry import (
     Registry,
     Singleton,
     Singletons,
-    StateStore,
 )
 from quorate.registry.records.eras import SeenEras
 from quorate.registry.states import replica
 from quorate.registry.states.replica import Database
 from quorate.registry.states.voters import VoterStates
 
-from .cluster_store import (
-    AnyStore,
-    Role,
-    open_store,
-    replicas_of,
-    sql_store,
-    warn_of_peer,
-)
-from .members import Member, Members, checked_labels, warn_of_clear_text, warn_of_loopback
+from .cluster_store import AnyStore, open_store, replicas_of, sql_store, warn_of_peer
+from .configuration.config import NodeConfig
+from .configuration.move import finish_move, move_directory
+from .configuration.name import own_name
+from .configuration.options import Keywords, NodeOptions, node_signature
+from .configuration.rejoining import SecondCluster, heal
+from .configuration.runner import runner_options
+from .members import Member, Members, warn_of_clear_text, warn_of_loopback
 from .monitoring.health import Health, health_of
 from .monitoring.vitals import Vitals, vitals_of
-from .move import checked_names, finish_move, move_directory
-from .node_config import NodeConfig
-from .node_name import own_name
 from .operations import inspection
 from .operations.jobs import add_job_operations
 from .operations.operations import Operations
 from .outage import Outage, credentials_refused, lasting_problem, until_available, what_is_missing
-from .pools import Pool, PoolRef, PoolStatus
+from .pools import Orders, Pool, PoolRef, PoolStatus
 from .pools.orders import ROLE as RUNNER
 from .pools.runner import RUNNER_NODE
 from .pools.service import STATUS_S, Pools
-from .presets import Preset
-from .rejoining import SecondCluster, heal
 from .release import VERSION
 from .state_stores import StateStores
 from .topology.keeper import TopologyKeeper
-from .topology.policy import NodeInfo, Rule, Topology
+from .topology.policy import NodeInfo
 from .watchdog.keeper import WatchdogKeeper, watchdog_of
 
 log = logging.getLogger("quorate.node")
@@ -159,20 +148,21 @@ class Node(ProcessNode):
       its class. Also pools, and the functions that they run.
     * `applications`: started in this order after the rest of the node, and stopped first, in reverse order. Singletons
       run here only while the applications do.
-    * `weight`: this node's share of the singletons, 0 for none.
+    * `weight`: this node's share of the singletons: 1 by default, and 0 for none.
     * `roles`, `zone`, `version`, `tags`: for placement (`docs/deploy.md`) and `members()`: what the node is for, where it
       runs, the version of your application, and anything else. For example `["web"]`, `"eu-1a"`, `"2.4.1"`, `{"gpu": "yes"}`.
-    * `topology`: with which nodes this one may link, and stays linked: `"on-demand"`, `"full-mesh"`, `"hidden"`, a `Topology`,
-      or a function `allows(here, there)`. With `"none"`, it opens no port, and its name gets a suffix and the port 0.
+    * `topology`: with which nodes this one may link, and stays linked: `"on-demand"` (the default), `"full-mesh"`, `"hidden"`,
+      a `Topology`, or a function `allows(here, there)`. With `"none"`, it opens no port, and its name gets a suffix and the port 0.
       See `docs/deploy.md`.
     * `listen_host`: where to listen, if not on the host in `name` (`"0.0.0.0"` in a container).
-    * `preset`: how fast failures are detected. `timing` and `links` override the two parts of a preset.
+    * `preset`: how fast failures are detected: `"local"`, `"lan"` (the default) or `"wan"`. `timing` and `links`
+      override the two parts of a preset.
     * `watchdog`: start a second process that reports the death of this one, so that its singletons move immediately, and not
       when its session has expired (`docs/deploy.md`). SQLite needs none, so none is started.
     * `processes`: settings for processes, such as the limit of their mailboxes.
     * `snapshot_after_bytes`: the size of the log (default 16 MiB) at which a voter writes a snapshot and discards the
       entries before it.
-    * `tune_gc`: while the node is open, let Python's garbage collector examine old objects only when there are many more
+    * `tune_gc` (on by default): while the node is open, let Python's garbage collector examine old objects only when there are many more
       of them, because that blocks the event loop. Files and sockets in old reference cycles stay open until then.
     * `runtime`: the clock, network, disk and random numbers, for tests.
 
@@ -197,87 +187,25 @@ class Node(ProcessNode):
     _pools: Pools | None = None
     _move: asyncio.Task[None] | None = None
 
-    def __init__(
-        self,
-        name: str | None = None,
-        *,
-        cookie: Cookie | None = None,
-        tls: TLSArgument = None,
-        voters: Sequence[str] | int = (),
-        cluster: Sequence[str] = (),
-        data_dir: str | Path | None = None,
-        role: Role | None = None,
-        store: str | LogDatabase | None = None,
-        states: str | StateStore | None = None,
-        seeds: Sequence[str] = (),
-        discovery: Discovery | None = None,
-        exports: Sequence[Any] = (),
-        applications: Sequence[Application] = (),
-        weight: float = 1.0,
-        roles: Collection[str] = (),
-        zone: str = "",
-        version: str = "",
-        tags: Mapping[str, str] | None = None,
-        topology: Topology | Rule | str = "on-demand",
-        listen_host: str | None = None,
-        preset: Preset | str = Preset.LAN,
-        timing: Timing | None = None,
-        links: LinkConfig | None = None,
-        watchdog: bool = False,
-        processes: ProcessConfig | None = None,
-        snapshot_after_bytes: int = SNAPSHOT_AFTER_BYTES,
-        tune_gc: bool = True,
-        runtime: Runtime | None = None,
-        join_only: bool = False,
-        cookie_file: str | Path | None = None,
-        moved: Mapping[str, str] | None = None,
-        database_password: Password | None = None,
-    ) -> None:
-        self._moved = checked_names(moved)
-        self._settings = settings = NodeConfig.checked(
-            name,
-            cookie=cookie,
-            cookie_file=cookie_file,
-            tls=tls,
-            voters=voters,
-            cluster=cluster,
-            data_dir=data_dir,
-            role=role,
-            store=store,
-            states=states,
-            seeds=seeds,
-            discovery=discovery,
-            exports=exports,
-            weight=weight,
-            labels=checked_labels(roles, zone, version, tags or {}),
-            topology=topology,
-            listen_host=listen_host,
-            preset=preset,
-            timing=timing,
-            links=links,
-            watchdog=watchdog,
-            snapshot_after_bytes=snapshot_after_bytes,
-            runtime=runtime,
-            join_only=join_only,
-            database_password=database_password,
-        )
+    def __init__(self, name: str | None = None, **options: Unpack[Keywords]) -> None:
+        self._settings = settings = NodeConfig.checked(name, options)
         self._cookie = settings.cookie
-        super().__init__(
-            settings.name, runtime=runtime or real_runtime(data_dir), creation=1, config=processes
-        )
-        self._own_disk = self.runtime.disk if runtime is None else None
-        self._tune_gc = tune_gc and runtime is None
+        runtime = settings.runtime or real_runtime(settings.data_dir)
+        super().__init__(settings.name, runtime=runtime, creation=1, config=settings.processes)
+        self._own_disk = runtime.disk if settings.runtime is None else None
         if settings.tls is not None and name is not None:
             settings.tls.use_for(name)
         self._states = settings.state_store()
-        self._closes_states = isinstance(states, str)
+        self._closes_states = isinstance(settings.states, str)
         self._on_voters: VoterStates | None = None  # once `states` or a move has named them
+        labels = settings.labels
         here = NodeInfo(
-            self.name, frozenset(roles), zone, dict(settings.labels.tags), settings.setup.keeps_log
+            self.name, frozenset(labels.roles), labels.zone, dict(labels.tags), settings.setup.keeps_log
         )
         self._topology = TopologyKeeper(settings.topology, here, settings.setup.contacts)
-        self._to_start = tuple(applications)
-        for thing in sorted(exports, key=lambda one: not is_pool(one)):  # plain functions need a pool
+        for thing in sorted(
+            settings.exports, key=lambda one: not is_pool(one)
+        ):  # plain functions need a pool
             self.export(thing)
         self._started = False
         self._failed: Exception | None = None
@@ -285,6 +213,8 @@ class Node(ProcessNode):
         self._operations = Operations(self, self, self._why_not_ready)
         add_job_operations(self, lambda: Jobs(self.store, self.singletons, self.runtime.clock))
         self.lowlevel.on_link(lambda peer: warn_of_peer(self.name, settings.features, peer, settings.setup))
+
+    vars(__init__)["__signature__"] = node_signature()
 
     # -- the parts -----------------------------------------------------------------------------------------
 
@@ -427,6 +357,27 @@ class Node(ProcessNode):
         own = [self.name] if settings.setup.keeps_log else []
         return tuple(dict.fromkeys([*self.store.status().voters, *own, *settings.contacts]))
 
+    # -- the `LinkListener`, whose members a subclass may override ------------------------------------------
+
+    @property
+    def handlers(self) -> Mapping[Channel, Handler]:
+        return self.lowlevel.handlers
+
+    def link_up(self, peer: Peer, lane: SignalLane) -> None:
+        self.lowlevel.link_up(peer, lane)
+
+    def link_down(self, peer: Peer, reason: str, unsent: SignalLane | None = None) -> None:
+        self.lowlevel.link_down(peer, reason, unsent)
+
+    def needs(self, peer_name: str) -> bool:
+        return self.lowlevel.needs(peer_name)
+
+    def not_reached(self, peer_name: str) -> None:
+        self.lowlevel.not_reached(peer_name)
+
+    def client(self, connection: Connection, endpoint: Endpoint) -> bool:
+        return self.lowlevel.client(connection, endpoint)
+
     # -- start and stop ------------------------------------------------------------------------------------
 
     async def open(self) -> None:
@@ -435,7 +386,7 @@ class Node(ProcessNode):
                 f"{self.name} was opened before; nothing was changed. Create a new Node to start it again"
             )
         self._failure = asyncio.Event()
-        if self._tune_gc:
+        if self._settings.tune_gc:
             self._tuning = Tuning(self.runtime.clock, self._census)
         try:
             await self._open()
@@ -585,7 +536,7 @@ class Node(ProcessNode):
         if (
             self._data_dir is not None
         ):  # only now, because the node may be unable to listen under a mistyped name
-            await move_directory(self._data_dir, name, self._moved)
+            await move_directory(self._data_dir, name, self._settings.moved)
         self._store = await self._open_store(links)
         self._follow_store(self._store, links)
         singletons = self._open_registry(self._store)
@@ -597,19 +548,21 @@ class Node(ProcessNode):
             for contact in self._settings.setup.contacts:
                 if contact != self.name:
                     links.connect(contact)
-        for application in self._to_start:
+        for application in self._settings.applications:
             await self.start_application(application)
         if self._data_dir is not None and self._data_dir.moving:
             finishing = self._finish_move(self._data_dir)
             self._move = asyncio.get_running_loop().create_task(finishing, context=Context())
             return
-        if self._to_start:
+        if self._settings.applications:
             singletons.begin()
         self._started = True
 
     async def _finish_move(self, data_dir: DataDir) -> None:
         try:
-            await finish_move(data_dir, self._moved, self.store, self.kernel.codec, self.runtime.clock)
+            await finish_move(
+                data_dir, self._settings.moved, self.store, self.kernel.codec, self.runtime.clock
+            )
         except (QuorateError, OSError) as error:
             self._has_failed(error)
         else:
@@ -622,7 +575,7 @@ class Node(ProcessNode):
         self.creation = max(1, int(self.runtime.clock.wall() * 1000))
         if self._settings.has_directory and disk is not None:
             self._data_dir = await open_data_dir(
-                disk, self.name, token=token, now_ms=self.creation, moved=self._moved
+                disk, self.name, token=token, now_ms=self.creation, moved=self._settings.moved
             )
             self._data_dir = await set_aside_if_decided(self._data_dir, token)
             self.creation = self._data_dir.creation
@@ -639,7 +592,7 @@ class Node(ProcessNode):
             creation=self.creation,
             cookie=settings.cookie,
             tls=settings.tls,
-            listener=cast(LinkListener, self),  # a subclass may override what it forwards to `lowlevel`
+            listener=self,
             seeds=settings.seeds,
             discovery=None if settings.setup.external else settings.discovery,
             config=settings.links,
@@ -736,7 +689,8 @@ class Node(ProcessNode):
             passes_on=passes_on,
             refused=self._has_failed,
             # Singletons may need the applications, and states that are parked under old names.
-            draining=bool(self._to_start) or (self._data_dir is not None and self._data_dir.moving),
+            draining=bool(self._settings.applications)
+            or (self._data_dir is not None and self._data_dir.moving),
         )
         return self._singletons
 
@@ -802,6 +756,31 @@ class Node(ProcessNode):
         if part is None:
             raise self.lowlevel.not_open()
         return part
+
+
+def checked_options(options: NodeOptions) -> NodeOptions:
+    """Raises what `Node` raises, long before the node is needed."""
+    Node(**options)  # it holds nothing until it is opened
+    return options
+
+
+def warn_if_alone(node: Node) -> None:
+    """Warn of a node that shares no store, in a program that is likely to have several workers."""
+    if node.alone:
+        log.warning(
+            '%s shares its store with no other process, so each worker will be "the only one", and run every loop, job and '
+            'singleton. Pass store="postgresql://..." or, on one machine, store="sqlite://quorate.db" (or cluster=, to join '
+            'voters). If there is only one process, store="memory" ends this warning',
+            node.name,
+        )
+
+
+async def runner_node(application: Node, orders: Orders, host: str | None = None) -> Node:
+    """Return the node of a pool's runner, not opened. `host` is its address, by default that on the route to the cluster.
+
+    Raises `ConfigError`, and `LinkError` if there is no such route.
+    """
+    return Node(**await runner_options(application._settings, application.exports, orders, host))
 
 
 def current_runner() -> Node:

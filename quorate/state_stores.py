@@ -13,13 +13,13 @@ from importlib import import_module
 from urllib.parse import unquote
 
 from quorate.cluster_store import REPLICATED
+from quorate.configuration.config import NodeConfig
 from quorate.consensus import Store
 from quorate.consensus.engines.sql.postgres_url import is_postgres_url, read_url
 from quorate.consensus.engines.sql.sqlite_url import sqlite_path
 from quorate.core import Clock, ConfigError, RealClock
 from quorate.core.values.passwords import without_password
 from quorate.core.values.saved_text import setting
-from quorate.node_config import NodeConfig
 from quorate.registry import StateStore, state_store
 from quorate.registry.states.layout import COORDINATION, NEEDS_PASSWORD, TABLES, VOTERS
 from quorate.registry.states.redis_url import is_redis_url

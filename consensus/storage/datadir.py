@@ -4,7 +4,7 @@
     identity     the record of this module, replaced as a whole
     session      the session that the node holds (`session_file.py`)
     incomplete   exists while the directory is filled with a restored state
-    moving       exists from the change of the node's name until the store knows of it (`quorate/move.py`)
+    moving       exists from the change of the node's name until the store knows of it (`quorate/configuration/move.py`)
     label        the text, in UTF-8, that a program has passed as the deprecated `cluster=` (`quorate/aliases.py`)
     log-end      what is known of the log's last segment (`log_end.py`)
     log/         segments (`wal.py`)

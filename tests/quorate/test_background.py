@@ -1,7 +1,6 @@
 """`quorate.start`, `connect` and `lifespan` with a store in a database, within one process."""
 
 import asyncio
-import inspect
 import signal
 import socket
 import threading
@@ -15,7 +14,6 @@ import pytest
 import quorate
 from quorate.asgi import lifespan
 from quorate.cli import main
-from quorate.node_options import NodeOptions
 from tests import servers
 from tests.support import run
 
@@ -44,11 +42,6 @@ def away() -> Iterator[str]:
 @pytest.fixture(autouse=True)
 def no_store_in_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("QUORATE_STORE", raising=False)
-
-
-def test_the_options_are_the_arguments_of_node() -> None:
-    arguments = inspect.signature(quorate.Node).parameters
-    assert NodeOptions.__annotations__ == {name: one.annotation for name, one in arguments.items()}
 
 
 def test_a_node_and_a_client_call_the_same_objects(store: str, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,7 +3,7 @@
 import pytest
 
 from quorate import Node
-from quorate.node_name import own_name
+from quorate.configuration.name import own_name
 from tests.support import run
 
 

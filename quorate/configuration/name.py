@@ -11,7 +11,7 @@ from quorate.consensus.engines.sql.port import DatabaseProblem
 from quorate.core import NodeName, Runtime, timeout
 from quorate.core.values.address import is_loopback
 
-from .node_config import NodeConfig
+from .config import NodeConfig
 
 log = logging.getLogger("quorate.node")
 

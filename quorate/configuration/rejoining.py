@@ -12,6 +12,7 @@ import logging
 from collections.abc import Collection, Mapping
 from contextvars import Context
 
+from quorate.cluster_store import StoreSetup
 from quorate.consensus import DataDir, LogCorrupt, StoreChannel, StoreStopped, Timing
 from quorate.consensus.engines.client.protocol import (
     ID_BYTES,
@@ -29,8 +30,6 @@ from quorate.core.authentication.ident import Ident
 from quorate.core.goals import reachable
 from quorate.registry.records import state_files
 from quorate.registry.states import replica
-
-from .cluster_store import StoreSetup
 
 log = logging.getLogger("quorate.consensus")
 

@@ -1,0 +1,294 @@
+"""Checks the arguments of a `Node`, and holds what they mean."""
+
+# pyright: reportTypedDictNotRequiredAccess=false
+# `with_defaults` has given each argument a value, which the type of the arguments cannot say.
+
+import logging
+import os
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Self
+
+from quorate.cluster_store import REPLICATED, StoreSetup, features_of, listed_nodes, store_setup
+from quorate.consensus import MESSAGE_LIMIT_BYTES, Timing
+from quorate.consensus.engines.sql.address import database_at
+from quorate.consensus.engines.sql.port import LogDatabase, Password
+from quorate.consensus.engines.sql.postgres_url import is_postgres_url, read_url
+from quorate.core import (
+    Application,
+    ConfigError,
+    CookieError,
+    Discovery,
+    LinkConfig,
+    ProcessConfig,
+    RealEntropy,
+    Runtime,
+)
+from quorate.core.authentication.cookie import COOKIE_VARIABLE, Cookie, Keys, keys_of, resolve_cookie
+from quorate.core.authentication.tls import TLS, checked_tls
+from quorate.core.values.address import without_needless_brackets
+from quorate.core.values.saved_text import setting
+from quorate.hashing import WEIGHT_LIMIT
+from quorate.members import checked_labels
+from quorate.presets import preset_named, times_of
+from quorate.registry import Labels, StateStore, state_store
+from quorate.registry.states.checked import CheckedStore
+from quorate.registry.states.layout import TABLES
+from quorate.registry.states.tables import tables_of
+from quorate.topology.policy import Topology
+from quorate.watchdog.keeper import require_watchable
+
+from .move import checked_names
+from .options import Keywords, NodeOptions, with_defaults
+
+log = logging.getLogger("quorate.node")
+
+STORE_VARIABLE = "QUORATE_STORE"
+UNNAMED = "node@127.0.0.1"  # until the node is open
+_DATABASES = "postgresql://db/app, or sqlite://quorate.db for the processes of one machine"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NodeConfig:
+    """The settings of a node, which never change. `Node` describes the arguments from which they follow."""
+
+    given: NodeOptions = field(repr=False)  # with the defaults
+    name: str  # see `name.py` for that of the open node
+    named: bool
+    cookie: Keys | None  # None: that of the database, if there is one
+    tls: TLS | None
+    in_clear: bool  # others could read the traffic; a simulated network has no eavesdroppers
+    data_dir: str | Path | None
+    has_directory: bool
+    moved: dict[str, str]
+    store: str | LogDatabase = field(repr=False)  # an address may have a password
+    states: str | StateStore | None = field(repr=False)
+    database_password: Password | None = field(repr=False)
+    setup: StoreSetup
+    counts_voters: bool  # `voters` is a number
+    on_voters: bool  # the states are on the voters' disks
+    seeds: tuple[str, ...]
+    discovery: Discovery | None
+    weight: float
+    labels: Labels
+    topology: Topology
+    timing: Timing
+    links: LinkConfig
+    features: frozenset[str]
+    watchdog: bool
+    snapshot_after_bytes: int
+    exports: Sequence[object]
+    applications: tuple[Application, ...]
+    processes: ProcessConfig | None
+    runtime: Runtime | None  # the user's
+    tune_gc: bool
+
+    @property
+    def hidden(self) -> bool:
+        return not self.topology.listed
+
+    @property
+    def contacts(self) -> tuple[str, ...]:
+        """The names and addresses through which the node finds its cluster."""
+        return *self.setup.contacts, *self.setup.addresses
+
+    def state_store(self) -> StateStore | None:
+        """Make the database of the states, or return that of the user. Raises `ConfigError`."""
+        if self.states is None:
+            tables_of(self.setup.database)  # so that a cluster that this node founds has them
+        if isinstance(self.states, CheckedStore):
+            self.states.count_with(self.setup.database)
+        if not isinstance(self.states, str):
+            return self.states
+        if self.on_voters:
+            return None
+        if setting(self.states) == TABLES:
+            return self.tables()
+        return state_store(self.states, password=self.database_password, beside=self.setup.database)
+
+    def tables(self) -> StateStore:
+        """Make the state store in the database of the `store`. Raises `ConfigError`."""
+        if (tables := tables_of(self.setup.database)) is None:
+            raise ConfigError(
+                "only a cluster whose store is in PostgreSQL or SQLite has tables for its states"
+            )
+        return tables
+
+    @classmethod
+    def checked(cls, name: str | None, keywords: Keywords) -> Self:
+        """Raises `ConfigError`, and `TypeError` for an unknown argument."""
+        given = with_defaults(name, keywords)
+        moved = checked_names(given["moved"])
+        labels = checked_labels(given["roles"], given["zone"], given["version"], given["tags"] or {})
+        tls, policy = checked_tls(given["tls"]), Topology.of(given["topology"])
+        _require_valid(given)
+        named, name = name is not None, UNNAMED if name is None else without_needless_brackets(name)
+        runtime = given["runtime"]
+        has_disk = named and runtime is not None and runtime.disk is not None
+        has_directory = given["data_dir"] is not None or has_disk
+        store = _store(given["store"], named=named)
+        setup = _setup(given, name, store, has_directory=has_directory, listens=policy.listens)
+        times = times_of(preset_named(given["preset"]))
+        if given["watchdog"]:
+            require_watchable(setup, runtime, tls)
+        timing = given["timing"] or times.timing
+        return cls(
+            given=given,
+            name=name,
+            named=named,
+            cookie=_keys(
+                given["cookie"], given["cookie_file"], needed=setup.database is None and policy.listens
+            ),
+            tls=tls,
+            in_clear=tls is None and runtime is None,
+            data_dir=given["data_dir"],
+            has_directory=has_directory,
+            moved=moved,
+            store=store,
+            states=given["states"],
+            database_password=given["database_password"],
+            setup=setup,
+            counts_voters=isinstance(given["voters"], int),
+            on_voters=_on_voters(given["states"], setup),
+            seeds=(*setup.addresses, *listed_nodes("seeds", given["seeds"])),
+            discovery=given["discovery"],
+            weight=given["weight"] if policy.listed else 0.0,
+            labels=labels,
+            topology=policy,
+            timing=timing,
+            links=_links(given["links"] or times.links, given["listen_host"], setup),
+            features=features_of(setup, timing),
+            watchdog=given["watchdog"],
+            snapshot_after_bytes=given["snapshot_after_bytes"],
+            exports=given["exports"],
+            applications=tuple(given["applications"]),
+            processes=given["processes"],
+            runtime=runtime,
+            tune_gc=given["tune_gc"] and runtime is None,
+        )
+
+
+def _setup(
+    given: NodeOptions, name: str, store: str | LogDatabase, *, has_directory: bool, listens: bool
+) -> StoreSetup:
+    password, discovers = given["database_password"], given["discovery"] is not None
+    if password is not None:
+        _require_use_for(password, store, given["states"])
+    database = database_at(store, password) if isinstance(store, str) else None
+    setup = store_setup(
+        name,
+        store=database or store,
+        role=given["role"],
+        voters=given["voters"],
+        cluster=given["cluster"],
+        has_directory=has_directory,
+        discovers=discovers,
+        join_only=given["join_only"],
+    )
+    if not listens:
+        _require_no_links(setup, dials=bool(given["seeds"]) or discovers)
+    if given["name"] is None:
+        _require_no_name_needed(setup, listens=listens)
+    elif given["store"] is None:
+        _warn_if_store_ignored(name, setup)
+    return setup
+
+
+def _require_valid(given: NodeOptions) -> None:
+    """Check the arguments that do not depend on the store."""
+    data_dir, exports, weight = given["data_dir"], given["exports"], given["weight"]
+    if given["name"] is None and (given["voters"] or given["cluster"] or data_dir is not None):
+        raise ConfigError("a node with voters, cluster or data_dir needs a name, such as app@10.0.0.1:9101")
+    if not isinstance(data_dir, str | Path | None):
+        raise ConfigError(f"data_dir must be a path, not {data_dir!r}")
+    if isinstance(exports, type):
+        raise ConfigError(f"exports must be a list of classes: use exports=[{exports.__name__}]")
+    if not 0 <= weight <= WEIGHT_LIMIT:
+        raise ConfigError(f"weight must be from 0 to {int(WEIGHT_LIMIT)}, not {weight:g}")
+    if (size_bytes := given["snapshot_after_bytes"]) < 1:
+        raise ConfigError(f"snapshot_after_bytes must be 1 or more, not {size_bytes}")
+
+
+def _store(store: object, *, named: bool) -> str | LogDatabase:
+    what = "store"
+    if store is None:
+        if named:
+            return "raft"
+        what, store = STORE_VARIABLE, os.environ.get(STORE_VARIABLE)
+    if store is None:
+        raise ConfigError(
+            f"a node without a name needs a store. Set store= or {STORE_VARIABLE} to {_DATABASES}"
+        )
+    if not isinstance(store, str | LogDatabase):
+        raise ConfigError(f"store must be a str, not a {type(store).__name__}. For example: {_DATABASES}")
+    if isinstance(store, str) and not (store := setting(store)):
+        raise ConfigError(f"{what} is empty. Set it to an address: {_DATABASES}")
+    return store
+
+
+def _require_use_for(password: object, *addresses: object) -> None:
+    if not callable(password):
+        raise ConfigError(
+            f"database_password must be a function that returns the password, not a {type(password).__name__}. "
+            "A fixed password belongs in the URL"
+        )
+    texts = [setting(one) for one in addresses if isinstance(one, str)]
+    if all("password" in read_url(text).parameters for text in texts if is_postgres_url(text)):
+        raise ConfigError(
+            "database_password would never be called. It needs a PostgreSQL URL without a password, as store or states"
+        )
+
+
+def _require_no_links(setup: StoreSetup, *, dials: bool) -> None:
+    if setup.shared and not setup.external:
+        raise ConfigError(
+            f'the built-in store needs links, so it cannot be used with topology="none". Set store= to {_DATABASES}'
+        )
+    if dials:
+        raise ConfigError('a node with topology="none" has no links, so it cannot use seeds or discovery')
+
+
+def _require_no_name_needed(setup: StoreSetup, *, listens: bool) -> None:
+    if setup.engine in REPLICATED or (setup.shared and setup.database is None and listens):
+        raise ConfigError(
+            f"a node of this store needs a name, such as app@10.0.0.1:9101. It needs none with a database: {_DATABASES}"
+        )
+
+
+def _warn_if_store_ignored(name: str, setup: StoreSetup) -> None:
+    if not setup.shared and "://" in os.environ.get(STORE_VARIABLE, ""):
+        text = (
+            "%s is a cluster of its own: a node with a name ignores %s. To use that store, pass it as store="
+        )
+        log.warning(text, name, STORE_VARIABLE)
+
+
+def _keys(cookie: Cookie | None, file: str | Path | None, *, needed: bool) -> Keys | None:
+    if cookie is None:
+        if not needed and file is None and COOKIE_VARIABLE not in os.environ:
+            return None
+        cookie = resolve_cookie(cookie_file=file, env=os.environ, entropy=RealEntropy())
+    elif file is not None:
+        raise CookieError("give either cookie or cookie_file, not both")
+    return keys_of(cookie)
+
+
+def _links(links: LinkConfig, listen_host: str | None, setup: StoreSetup) -> LinkConfig:
+    if setup.shared and links.control_frame_limit_bytes < MESSAGE_LIMIT_BYTES:
+        raise ConfigError(
+            f"control_frame_limit_bytes is {links.control_frame_limit_bytes}, but the nodes exchange "
+            f"messages of up to {MESSAGE_LIMIT_BYTES} bytes: set it to {MESSAGE_LIMIT_BYTES} or more"
+        )
+    return links if listen_host is None else replace(links, listen_host=listen_host)
+
+
+def _on_voters(states: object, setup: StoreSetup) -> bool:
+    if not isinstance(states, str | StateStore | None):
+        raise ConfigError(f"states must be an address or a StateStore, not a {type(states).__name__}")
+    on_voters = isinstance(states, str) and setting(states) == "voters"
+    if on_voters and not (setup.engine in REPLICATED and setup.shared):
+        raise ConfigError(
+            'states="voters" needs the store raft or pysyncobj, and a data directory or a cluster to join'
+        )
+    return on_voters
