@@ -46,7 +46,7 @@ Let `ttl` be the session's lifetime, and let the rate of every clock be between 
 
 The argument depends on the rates of clocks, never on their values, and on clocks that keep counting while the machine
 sleeps (`Clock.monotonic`). A holder that was paused notices on waking that its time is over, because the clock is read
-again for every call of `valid`.
+again for every call of `valid`. `quorate/development.py` extends the argument to a clock that stands still at a breakpoint.
 """
 
 from collections.abc import Iterable

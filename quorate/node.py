@@ -84,6 +84,7 @@ from .configuration.name import own_name
 from .configuration.options import Keywords, NodeOptions, node_signature
 from .configuration.rejoining import SecondCluster, heal
 from .configuration.runner import runner_options
+from .development import StandIn
 from .members import Member, Members, warn_of_clear_text, warn_of_loopback
 from .monitoring.health import Health, health_of
 from .monitoring.vitals import Vitals, vitals_of
@@ -164,6 +165,8 @@ class Node(ProcessNode):
       entries before it.
     * `tune_gc` (on by default): while the node is open, let Python's garbage collector examine old objects only when there are many more
       of them, because that blocks the event loop. Files and sockets in old reference cycles stay open until then.
+    * `dev`: for development only. A breakpoint may stop the node, or a plain `def` job, for any time. The default is
+      `QUORATE_DEV`. It needs a store in SQLite, PostgreSQL or memory, or a cluster of one voter. See `docs/debugging.md`.
     * `runtime`: the clock, network, disk and random numbers, for tests.
 
     Raises `ConfigError` for invalid arguments. Opening the node raises `LinkError` (for example, the port is in use),
@@ -179,6 +182,7 @@ class Node(ProcessNode):
     _data_dir: DataDir | None = None
     _layer: Links | None = None
     _store: AnyStore | None = None
+    _stand_in: StandIn | None = None
     _second_cluster: SecondCluster | None = None
     _watchdog: WatchdogKeeper | None = None
     _outage: Outage | None = None
@@ -188,9 +192,11 @@ class Node(ProcessNode):
     _move: asyncio.Task[None] | None = None
 
     def __init__(self, name: str | None = None, **options: Unpack[Keywords]) -> None:
-        self._settings = settings = NodeConfig.checked(name, options)
+        self._settings = settings = NodeConfig.checked(name, options, listed=self.listed)
         self._cookie = settings.cookie
         runtime = settings.runtime or real_runtime(settings.data_dir)
+        if settings.development is not None:
+            runtime = settings.development.runtime(runtime)
         super().__init__(settings.name, runtime=runtime, creation=1, config=settings.processes)
         self._own_disk = runtime.disk if settings.runtime is None else None
         if settings.tls is not None and name is not None:
@@ -651,6 +657,8 @@ class Node(ProcessNode):
             links.set_eras(self._seen_eras)
             store.session.subscribe(lambda session, opened: links.set_eras(self._seen_eras))
         store.subscribe_failure(self._has_failed)
+        if settings.development is not None:
+            self._stand_in = StandIn(self.name, store, settings.development)
         if isinstance(store, StoreClient) and not isinstance(store, SqlStore):
             self._second_cluster = SecondCluster(self.name, store, self._data_dir)
             links.on_other_cluster = self._second_cluster.met
@@ -733,6 +741,8 @@ class Node(ProcessNode):
         self._topology.stop()
         if self._registry is not None:
             await self._registry.close()
+        if self._stand_in is not None:
+            await self._stand_in.close()
         if self._store is not None:
             await self._store.close()
         if self._watchdog is not None:

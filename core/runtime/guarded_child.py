@@ -54,6 +54,33 @@ class Ending(NamedTuple):
                 return f"has exited with code {self.code}"
 
 
+class Launch(NamedTuple):
+    """What a guard is started with. `orders`, `report`, `roll` (-1: none) and the two lists are file descriptors."""
+
+    orders: int
+    report: int
+    roll: int
+    passed: Sequence[int]
+    lifelines: Sequence[int]
+    grace_s: float
+    command: Sequence[str]
+    variables: Mapping[str, str]
+    stdin: bool
+
+    @property
+    def fds(self) -> list[int]:
+        return [fd for fd in (self.orders, self.report, self.roll, *self.passed, *self.lifelines) if fd >= 0]
+
+    def arguments(self, node: int) -> list[str]:
+        """Those of `Guard`, for the node with this process id."""
+        lists = [node, self.orders, self.report, self.roll], self.passed, self.lifelines
+        return [*(" ".join(map(str, one)) for one in lists), str(self.grace_s), *self.command]
+
+
+Starter = Callable[[], Callable[[], object]]
+"""Starts a guard, and returns a function that waits for the exit of its backstop. Both may block."""
+
+
 def can_guard() -> bool:
     """Whether this system has process groups, and an interpreter to start."""
     return os.name == "posix" and bool(sys.executable) and not getattr(sys, "frozen", False)
@@ -153,8 +180,8 @@ class GuardedChild(Leased):
             # The end for reading stays open here too, so that a write never raises SIGPIPE.
             orders, self._orders = (_kept(own, fd) for fd in os.pipe())
             os.set_blocking(self._orders, False)
-            reports, report = os.pipe()
-            _kept(own, reports)
+            self._reports, report = os.pipe()
+            _kept(own, self._reports)
             _kept(lent, report)
             passed, lifelines = [_kept(lent, os.dup(fd)) for fd in fds], _copies_of_lifelines(lent)
             self._pocket: socket.socket | None = None
@@ -164,29 +191,30 @@ class GuardedChild(Leased):
                 lifelines.append(_kept(lent, held.detach()))
                 with suppress(OSError):  # then the node cannot have a watchdog either
                     ROLL.open()
-            lists = [os.getpid(), orders, report, ROLL.fd()], passed, lifelines
-            inherited = [fd for fd in (*lists[0][1:], *passed, *lifelines) if fd >= 0]
-            numbers = [" ".join(map(str, one)) for one in lists]
-            variables = {**os.environ, **environment, **({PASSED: numbers[1]} if fds else {})}
+            variables = {**os.environ, **environment, **({PASSED: " ".join(map(str, passed))} if fds else {})}
+            launch = Launch(orders, report, ROLL.fd(), passed, lifelines, grace_s, command, variables, stdin)
             self._own, self._lent = own.pop_all(), lent.pop_all()
-
-        def start() -> "subprocess.Popen[bytes]":
-            return subprocess.Popen(
-                [python(), "-P", "-S", guard.__file__, *numbers, str(grace_s), *command],
-                stdin=None if stdin else subprocess.DEVNULL,
-                env=variables,
-                pass_fds=inherited,
-                start_new_session=True,
-            )
-
         self._renew()
         try:
-            threading.Thread(
-                target=self._attend, args=(start, reports), name="quorate-guard", daemon=True
-            ).start()
-        except RuntimeError:  # there are too many threads, or the interpreter exits
+            start = self._starter(launch)
+            threading.Thread(target=self._attend, args=[start], name="quorate-guard", daemon=True).start()
+        except (OSError, RuntimeError) as error:  # the latter: too many threads, or the interpreter exits
             self._lent.close()
-            self._ended(Ending(guard.REFUSED, errno.EAGAIN))
+            self._ended(Ending(guard.REFUSED, getattr(error, "errno", None) or errno.EAGAIN))
+
+    def _starter(self, launch: Launch) -> Starter:
+        """Called once, on the loop, when the guard's first order waits for it. Raises `OSError`."""
+
+        def start() -> Callable[[], object]:
+            return subprocess.Popen(
+                [python(), "-P", "-S", guard.__file__, *launch.arguments(os.getpid())],
+                stdin=None if launch.stdin else subprocess.DEVNULL,
+                env=launch.variables,
+                pass_fds=launch.fds,
+                start_new_session=True,
+            ).wait
+
+        return start
 
     def lease(self, lasts_s: Callable[[], float]) -> None:
         """The guard gets the lifelines that are newer than it. It never reads them: they stay open while they are in its socket."""
@@ -204,18 +232,18 @@ class GuardedChild(Leased):
         with suppress(BlockingIOError):
             os.write(self._orders, guard.ORDER.pack(deadline, stops))
 
-    def _attend(self, start: "Callable[[], subprocess.Popen[bytes]]", reports: int) -> None:
+    def _attend(self, start: Starter) -> None:
         """In the thread. The guard reports when nothing is left. Without a report, the pipe ends when the backstop has exited too."""
         # The guard inherits this, so a signal for the whole service does not end it while it starts.
         signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGTERM, signal.SIGINT, signal.SIGHUP))
         try:
             with self._lent:
-                backstop = start()
+                wait = start()
         except (OSError, ValueError) as error:
             ending = Ending(guard.REFUSED, getattr(error, "errno", None) or errno.EINVAL)
         else:
-            words = os.read(reports, 4096).split()
-            backstop.wait()
+            words = os.read(self._reports, 4096).split()
+            wait()
             self._linger()
             ending = (
                 Ending(words[0].decode(), int(words[1]))
@@ -225,13 +253,16 @@ class GuardedChild(Leased):
         try:
             self._loop.call_soon_threadsafe(self._ended, ending, context=Context())
         except RuntimeError:  # the loop is closed
-            self._own.close()
+            self._close_own()
 
     def _linger(self) -> None:
         """In the thread, before the end is announced."""
 
     def _ended(self, ending: Ending) -> None:
         super()._ended(ending)
+        self._close_own()
+
+    def _close_own(self) -> None:
         self._own.close()
 
 

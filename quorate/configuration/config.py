@@ -29,6 +29,7 @@ from quorate.core.authentication.cookie import COOKIE_VARIABLE, Cookie, Keys, ke
 from quorate.core.authentication.tls import TLS, checked_tls
 from quorate.core.values.address import without_needless_brackets
 from quorate.core.values.saved_text import setting
+from quorate.development import Development, is_wanted
 from quorate.hashing import WEIGHT_LIMIT
 from quorate.members import checked_labels
 from quorate.presets import preset_named, times_of
@@ -83,6 +84,7 @@ class NodeConfig:
     processes: ProcessConfig | None
     runtime: Runtime | None  # the user's
     tune_gc: bool
+    development: Development | None
 
     @property
     def hidden(self) -> bool:
@@ -116,8 +118,8 @@ class NodeConfig:
         return tables
 
     @classmethod
-    def checked(cls, name: str | None, keywords: Keywords) -> Self:
-        """Raises `ConfigError`, and `TypeError` for an unknown argument."""
+    def checked(cls, name: str | None, keywords: Keywords, *, listed: bool = True) -> Self:
+        """A node that is not `listed` is a client. Raises `ConfigError`, and `TypeError` for an unknown argument."""
         given = with_defaults(name, keywords)
         moved = checked_names(given["moved"])
         labels = checked_labels(given["roles"], given["zone"], given["version"], given["tags"] or {})
@@ -133,6 +135,9 @@ class NodeConfig:
         if given["watchdog"]:
             require_watchable(setup, runtime, tls)
         timing = given["timing"] or times.timing
+        development = None
+        if is_wanted(given["dev"], asks_environment=listed and runtime is None):
+            development = Development.checked(setup, timing, store, given["database_password"], runtime)
         return cls(
             given=given,
             name=name,
@@ -156,7 +161,7 @@ class NodeConfig:
             weight=given["weight"] if policy.listed else 0.0,
             labels=labels,
             topology=policy,
-            timing=timing,
+            timing=timing if development is None else development.timing,
             links=_links(given["links"] or times.links, given["listen_host"], setup),
             features=features_of(setup, timing),
             watchdog=given["watchdog"],
@@ -166,6 +171,7 @@ class NodeConfig:
             processes=given["processes"],
             runtime=runtime,
             tune_gc=given["tune_gc"] and runtime is None,
+            development=development,
         )
 
 

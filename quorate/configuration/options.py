@@ -76,6 +76,7 @@ class Keywords(TypedDict, total=False):
     cookie_file: Annotated[str | Path | None, Option(None, runner=DROP, client=SAME)]
     moved: Annotated[Mapping[str, str] | None, Option(None, runner=DROP, client=DROP)]
     database_password: Annotated[Password | None, Option(None, runner=SAME, client=SAME)]
+    dev: Annotated[bool | None, Option(None, runner=OWN, client=DROP)]
 
 
 class NodeOptions(Keywords, total=False):

@@ -1,20 +1,23 @@
 """Runs a plain `def` function of a singleton in a child process. Both sides are here.
 
 The node sends a `Run`. A new child first reports digests of its globals. The child asks for any number of checkpoints,
-and then says how the run has ended. A child whose run has succeeded waits for the next one.
+may report a debugger, and then says how the run has ended. A child whose run has succeeded waits for the next one.
 """
 
 import asyncio
 import os
 import sys
+import threading
 import traceback
 from collections.abc import Callable
+from functools import partial
 from inspect import iscoroutinefunction, unwrap
 from typing import Any, NamedTuple
 
 from quorate.consensus import NoQuorum, OutcomeUnknown
 from quorate.core import Codec, ConfigError, QuorateError, Runtime, Subject, TooLarge
-from quorate.core.runtime.interpreter import Interpreter, Parent, ToParent
+from quorate.core.runtime.debugging import DebugClock, DebuggedChild
+from quorate.core.runtime.interpreter import Parent, ToParent
 from quorate.core.runtime.ports import Child
 from quorate.core.runtime.program import Location, Origin, attribute, end_call, in_child, require_result
 from quorate.core.runtime.read_globals import ReadGlobals
@@ -29,18 +32,19 @@ from .schedule import Interrupted, call_job
 from .singleton import Singleton
 
 CHECKPOINT, RETURNED, RAISED, TERMINATED = "checkpoint", "returned", "raised", "terminated"
-LOADED = "loaded"
+LOADED, DEBUGGED = "loaded", "debugged"
 STATE_BYTES = 1 << 20
 
 
 class Run(NamedTuple):
-    """One call of the function. `at` has the time and the zone of a job's run, and is None for a loop."""
+    """One call of the function. `at` has the time and the zone of a job's run, and is None for a loop. `dev` is the node's."""
 
     location: Location
     name: bytes
     fence: int
     state: bytes | None
     at: tuple[float, str] | None
+    dev: bool = False
 
 
 class ChildTraceback(Exception):
@@ -76,7 +80,7 @@ def _function_of(found: object) -> Any:
 
 
 class Worker:
-    """The node's side, for one instance of a singleton."""
+    """The node's side, for one instance of a singleton. `debugged`: the present run has entered a debugger."""
 
     def __init__(self, server: Singleton[Any], function: Callable[..., object], origin: Origin) -> None:
         self._server = server
@@ -87,17 +91,19 @@ class Worker:
         self._globals = ReadGlobals(function)
         self._loaded: dict[str, bytes] = {}  # the digests of the child's globals after its imports
         self._warned: set[str] = set()
+        self.debugged = False
 
     async def run(self, at: tuple[float, str] | None, *, keep: bool = False) -> None:
         """Call the function. With `keep`, its process stays for the next call. Raises `ChildFailed` and `Interrupted`."""
         server, host = self._server, self._server._quorate_host()
-        child = self._child
+        child, self.debugged = self._child, False
         if child is None or not child.running:
             child = self._child = await self._start()
         else:
             self._compare_globals()
         location = Location.of(self._function, self._origin, name_of_module(self._function.__module__))
-        run = Run(location, encode_name(server.name), server.fence, host.last_save().data, at)
+        dev = isinstance(self._node.runtime.clock, DebugClock)
+        run = Run(location, encode_name(server.name), server.fence, host.last_save().data, at, dev)
         serving = host.children().task(self._serve(child, run))
         try:
             error = await asyncio.shield(serving)
@@ -114,7 +120,9 @@ class Worker:
         server, node, children = self._server, self._node, self._server._quorate_host().children()
         require_runnable(self._function, node.runtime)
         await children.ended()
-        start: Callable[..., Child] = node.runtime.start_child or Interpreter
+        start: Callable[..., Child] = node.runtime.start_child or partial(
+            DebuggedChild, clock=node.runtime.clock
+        )
         return children.add(
             start(
                 main,
@@ -134,8 +142,11 @@ class Worker:
             self._loaded = message[1]
             self._compare_globals()
             message = await child.exchange([])
-        while message is not None and message[0] == CHECKPOINT:
-            message = await child.exchange(await self._checkpoint(message[1]))
+        while message is not None and message[0] in (CHECKPOINT, DEBUGGED):
+            self.debugged |= message[0] == DEBUGGED
+            message = await child.exchange(
+                [] if message[0] == DEBUGGED else await self._checkpoint(message[1])
+            )
         if message is None:
             ending = await child.ended()
             return (Interrupted if ending.cut_short else ChildFailed)(f"{who} {ending}")
@@ -213,6 +224,8 @@ def main(parent: ToParent | None = None) -> None:
         function = _function_of(parent.load(Location(*run.location)))
         parent.take_charge()
         parent.ask([LOADED, ReadGlobals(function).digests()])
+        if run.dev:
+            _report_debuggers(parent)
         while True:
             _call(function, run, parent)
             if parent.terminated:  # it has caught the exception, so it may not have finished
@@ -227,6 +240,17 @@ def main(parent: ToParent | None = None) -> None:
         else:
             summary = "".join(traceback.format_exception_only(error)).strip()
             parent.send([RAISED, summary[:1000], traceback.format_exc().rstrip()[-100_000:]])
+
+
+def _report_debuggers(parent: ToParent) -> None:
+    """Tell the node when a run enters a debugger, so that its time limit does not end it."""
+    runner = os.getpid(), threading.get_ident()
+
+    def audit(event: str, arguments: object) -> None:
+        if event in ("builtins.breakpoint", "pdb.Pdb") and runner == (os.getpid(), threading.get_ident()):
+            parent.ask([DEBUGGED])
+
+    sys.addaudithook(audit)
 
 
 def _call(function: Callable[..., object], run: Run, parent: ToParent) -> None:

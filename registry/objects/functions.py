@@ -40,6 +40,9 @@ class Function(Singleton[Any]):
         await super().checkpoint(state)
         self._quorate_last = state
 
+    def _quorate_is_debugged(self) -> bool:
+        return self._quorate_worker is not None and self._quorate_worker.debugged
+
     def _quorate_in_child(self) -> Worker:
         if self._quorate_worker is None:
             self._quorate_worker = Worker(self, self._quorate_function, self._quorate_origin)

@@ -186,6 +186,12 @@ class RaftStore(StoreClient):
     def leads(self) -> bool:
         return self._replica.ready_to_lead()
 
+    def is_only_voter(self) -> bool | None:
+        """Whether no other node can be elected. None while it knows no voters. Any thread may ask."""
+        raft = self._replica.raft
+        electorate = raft.configuration.electorate
+        return electorate == {raft.id} if electorate else None
+
     def status(self) -> StoreStatus:
         raft, machine = self._replica.raft, self._replica.machine
         return StoreStatus(

@@ -22,6 +22,8 @@ from queue import Empty, SimpleQueue
 from typing import Any, TypeVar
 from weakref import WeakSet
 
+from quorate.core.runtime.debugging import unseen_by_debuggers
+
 from .port import DatabaseProblem
 from .sqlite_hold import FileHold, close_spares
 from .sqlite_place import require_one_name
@@ -116,9 +118,10 @@ class SqliteConnection:
         """Run `work` after all earlier ones, and commit. It is repeated while the file is locked. Raises `DatabaseProblem`."""
         if self._queue is None:
             self._queue = SimpleQueue()
-            threading.Thread(
+            thread = threading.Thread(
                 target=self._serve, args=[self._queue], name="quorate sqlite", daemon=True
-            ).start()
+            )
+            unseen_by_debuggers(thread).start()  # it may hold the file's lock, and it renews the session
         done: Future[T] = Future()
         self._queue.put((work, done))
         return await asyncio.wrap_future(done)

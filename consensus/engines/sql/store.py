@@ -94,6 +94,7 @@ class SqlStore(StoreClient):
         self._proposals: deque[Propose] = deque()
         self._readers: list[int] = []  # ids of barriers
         self._keepalive: Keepalive | None = None
+        self._beats = count(1)  # each is taken after the time from which its sender counts
         self._has_work, self._has_keepalive = asyncio.Event(), asyncio.Event()
         self._read_at = self._changed_at = clock.monotonic()
         self._read_due = -inf
@@ -350,14 +351,22 @@ class SqlStore(StoreClient):
 
     async def _keep_signing(self) -> None:
         limit_s = self._timing.busy_ttl_s / 2  # so that a new connection can still save the session
-        for beat in count(1):
+        while True:
             await self._has_keepalive.wait()
             self._has_keepalive.clear()
-            keepalive = self._keepalive
+            keepalive, beat = self._keepalive, next(self._beats)
             assert keepalive is not None
             with suppress(DatabaseProblem), self._doing("sign"):
                 if await within(self._clock, limit_s, self.database.sign(self.era, keepalive.session, beat)):
                     self._keeper.confirmed(keepalive.id)
+
+    async def sign_aside(self, database: LogDatabase) -> bool:
+        """From another thread, with its own `database`: keep other nodes from ending the session, without extending the lease.
+
+        Returns whether there is a session, and the database has the sign. Raises `DatabaseProblem`.
+        """
+        era, session = self.era, self._keeper.session.peek()
+        return bool(session) and await database.sign(era, session, next(self._beats))
 
     # Problems, and the end
 
