@@ -18,6 +18,7 @@ from .rows import (
     cuts,
     failover,
     first_calls,
+    jobs,
     members,
     messages,
     million,
@@ -51,12 +52,14 @@ GROUPS: dict[str, Callable[[], list[Row]]] = {
     "million": million.rows,
     "classes": classes.rows,
     "members": members.rows,
+    "jobs": jobs.rows,
 }
 LARGE = (
     "reminders",
     "million",
     "classes",
     "members",
+    "jobs",
 )  # groups that take minutes, and run only if they are named
 COUNTS = "calls"  # not rows: they have neither a peer nor rounds
 

@@ -19,6 +19,7 @@ from .links.endpoint import Endpoint
 from .links.link import Handler, Peer
 from .processes.kernel import Kernel
 from .runtime.safe_logger import SafeLogger
+from .runtime.template import Templates
 from .servers.control import ProcessControl
 from .servers.server_cell import ServerCell
 from .values.address import NodeName
@@ -80,6 +81,7 @@ class LowLevel:
         self.handlers: dict[Channel, Handler] = {Channel.SIGNALS: remote.received}
         self.if_not_open = "use `async with node:`"  # the advice in the error of `not_open`
         self.deadlocks: Detector  # once the node is open
+        self.templates = Templates()
         self._remote = remote
         self._admin = admin
         self._kernel: Kernel | None = None

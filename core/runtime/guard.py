@@ -173,11 +173,15 @@ class Guard:
             for number in (signal.SIGPIPE, signal.SIGXFSZ, signal.SIGTERM, signal.SIGINT):
                 signal.signal(number, signal.SIG_DFL)
             signal.pthread_sigmask(signal.SIG_SETMASK, ())
-            os.execvp(self._command[0], self._command)
+            self._execute(tripwire)
         except OSError as error:
             self._tell(REFUSED, error.errno or 0)
         finally:
             os._exit(127)
+
+    def _execute(self, tripwire: int) -> None:
+        """Become the command, which has to keep `tripwire` open."""
+        os.execvp(self._command[0], self._command)
 
     def _watch(self, family: Family, woken: int) -> str:
         """Return why the command ends, when nothing is left of it or the rest has to be killed."""

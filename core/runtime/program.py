@@ -97,9 +97,7 @@ class Location(NamedTuple):
 
     def load(self) -> object:
         """In the child: return what has the function's name. Raises whatever an import raises."""
-        root = self.file
-        for _ in range(self.module.count(".") + 1 + (os.path.basename(root) == "__init__.py")):
-            root = os.path.dirname(root)
+        root = root_of(self.module, self.file)
         if self.module not in MAIN and root not in sys.path:  # Celery has it there only while it imports
             sys.path.append(root)
         if self.django:
@@ -147,6 +145,13 @@ class Location(NamedTuple):
         last = statement.end_lineno or statement.lineno
         reached = statement.lineno - 1 if isinstance(statement, _ASSIGNMENTS) else last
         return 0 < self.running <= last or 0 < self.started <= reached
+
+
+def root_of(module: str, file: str) -> str:
+    """The entry of `sys.path` under which a module has this file."""
+    for _ in range(module.count(".") + 1 + (os.path.basename(file) == "__init__.py")):
+        file = os.path.dirname(file)
+    return file
 
 
 def _only_defines(statement: ast.stmt) -> bool:

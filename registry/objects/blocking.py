@@ -2,6 +2,10 @@
 
 The node sends a `Run`. A new child first reports digests of its globals. The child asks for any number of checkpoints,
 may report a debugger, and then says how the run has ended. A child whose run has succeeded waits for the next one.
+
+The child of a loop, or of a rare job, is a fresh interpreter. That of a frequent job is forked from the node's template
+(`core/runtime/template.py`), and is stopped after the run. It stays only if the next run follows immediately, if the run has left
+something in it, or if the template has refused the job's module, so that it is a fresh interpreter too.
 """
 
 import asyncio
@@ -12,15 +16,18 @@ import traceback
 from collections.abc import Callable
 from functools import partial
 from inspect import iscoroutinefunction, unwrap
+from math import inf
 from typing import Any, NamedTuple
 
 from quorate.consensus import NoQuorum, OutcomeUnknown
 from quorate.core import Codec, ConfigError, QuorateError, Runtime, Subject, TooLarge
 from quorate.core.runtime.debugging import DebugClock, DebuggedChild
 from quorate.core.runtime.interpreter import Parent, ToParent
+from quorate.core.runtime.leftovers import Leftovers
 from quorate.core.runtime.ports import Child
 from quorate.core.runtime.program import Location, Origin, attribute, end_call, in_child, require_result
 from quorate.core.runtime.read_globals import ReadGlobals
+from quorate.core.runtime.template import Fork, ForkParent, Template, Use, serve
 from quorate.core.values.exports import name_of_module
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import log_about
@@ -34,6 +41,8 @@ from .singleton import Singleton
 CHECKPOINT, RETURNED, RAISED, TERMINATED = "checkpoint", "returned", "raised", "terminated"
 LOADED, DEBUGGED = "loaded", "debugged"
 STATE_BYTES = 1 << 20
+FREQUENT_S = 60.0  # a job whose runs are at most this far apart does not import its module for each
+BUSY_S = 1.0  # and for this one, not even a fork is worth its cost
 
 
 class Run(NamedTuple):
@@ -88,20 +97,25 @@ class Worker:
         self._function = function
         self._origin = origin
         self._child: Child | None = None
+        self._use: Use | None = None
+        self._left = ""  # what the last run has left in its fork
+        self._told = False
         self._globals = ReadGlobals(function)
         self._loaded: dict[str, bytes] = {}  # the digests of the child's globals after its imports
         self._warned: set[str] = set()
         self.debugged = False
 
-    async def run(self, at: tuple[float, str] | None, *, keep: bool = False) -> None:
-        """Call the function. With `keep`, its process stays for the next call. Raises `ChildFailed` and `Interrupted`."""
+    async def run(self, at: tuple[float, str] | None, *, next_s: float = inf) -> None:
+        """Call the function. `next_s` is the time from this call to the next. Raises `ChildFailed` and `Interrupted`."""
         server, host = self._server, self._server._quorate_host()
-        child, self.debugged = self._child, False
+        child, self.debugged, frequent = self._child, False, next_s <= FREQUENT_S
+        location = Location.of(self._function, self._origin, name_of_module(self._function.__module__))
+        if self._use is not None and not frequent:
+            self._use.stop()
         if child is None or not child.running:
-            child = self._child = await self._start()
+            child = self._child = await self._start(location, frequent=frequent)
         else:
             self._compare_globals()
-        location = Location.of(self._function, self._origin, name_of_module(self._function.__module__))
         dev = isinstance(self._node.runtime.clock, DebugClock)
         run = Run(location, encode_name(server.name), server.fence, host.last_save().data, at, dev)
         serving = host.children().task(self._serve(child, run))
@@ -111,18 +125,32 @@ class Worker:
             child.stop()
             serving.add_done_callback(self._stopped)
             raise
-        if error is not None or not keep:
+        if error is not None or not frequent or not (next_s <= BUSY_S or self._is_needed(child, location)):
             child.stop()
         if error is not None:
             raise error
 
-    async def _start(self) -> Child:
+    def _is_needed(self, child: Child, location: Location) -> bool:
+        """Whether the child of a frequent job has to stay for the next run."""
+        if isinstance(child, Fork) and not self._left:
+            return False
+        why = f"it {self._left}" if self._left else self._node.lowlevel.templates.refusal(location)
+        if why and not self._told and self._node.runtime.start_child is None:
+            self._told = True
+            log = log_about(self._node, self._server.name, self._server.fence)
+            log.info("the job %s keeps its process between its runs, because %s", self._server.name, why)
+        return True
+
+    async def _start(self, location: Location, *, frequent: bool) -> Child:
         server, node, children = self._server, self._node, self._server._quorate_host().children()
         require_runnable(self._function, node.runtime)
-        await children.ended()
+        if self._child is not None:
+            await self._child.ended()
         start: Callable[..., Child] = node.runtime.start_child or partial(
             DebuggedChild, clock=node.runtime.clock
         )
+        if frequent and node.runtime.start_child is None and (template := await self._template(location)):
+            start = partial(Fork, template=template, clock=node.runtime.clock)
         return children.add(
             start(
                 main,
@@ -133,6 +161,25 @@ class Worker:
                 environment=environment_of(server.name, server.fence),
             )
         )
+
+    async def _template(self, location: Location) -> Template | None:
+        """Wait until the node's template can fork the function. None: it never will."""
+        node, children = self._node, self._server._quorate_host().children()
+        templates, clock, grace_s = (
+            node.lowlevel.templates,
+            node.runtime.clock,
+            node.kernel.config.exit_deadline_s,
+        )
+        start = partial(Template, be_template, f"template of {node.name}", grace_s=grace_s, clock=clock)
+        while not templates.refusal(location):
+            if self._use is None or not self._use.running:
+                self._use = children.add(templates.use())
+            if (template := templates.ready(location)) is not None:
+                return template
+            await asyncio.shield(children.task(templates.load(location, start, clock)))
+        if self._use is not None:
+            self._use.stop()
+        return None
 
     async def _serve(self, child: Child, run: Run) -> Exception | None:
         """Returns why the run has failed. It goes on during a stop, so that `finally` can make a checkpoint."""
@@ -154,7 +201,10 @@ class Worker:
             error = ChildFailed(message[1])
             error.__cause__ = ChildTraceback(f"in {who}:\n{message[2]}")
             return error
-        return Interrupted(f"{who} has received SIGTERM") if message[0] == TERMINATED else None
+        if message[0] == TERMINATED:
+            return Interrupted(f"{who} has received SIGTERM")
+        self._left = "".join(message[1:])
+        return None
 
     def _compare_globals(self) -> None:
         for name, digest in self._globals.digests().items():
@@ -195,8 +245,9 @@ class Own:
     function reads differs there, but does not notice changes inside objects. To call objects through the result of
     `quorate.start`, assign that result outside of a `__main__` guard.
 
-    A job whose runs are at most a minute apart keeps its process and its globals until a run fails. Django's connections
-    are closed after each run. In log records, tracebacks and `extra` values that JSON lacks reach the node as text.
+    A job whose runs are at most a minute apart is imported once, and each run is a fork of that import. If a run changes
+    the application's globals, or leaves a thread or a process running, the job keeps its process until a run fails. Changes
+    deep in large objects, or in a library's globals, are not noticed. Django's connections are closed after each run. In log records, tracebacks and `extra` values that JSON lacks reach the node as text.
     """
 
     def __init__(
@@ -216,6 +267,11 @@ class Own:
         self.state = state
 
 
+def be_template() -> None:
+    """The side of the template."""
+    serve(main)
+
+
 def main(parent: ToParent | None = None) -> None:
     """The child's side. A simulation passes its own `parent`."""
     parent = parent or Parent()
@@ -224,13 +280,14 @@ def main(parent: ToParent | None = None) -> None:
         function = _function_of(parent.load(Location(*run.location)))
         parent.take_charge()
         parent.ask([LOADED, ReadGlobals(function).digests()])
+        leftovers = Leftovers(function) if isinstance(parent, ForkParent) else None
         if run.dev:
             _report_debuggers(parent)
         while True:
             _call(function, run, parent)
             if parent.terminated:  # it has caught the exception, so it may not have finished
                 raise SystemExit
-            parent.send([RETURNED])
+            parent.send([RETURNED, "" if leftovers is None else leftovers.found()])
             run = Run(*parent.receive())
     except BaseException as error:  # noqa: BLE001 -- whatever the user's function raises
         # The node's SIGTERM follows, and must not interrupt the program's exit handlers.

@@ -13,8 +13,6 @@ from .blocking import Worker
 from .schedule import Schedule, call_job
 from .singleton import Singleton
 
-KEEP_S = 60.0  # the process of a job stays if its runs are at most this far apart
-
 
 class _LastState:
     """`own.state`: the last checkpoint, unless the function assigns its own."""
@@ -57,9 +55,7 @@ def job_class(
     async def job(self: Function, at: datetime) -> None:
         if self._quorate_blocks:
             time = at.timestamp()
-            await self._quorate_in_child().run(
-                (time, schedule.zone), keep=schedule.after(time) <= time + KEEP_S
-            )
+            await self._quorate_in_child().run((time, schedule.zone), next_s=schedule.after(time) - time)
         else:
             await call_job(function, at, self)
 

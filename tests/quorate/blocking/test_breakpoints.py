@@ -49,10 +49,13 @@ APP = """
         else:
             wait()
 
+    @quorate.every(5)
+    def other(): ...  # it keeps the template, if the import takes longer than that timeout
+
     async def main(who, what, store):
         os.environ["WHO"] = who
         place = {"name": f"a@127.0.0.1:{store}", "data_dir": "data"} if store.isdigit() else {"store": store}
-        exports = [report] if what == "job" else [Cart, poll]
+        exports = [report, other] if what == "job" else [Cart, poll]
         async with quorate.Node(cookie="c" * 32, exports=exports, **place) as node:
             await node.ready()
             cart = node.entity(Cart, "ada")
