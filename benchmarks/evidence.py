@@ -49,6 +49,7 @@ LINES = (
     Line("many-entities", "Raft", "`Durable` writes among 100,000 entities"),
     Line("many-entities", "Raft", "Memory of a node with 100,000 entities in the cluster", figure=1),
     Line("postgres-idle", "PostgreSQL", "Processor time of an idle worker"),
+    Line("blocking-jobs", "SQLite", "Memory of a node with 20 idle `def` jobs"),
     Line("singleton-call", "Raft", "Call to a singleton on another node"),
     Line("local-send", "none", "One-way messages within a node"),
     Line("pool-call", "Raft", "Call on a warm pool"),

@@ -100,6 +100,11 @@ class Development:
         return cls(own, margin_s, database_at(store, password), DebugClock())
 
     def runtime(self, real: Runtime) -> Runtime:
+        """Raises `ConfigError`."""
+        if real.monitor_loop is None:
+            raise ConfigError(
+                f"development mode (dev=True, or {VARIABLE}) needs a real thread. Develop without gevent"
+            )
         return replace(real, clock=self.clock, monitor_loop=partial(RealLoopMonitor, self.clock))
 
 

@@ -32,19 +32,14 @@ async def all_have_run(host: Host, count: int) -> None:
         await asyncio.sleep(0.2)
 
 
-def _family(root: psutil.Process) -> tuple[int, float]:
-    """The number of processes, and their megabytes. Shared pages are divided among those that map them."""
-    count, size_bytes = 0, 0
+def _family(root: psutil.Process) -> tuple[int, float, float]:
+    """The number of processes, their megabytes, and their processor time with that of their ended children."""
+    count, size_bytes, busy_s = 0, 0, 0.0
     for process in (root, *root.children(recursive=True)):
         with suppress(psutil.NoSuchProcess):
-            count, size_bytes = count + 1, size_bytes + process.memory_full_info().pss
-    return count, size_bytes / 1e6
-
-
-def _busy_s() -> float:
-    """Of the whole machine, because no parent counts the time of a fork."""
-    times = psutil.cpu_times()
-    return times.user + times.nice + times.system
+            size_bytes += process.memory_full_info().pss
+            count, busy_s = count + 1, busy_s + sum(process.cpu_times()[:4])
+    return count, size_bytes / 1e6, busy_s
 
 
 async def _round(site: Site) -> Round:
@@ -60,12 +55,11 @@ async def _round(site: Site) -> Round:
     async def figures() -> list[float]:
         await node.run(all_have_run, count)
         await between_runs()
-        began_s = _busy_s()
+        began_s = _family(root)[2]
         await asyncio.sleep((PERIODS - 0.5) * period_s)
         await between_runs()
-        run_ms = 1000 * (_busy_s() - began_s) / (PERIODS * count)
-        processes, megabytes = _family(root)
-        return [megabytes, processes, run_ms]
+        processes, megabytes, busy_s = _family(root)
+        return [megabytes, processes, 1000 * (busy_s - began_s) / (PERIODS * count)]
 
     return figures
 
@@ -81,7 +75,7 @@ def rows() -> list[Row]:
                 Figure(f"{what}: processor time for each run", "ms"),
             ],
             f"One node on SQLite runs each job every {PERIOD_S:g} s. The memory is the proportional set size of the node and all "
-            "its descendants. The processor time is that of the whole machine, with the node's writes to the store.",
+            "its descendants. The processor time includes the node's writes to the store.",
             _round,
             rounds=1,
         )

@@ -24,6 +24,7 @@ import traceback
 from collections.abc import Callable
 from contextlib import suppress
 from importlib import import_module
+from inspect import isbuiltin
 from typing import Any, NoReturn
 
 from . import guard
@@ -215,10 +216,17 @@ class ForkParent(Parent):
         return attribute(sys.modules[location.module], location.name)
 
 
+class _TemplateParent(Parent):
+    def between_imports(self) -> None:
+        """Reap the backstops, and end at a SIGTERM as any child does."""
+        _handle({signal.SIGCHLD: _reap, signal.SIGTERM: self._terminate})
+        _reap()
+
+
 def serve(main: Callable[[ForkParent], object]) -> None:
     """Be the template. Each fork calls `main`."""
     channel = int(os.environ[PASSED].split()[0])
-    parent, requests = Parent(), socket.socket(fileno=int(os.environ.pop(REQUESTS)))
+    parent, requests = _TemplateParent(), socket.socket(fileno=int(os.environ.pop(REQUESTS)))
     requests.set_inheritable(False)
     with suppress(ImportError):
         import_module("ctypes")  # for the guards
@@ -237,7 +245,7 @@ def serve(main: Callable[[ForkParent], object]) -> None:
             why = _load(location, own)
             loaded.add(location.module)
             handlers = {number: signal.getsignal(number) for number in handlers}
-            _handle({signal.SIGCHLD: signal.SIG_IGN, signal.SIGTERM: lambda *_: sys.exit()})
+            parent.between_imports()
         parent.send([why])
         # Forks come first, because the node has asked for them before an import that may be refused.
         while requests.fileno() in dict(events.poll()):
@@ -251,6 +259,8 @@ def _load(location: Location, own: dict[str, str]) -> str:
         end_call()
     except BaseException as error:  # noqa: BLE001 -- a fresh interpreter reports it
         return f"raises {type(error).__name__}"
+    if not isbuiltin(os.fork):
+        return "replaces os.fork, as gevent does"
     for logger in (logging.root, *logging.root.manager.loggerDict.values()):
         for handler in getattr(logger, "handlers", ()):  # a fork replaces them
             handler.close()
@@ -267,6 +277,12 @@ def _load(location: Location, own: dict[str, str]) -> str:
         return "starts a thread" if _threads() > 1 else f"leaves {opened[0]} open" if opened else ""
     except OSError as error:
         return f"cannot be checked: {error}"
+
+
+def _reap(*_: object) -> None:
+    with suppress(ChildProcessError):
+        while os.waitpid(-1, os.WNOHANG)[0]:
+            pass
 
 
 def _threads() -> int:

@@ -55,7 +55,8 @@ def job_class(
     async def job(self: Function, at: datetime) -> None:
         if self._quorate_blocks:
             time = at.timestamp()
-            await self._quorate_in_child().run((time, schedule.zone), next_s=schedule.after(time) - time)
+            next_s = schedule.after(time + 0.001) - time  # `at` is rounded, perhaps down
+            await self._quorate_in_child().run((time, schedule.zone), next_s=next_s)
         else:
             await call_job(function, at, self)
 

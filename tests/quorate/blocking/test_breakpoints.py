@@ -54,7 +54,7 @@ APP = """
 
     async def main(who, what, store):
         os.environ["WHO"] = who
-        place = {"name": f"a@127.0.0.1:{store}", "data_dir": "data"} if store.isdigit() else {"store": store}
+        place = {"name": f"a@127.0.0.1:{store}", "data_dir": "data", "watchdog": True} if store.isdigit() else {"store": store}
         exports = [report, other] if what == "job" else [Cart, poll]
         async with quorate.Node(cookie="c" * 32, exports=exports, **place) as node:
             await node.ready()
@@ -127,9 +127,10 @@ def test_a_handler_goes_on_after_a_breakpoint_and_so_does_its_caller(debug, prog
     assert first.output().count("polls for") == 1
 
 
-@pytest.mark.parametrize("store", [SQLITE, "postgres"], indirect=True)
-def test_another_node_without_the_mode_takes_nothing_from_a_node_at_a_breakpoint(debug, programs, store):
+@pytest.mark.parametrize(("store", "dev"), [(SQLITE, "0"), ("postgres", "1")], indirect=["store"])
+def test_another_node_takes_nothing_from_a_node_at_a_breakpoint(debug, programs, monkeypatch, store, dev):
     first = stop_in_handler(debug, programs, store)
+    monkeypatch.setenv("QUORATE_DEV", dev)
     second = programs.start("app.py", "second", "idle", store)
     second.says("ready")
     stay(first)

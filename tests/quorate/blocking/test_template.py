@@ -55,6 +55,12 @@ def family(program):
     return []
 
 
+def lives(process):
+    with suppress(psutil.NoSuchProcess):
+        return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
+    return False
+
+
 def runs(program, job, count):
     """The processes of the first runs of a job."""
     until(lambda: program.output().count(f"{job} runs in") >= count, program.output)
@@ -150,7 +156,7 @@ def test_a_fork_ends_with_all_that_it_has_started(programs, fault):
         ]
     for process, number in victims:
         os.kill(process, number)
-    until(lambda: not any(one.is_running() and one.status() != "zombie" for one in (fork, *started)))
+    until(lambda: not any(lives(one) for one in (fork, *started)))
     if "template" in fault:
         until(lambda: node.output().count("holds") == 2, node.output)
     assert "TWO OWNERS" not in node.output()
