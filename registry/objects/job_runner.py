@@ -68,6 +68,7 @@ class Job(NamedTuple):
     method: Callable[..., Awaitable[object]]
     save: Callable[[], Awaitable[None]]  # makes the changes of a run durable
     stop_children: Callable[[], Awaitable[None]]
+    is_debugged: Callable[[], bool] | None = None  # while it is true, a run has no time limit
 
 
 class JobRunner:
@@ -177,7 +178,7 @@ class JobRunner:
         patience_s = limit_s or self._schedule.period_at(run.at)
         part, who = Offshoots(), f"the run of the job {self._job.label}"
         with awaited_task(self._invoked(at, part)) as task:
-            if not await self._ends(task, patience_s):
+            if not await self._ends(task, patience_s, self._job.is_debugged):
                 if limit_s is not None:
                     reachable("jobs: a run has timed out")
                     await self._cancel(task)
@@ -200,9 +201,11 @@ class JobRunner:
         if (journal := running_journal()) is not None:
             journal.view.changes(None)  # raises for a change outside a transaction
 
-    async def _ends(self, task: "asyncio.Task[None]", within_s: float) -> bool:
+    async def _ends(
+        self, task: "asyncio.Task[None]", within_s: float, reprieve: Callable[[], bool] | None = None
+    ) -> bool:
         with suppress(TimeoutError):
-            async with timeout(self._clock, None if within_s == inf else within_s):
+            async with timeout(self._clock, None if within_s == inf else within_s, reprieve):
                 await asyncio.wait([task])
         return task.done()
 

@@ -817,6 +817,7 @@ async def _run_job(server: Singleton[Any], name: str, work: Work) -> None:
         getattr(server, name),
         server._quorate_save,
         lambda: host.children().ended(),
+        getattr(server, "_quorate_is_debugged", None),
     )
     await JobRunner(job, server._quorate_jobs[name], host.job_records(), work, kernel.clock, cell.pid).run()
 

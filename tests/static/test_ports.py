@@ -19,6 +19,8 @@ REAL_RUNTIME = {
     "core/runtime/lifelines.py",
     "core/runtime/program.py",
     "core/runtime/routes.py",
+    "core/runtime/leftovers.py",
+    "core/runtime/template.py",
     "core/runtime/loop_monitor.py",
     "core/runtime/watchdog_process.py",
     # These ask the outside world for peers. A simulated node is told them.
