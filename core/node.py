@@ -38,9 +38,12 @@ from .processes.process import Process, spawn
 from .processes.status import ProcessInfo
 from .processes.tasks.multicall import NodeResults
 from .processes.tasks.tasks import Tasks
+from .runtime.orm import watch_connections
 from .runtime.ports import Runtime
+from .runtime.program import in_child
 from .runtime.slices import Overtime
 from .runtime.timers import MessageTimer, timeout
+from .scheduling.call_context import CURRENT_PID
 from .scheduling.output_gate import OUTPUT_GATE
 from .scheduling.tracing import Tracer
 from .servers.dependents import release_loop
@@ -98,6 +101,8 @@ class ProcessNode:
         self._remote = RemoteProcesses(runtime.entropy)
         self.lowlevel = LowLevel(self._remote, self.admin)
         self._tracer: Tracer | None = None
+        if runtime.monitor_loop is not None:  # a simulation has no real threads, and no connections
+            watch_connections(lambda: CURRENT_PID.get() is not None or in_child())
 
     # -- start and stop ------------------------------------------------------------------------------------
 

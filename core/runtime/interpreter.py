@@ -26,6 +26,7 @@ from typing import Any, Protocol
 from .child_frames import Parser, frames_of, read_message
 from .fork_guard import FORK_GUARD
 from .guarded_child import PASSED, Ending, GuardedChild, python
+from .orm import watch_connections
 from .program import IN_CHILD, SCRIPT, Location
 
 LOG_S = 1.0  # for the handlers to write the last records of a child that has ended
@@ -237,7 +238,7 @@ class Parent:
         return location.load()
 
     def take_charge(self) -> None:
-        """Replace the log handlers and the handler for SIGTERM, which the program's imports may have set."""
+        """Replace the log handlers and the handler for SIGTERM, which the program's imports may have set. Watch the ORM."""
         for logger in _loggers():
             logger.handlers, logger.filters, logger.propagate, logger.disabled = [], [], True, False
         for name, level in self._levels.items():
@@ -245,6 +246,7 @@ class Parent:
         logging.disable(self._disabled)
         logging.root.addHandler(self._handler)
         signal.signal(signal.SIGTERM, self._terminate)
+        watch_connections(lambda: True)
 
     def ignore_sigterm(self) -> bool:
         """Returns whether one has arrived before."""

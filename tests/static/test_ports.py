@@ -17,6 +17,7 @@ REAL_RUNTIME = {
     "core/runtime/guarded_child.py",
     "core/runtime/interpreter.py",
     "core/runtime/lifelines.py",
+    "core/runtime/orm.py",
     "core/runtime/program.py",
     "core/runtime/routes.py",
     "core/runtime/leftovers.py",
