@@ -5,6 +5,7 @@ The scheduler reports processes, with the stacks that the monitor has seen. `Blo
 
 import asyncio
 import gc
+import os
 import sys
 import threading
 import time
@@ -49,11 +50,32 @@ class Call(NamedTuple):
     module: str
 
 
+class _Forks:
+    """Notices a fork that Python was not told of, as uWSGI makes it. The interpreter then still lists the parent's threads."""
+
+    def __init__(self) -> None:
+        self._told()
+        if hasattr(os, "register_at_fork"):
+            os.register_at_fork(after_in_child=self._told)
+
+    def _told(self) -> None:
+        self._process = os.getpid()
+
+    def untold(self) -> bool:
+        return self._process != os.getpid()
+
+
+_FORKS = _Forks()
+
+
 def frames_of(thread: int) -> list[FrameType]:
-    """The stack of a thread, innermost frame first.
+    """The stack of a thread, innermost frame first. It is empty if reading it could crash the process.
 
     Python 3.11 may collect garbage while it makes a frame's object. The thread then runs on, and freed memory is read.
     """
+    if _FORKS.untold():
+        own = thread == threading.get_ident()
+        return [frame for frame, _ in traceback.walk_stack(sys._getframe())] if own else []
     pause = sys.version_info < (3, 12) and gc.isenabled()
     if pause:
         gc.disable()

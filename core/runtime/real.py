@@ -28,6 +28,7 @@ from uuid import UUID as UUID  # noqa: PLC0414 -- exports the type alone; its mo
 from zoneinfo import ZoneInfo
 
 from .fork_guard import FORK_GUARD
+from .green import green_threads
 from .guarded_child import can_guard
 from .loop_monitor import RealLoopMonitor
 from .ports import Clock, Disk, Entropy, Network, Runtime, Server, ServerTLS, Timer
@@ -376,7 +377,7 @@ def real_runtime(data_dir: str | Path | None = None) -> Runtime:
     clock: Clock = RealClock()
     entropy: Entropy = RealEntropy()
     disk: Disk | None = None if data_dir is None else RealDisk(data_dir)
-    watch = partial(RealLoopMonitor, clock)
+    watch = None if green_threads() else partial(RealLoopMonitor, clock)  # it needs a real thread
     return Runtime(
         network,
         clock,
