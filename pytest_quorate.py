@@ -4,7 +4,8 @@ pytest imports this module at every start, in every project that has Quorate ins
 and imports nothing of it at the top.
 """
 
-from collections.abc import Iterator
+import sys
+from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING
 
 import pytest
@@ -12,6 +13,8 @@ import pytest
 if TYPE_CHECKING:
     from quorate.jepsen_like import History
     from quorate.jepsen_like.real.fixtures import ClusterFixture, NemesisFixture
+
+_ISOLATION = "quorate.django.isolation"  # it is imported only if a node needs it
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -42,6 +45,23 @@ def pytest_terminal_summary(terminalreporter: "pytest.TerminalReporter") -> None
             )
             for text in missed:
                 terminalreporter.write_line(f"  {text}")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_setup() -> Generator[None, None, None]:
+    """Give each test of a Django project its own entities."""
+    if isolation := sys.modules.get(_ISOLATION):
+        isolation.TESTS.begin()
+    return (yield)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown() -> Generator[None, None, None]:
+    try:
+        return (yield)
+    finally:
+        if isolation := sys.modules.get(_ISOLATION):
+            isolation.TESTS.end()
 
 
 @pytest.fixture

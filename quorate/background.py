@@ -4,6 +4,7 @@
     cluster.entity(Cart, "ada").call(Cart.add, "tea")
 
 A `NodeThread` is one node in one process. A `BackgroundNode` survives forks: it has a `NodeThread` for each process that uses it.
+In Django's tests, it has a private one for each test instead.
 """
 
 import asyncio
@@ -16,8 +17,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from contextvars import ContextVar
-from functools import partial
+from contextvars import Context, ContextVar
 from typing import Self, Unpack, cast
 
 from quorate.consensus import NoQuorum
@@ -35,6 +35,7 @@ from .pools.orders import VARIABLE as RUNNER_VARIABLE
 
 log = logging.getLogger("quorate.node")
 
+DRAIN_S = 10.0
 OPEN_S = 60.0  # how long a call waits for the node to open
 CLOSE_S = 30.0  # how long a stop waits beyond the drain, so that a blocked event loop cannot keep the process
 BRIEF_S = 3.0  # a script that ends so soon after its start has probably forgotten to wait
@@ -43,9 +44,9 @@ _FOR_RUNNER = ContextVar("quorate_imports_for_runner", default=False)
 
 
 class NodeThread:
-    """Opens a node on an event loop of its own, and closes it when it fails or is stopped."""
+    """Opens a node on an event loop of its own, and closes it when it fails or is stopped. If `drain_s` is None, it hands nothing over."""
 
-    def __init__(self, node: Node, drain_s: float) -> None:
+    def __init__(self, node: Node, drain_s: float | None) -> None:
         self.node = node
         self.failure: Exception | None = None
         self.opened = threading.Event()  # also if that has failed
@@ -66,7 +67,7 @@ class NodeThread:
                 return
             self._stopped = True
             self.loop.submit(self._ask_to_stop())
-            if self.closed.wait(min(self._drain_s + CLOSE_S, threading.TIMEOUT_MAX)):
+            if self.closed.wait(min((self._drain_s or 0) + CLOSE_S, threading.TIMEOUT_MAX)):
                 self.loop.end()
             else:
                 log.error(
@@ -107,7 +108,7 @@ class NodeThread:
 
     async def _close(self) -> None:
         try:
-            if self.failure is None and self.node.listed:
+            if self.failure is None and self.node.listed and self._drain_s is not None:
                 await self.node.drain(self._drain_s)
         finally:
             await self.node.close()
@@ -123,7 +124,7 @@ class BackgroundNode(SyncClient):
     def __init__(self, options: NodeOptions, drain_s: float, *, in_job: bool = False) -> None:
         # A runner, or the child process of a blocking job. Both have to get past the import of the module.
         self._in_job = in_job
-        setattr(self, MAKES_NODE, partial(Node, **options))
+        setattr(self, MAKES_NODE, lambda: Node(**self._arguments()))
         self._options = options
         self._drain_s = drain_s
         # By process id. A child keeps those of its parent, because their finalizers would act on the parent's event loop.
@@ -131,6 +132,9 @@ class BackgroundNode(SyncClient):
         self._reset_lock()
         self._waited = False
         self._stopped = False
+        self._owns_when_serving = False
+        self._isolates = False  # whether Django's tests get private nodes
+        self._isolated = False  # whether they have begun
         if hasattr(os, "register_at_fork"):
             os.register_at_fork(after_in_child=self._reset_lock)
         _before_exit(self._exit)
@@ -193,14 +197,62 @@ class BackgroundNode(SyncClient):
     def __exit__(self, *_: object) -> None:
         self.stop()
 
+    def _arguments(self) -> NodeOptions:
+        return self._options
+
+    def _without_store(self) -> NodeOptions:
+        """The arguments that a private node needs."""
+        return self._options
+
+    def _begin(self, owns: bool | None, *, only_in_servers: bool = False) -> None:
+        """Decide whether this process owns: now, later, or never."""
+        self._in_job = not may_start_node() or RUNNER_VARIABLE in os.environ
+        if self._in_job:
+            return
+        if self._isolates and launchers.runs_django_tests():
+            self._isolate()
+            return
+        if owns is False:
+            return
+        if launchers.will_serve():
+            launchers.require_real_threads()  # a hook could only log it
+        self._owns_when_serving = True
+        launchers.when_serving(self._own)
+        what = launchers.why_no_owner()
+        if what is None and only_in_servers and not launchers.is_server():
+            what = "no server"
+        if what is None or (owns and not launchers.under_uwsgi()):
+            self._own()
+        else:
+            log.info("no loops or jobs run in process %d, because it is %s", os.getpid(), what)
+
+    def _isolate(self) -> None:
+        """From now on, use only private nodes."""
+        from .django.isolation import TESTS
+
+        self._isolated = True
+        self._discard()
+        TESTS.include(self._discard)
+
+    def _discard(self) -> bool:
+        """Stop the node of this process, so that the next call opens another one. Returns whether there was one."""
+        with self._lock:
+            thread = self._threads.pop(os.getpid(), None)
+        if thread is not None:
+            thread.stop()
+        return thread is not None
+
     def _own(self) -> None:
         """Start the node that owns, in place of one that has only called so far."""
         with self._lock:
             caller = self._threads.get(os.getpid())
-            if self._stopped or (caller is not None and caller.node.listed):
+            if self._stopped or self._is_isolated() or (caller is not None and caller.node.listed):
                 return
+            launchers.require_real_threads()
+            launchers.require_safe_threads()
+            node = Node(**self._arguments())
             _Termination.include(self)
-            self._run(Node(**self._options))
+            self._run(node)
         if caller is not None:
             caller.stop()
 
@@ -208,8 +260,15 @@ class BackgroundNode(SyncClient):
         self._threads[os.getpid()] = NodeThread(node, self._drain_s)
         launchers.before_abrupt_exit(self.stop)  # only now, so that the application's own hooks come first
 
+    def _is_isolated(self) -> bool:
+        """An unknown test runner is noticed only when it has set up Django's test environment."""
+        if self._isolates and not self._isolated and launchers.has_test_environment():
+            self._isolate()
+        return self._isolated
+
     def _here(self) -> NodeThread:
         with self._lock:
+            self._is_isolated()
             if os.getpid() not in self._threads:
                 if self._stopped:
                     raise RuntimeError("this node is stopped, so nothing was sent")
@@ -218,8 +277,25 @@ class BackgroundNode(SyncClient):
                         "the module uses its node when it is imported, which each runner would repeat, so nothing was "
                         'sent. Put that into a function, or under `if __name__ == "__main__":`'
                     )
-                self._run(_caller(self._options))
+                Context().run(self._open_here)  # the node must not keep the context of a request
             return self._threads[os.getpid()]
+
+    def _open_here(self) -> None:
+        if self._isolates and not self._isolated and launchers.runs_django_tests():
+            self._isolate()
+        if self._isolated:
+            from .django.isolation import PrivateNode
+
+            self._threads[os.getpid()] = NodeThread(PrivateNode(self._without_store()), None)
+        elif self._owns_when_serving and launchers.is_uwsgi_worker():
+            self._own()  # the application has replaced the hook that would have done it
+        else:
+            launchers.require_safe_threads()
+            self._run(_caller(self._arguments()))
+
+    def _if_running(self) -> tuple[Node, LoopThread] | None:
+        thread = self._threads.get(os.getpid())
+        return self._running() if thread is not None and thread.opened.is_set() else None
 
     def _opened(self, timeout_s: float) -> NodeThread:
         thread = self._here()
@@ -275,7 +351,8 @@ class _Termination:
 
     @classmethod
     def include(cls, node: BackgroundNode) -> None:
-        if _in_main_thread() and signal.getsignal(signal.SIGTERM) is signal.SIG_DFL:
+        is_default = signal.getsignal(signal.SIGTERM) is signal.SIG_DFL and not launchers.under_uwsgi()
+        if _in_main_thread() and is_default:
             FORK_GUARD.install()  # a forked child must not inherit the handler
             signal.signal(signal.SIGTERM, cls())
         if isinstance(handler := signal.getsignal(signal.SIGTERM), cls):
@@ -345,8 +422,14 @@ def importing_for_runner() -> Iterator[None]:
         _FOR_RUNNER.reset(token)
 
 
+def require_owns(owns: object) -> None:
+    """Raises `ConfigError`."""
+    if not isinstance(owns, bool | None):
+        raise ConfigError(f"owns must be True, False or None, not {owns!r}")
+
+
 def start(
-    *, owns: bool | None = None, drain_s: float = 10.0, **options: Unpack[NodeOptions]
+    *, owns: bool | None = None, drain_s: float = DRAIN_S, **options: Unpack[NodeOptions]
 ) -> BackgroundNode:
     """Run a node in a thread of its own, and return immediately, also while the store is away.
 
@@ -359,22 +442,19 @@ def start(
     for SIGTERM, that signal does the same before it ends the process. A script that only runs jobs calls `wait()`.
 
     `owns` says whether loops, jobs and singletons may run in this process. By default they may, unless the application is
-    being loaded by gunicorn's master, a reloader, a command of Django, Flask or Celery, or a child of `multiprocessing`.
-    Of forked processes, only gunicorn's workers own. A pool's runner never owns. Every process can make calls.
+    being loaded by the master of gunicorn or uWSGI, a reloader, a command of Django, Flask or Celery, or a child of `multiprocessing`.
+    Of forked processes, only the workers of gunicorn and uWSGI own. A pool's runner never owns. Every process can make calls.
+    Under gevent or eventlet, owning and calling raise `ConfigError`.
+
+    In the tests of a Django project, each test gets a private store in memory, and no loops or jobs run. That does not apply
+    if a test module or `conftest.py` calls this function itself.
 
     Prefer `flask run --debug` to `app.run(debug=True)`, whose reloader would keep running old jobs. A spawned child of
     `multiprocessing` can call a class of the main script only if the class has a `name=`.
     """
     require_seconds("drain_s", drain_s)
-    if not isinstance(owns, bool | None):
-        raise ConfigError(f"owns must be True, False or None, not {owns!r}")
-    in_job = not may_start_node() or RUNNER_VARIABLE in os.environ
-    node = BackgroundNode(checked_options(options), drain_s, in_job=in_job)
-    if in_job or owns is False:
-        return node
-    launchers.when_serving(node._own)
-    if not owns and (what := launchers.why_no_owner()):
-        log.info("no loops or jobs run in process %d, because it is %s", os.getpid(), what)
-    else:
-        node._own()
+    require_owns(owns)
+    node = BackgroundNode(checked_options(options), drain_s)
+    node._isolates = not launchers.is_test_code(sys._getframe(1))
+    node._begin(owns)
     return node

@@ -38,6 +38,7 @@ from quorate.registry.entities.coverage import PATIENCE_S
 from quorate.registry.entities.entities import CONCURRENCY, Entities, EntityInfo, EntityResult
 from quorate.registry.groups.topic import GroupName
 
+from .launchers import require_real_threads
 from .loop import loop_factory
 from .node import Node
 from .node_config import STORE_VARIABLE
@@ -52,6 +53,7 @@ R_co = TypeVar("R_co", covariant=True)
 S = TypeVar("S", bound=GenServer)
 One = TypeVar("One", bound=Singleton[Any])
 S_co = TypeVar("S_co", bound=GenServer, covariant=True)
+_CLOSED_IN_CALL = "the connection was closed during this call, so its outcome is unknown: let calls return before the `with` block ends"
 
 
 class ClientNode(Node):
@@ -93,6 +95,29 @@ class SyncRef(Generic[S_co]):
             return await (await self._on(node)).call(method, *args, **kwargs)
 
         return self._client._with_node(call)
+
+    @overload
+    async def acall(
+        self,
+        method: Callable[Concatenate[S_co, P], Coroutine[Any, Any, R]],
+        /,
+        *args: P.args,
+        **kwargs: P.kwargs,
+    ) -> R: ...
+    @overload
+    async def acall(
+        self, method: Callable[Concatenate[S_co, P], R], /, *args: P.args, **kwargs: P.kwargs
+    ) -> R: ...
+    async def acall(
+        self, method: Callable[Concatenate[S_co, P], Any], /, *args: P.args, **kwargs: P.kwargs
+    ) -> Any:
+        """`call` for async code on any event loop, such as an async view, or an `async def` job of the same node."""
+        node, thread = self._client._if_running() or await asyncio.to_thread(self._client._running)
+
+        async def call() -> Any:
+            return await (await self._on(node)).call(method, *args, **kwargs)
+
+        return await thread.await_(call())
 
     def cast(
         self, method: Callable[Concatenate[S_co, P], object], /, *args: P.args, **kwargs: P.kwargs
@@ -267,9 +292,10 @@ class SyncPool:
 
 
 class LoopThread:
-    """An event loop in a thread of its own. It does not exist in forked processes."""
+    """An event loop in a thread of its own. It does not exist in forked processes. Raises `ConfigError` under gevent."""
 
     def __init__(self, name: str = "quorate client") -> None:
+        require_real_threads()
         self._loop = (loop_factory() or asyncio.new_event_loop)()
         self._process = os.getpid()
         self._ended = False
@@ -277,16 +303,20 @@ class LoopThread:
         self._thread = threading.Thread(target=self._loop.run_forever, name=name, daemon=True)
         self._thread.start()
 
+    def is_current(self) -> bool:
+        """Whether the caller runs on this loop."""
+        return asyncio._get_running_loop() is self._loop
+
     def forked(self) -> bool:
         """Whether this is another process than that of the thread."""
         return os.getpid() != self._process
 
     def require_other_thread(self) -> None:
         """Raises `RuntimeError` in the thread of the loop, which would wait for itself."""
-        if threading.current_thread() is self._thread:
+        if self.is_current():
             raise RuntimeError(
                 "this call blocks, and was made on the event loop of the node, so nothing was done. "
-                "There, await the methods of the node itself, as in `await cluster.node.entity(...).call(...)`"
+                "There, write `await cluster.entity(...).acall(...)`, or await the methods of `cluster.node`"
             )
 
     def submit(self, work: Coroutine[Any, Any, R]) -> Future[R]:
@@ -309,15 +339,25 @@ class LoopThread:
         """Run a coroutine and return its result. Raises `RuntimeError` if the thread has ended, or ends meanwhile."""
         with _closed_on_error(work):
             self.require_other_thread()
+            require_real_threads()  # the process may have been patched since
         future = self.submit(work)
         try:
             return future.result()
         except CancelledError:
             if not self._ended:
                 raise
-            raise RuntimeError(
-                "the connection was closed during this call, so its outcome is unknown: let calls return before the `with` block ends"
-            ) from None
+            raise RuntimeError(_CLOSED_IN_CALL) from None
+
+    async def await_(self, work: Coroutine[Any, Any, R]) -> R:
+        """`run` for a caller on any event loop, also on this one."""
+        if self.is_current():
+            return await work
+        try:
+            return await asyncio.wrap_future(self.submit(work))
+        except asyncio.CancelledError:
+            if not self._ended or ((task := asyncio.current_task()) is not None and task.cancelling()):
+                raise
+            raise RuntimeError(_CLOSED_IN_CALL) from None
 
     def end(self) -> None:
         """Cancel what still runs, and end the thread."""
@@ -360,6 +400,10 @@ class SyncClient:
 
     def _running(self) -> tuple[Node, LoopThread]:
         return self._node, self._thread
+
+    def _if_running(self) -> tuple[Node, LoopThread] | None:
+        """`_running`, or None if that might block."""
+        return self._running()
 
     def _with_node(self, work: Callable[[Node], Coroutine[Any, Any, R]]) -> R:
         node, thread = self._running()

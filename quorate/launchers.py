@@ -2,15 +2,24 @@
 
 `quorate.start` stands in a module, which is imported by workers, but also by their master, by reloaders and by commands such
 as `migrate`. None of these programs has an interface that tells them apart, so this module reads the call stack. It imports
-none of them. A process that it does not recognise runs the jobs: a surplus candidate does less harm than none.
+none of them. With `quorate.start`, an unknown program runs the jobs: a surplus candidate does less harm than none.
 """
 
+import asyncio
 import os
+import re
 import sys
+import threading
 from collections.abc import Callable, Iterator
+from importlib import import_module
+from importlib.util import find_spec
 from itertools import dropwhile
 from types import FrameType
 from typing import Any
+
+from quorate.core import ConfigError
+from quorate.core.runtime.green import green_threads
+from quorate.core.runtime.loop_monitor import frames_of
 
 _LOADERS = ("django.apps.registry.populate", "flask.cli.load_app")  # they call `ready` and `create_app`
 _GUNICORN_FORK = "gunicorn.arbiter.spawn_worker"
@@ -20,6 +29,19 @@ _HELPERS = (
     "multiprocessing.pool.worker",
     "concurrent.futures.process._process_worker",
 )
+_SERVERS = (
+    "django.core.wsgi.",
+    "django.core.asgi.",
+    "django.core.management.",  # `why_no_owner` leaves only runserver
+    "daphne.",
+    "granian.",
+    "gunicorn.",
+    "hypercorn.",
+    "uvicorn.",
+    "waitress.",
+)
+_TEST_RUNNERS = ("_pytest.", "unittest.main.", "unittest.suite.", "unittest.case.", "django.test.runner.")
+_TEST_MODULE = re.compile(r"conftest|tests?|tests?_.*|.*_tests?")
 
 
 def why_no_owner() -> str | None:
@@ -32,6 +54,8 @@ def why_no_owner() -> str | None:
     unpickles = within("multiprocessing.spawn._main") and not within("multiprocessing.process._bootstrap")
     if unpickles or within(*_HELPERS):
         return "a child process of multiprocessing"
+    if (uwsgi := _uwsgi()) and not uwsgi.worker_id():
+        return "no worker of uWSGI"
     if within("gunicorn.app.base."):
         return None if _GUNICORN_FORK in calls else "gunicorn's master"
     if within("celery.bin."):
@@ -43,8 +67,85 @@ def why_no_owner() -> str | None:
     return None
 
 
+def is_server() -> bool:
+    """Whether a web server is loading the application, provided that `why_no_owner` has no objection."""
+    return under_uwsgi() or _called_by(*_SERVERS)
+
+
+def will_serve() -> bool:
+    """Whether `when_serving` is going to call back."""
+    return (
+        under_uwsgi()
+        or _called_by("gunicorn.app.base.")
+        or (_called_by("celery.bin.") and "worker" in sys.argv)
+    )
+
+
+def is_uwsgi_worker() -> bool:
+    return (uwsgi := _uwsgi()) is not None and uwsgi.worker_id() > 0
+
+
+def under_uwsgi() -> bool:
+    """uWSGI forks, and handles SIGTERM, without telling Python."""
+    return _uwsgi() is not None
+
+
+def require_real_threads() -> None:
+    """Raise `ConfigError` under gevent or eventlet."""
+    if library := green_threads():
+        raise ConfigError(
+            f"a node needs real threads, but {library} has patched this process, so nothing was done. Use threads instead, as "
+            "with `gunicorn -k gthread` or `celery worker -P threads`. If this process makes no calls, you can also pass "
+            'owns=False (in Django, QUORATE = {"owns": False}), and run the jobs in a process of their own'
+        )
+
+
+def require_safe_threads() -> None:
+    """Raise `ConfigError` if uWSGI would not run a node's threads, or is yet to fork this process."""
+    if (uwsgi := _uwsgi()) is None:
+        return
+    if not uwsgi.has_threads:
+        raise ConfigError(
+            "a node needs threads, which this uWSGI does not run. Set its option enable-threads"
+        )
+    if not uwsgi.worker_id() and not uwsgi.mule_id() and not getattr(uwsgi, "i_am_the_spooler", bool)():
+        raise ConfigError(
+            "the node is used while uWSGI loads the application, and its threads would crash the workers, so nothing was sent. "
+            "Use it only in requests, or set uWSGI's option lazy-apps"
+        )
+
+
+def runs_django_tests() -> bool:
+    """Whether this process runs the tests of a Django project, or is loading the project for them."""
+    if has_test_environment():
+        return True
+    conf = sys.modules.get("django.conf")
+    if (
+        not getattr(getattr(conf, "settings", None), "configured", False)
+        and "DJANGO_SETTINGS_MODULE" not in os.environ
+    ):
+        return False
+    if sys.argv[1:2] in (["test"], ["testserver"]) and _called_by("django.core.management."):
+        return True
+    frames = [*_stack(), *frames_of(threading.main_thread().ident or 0)]
+    return any(_name(frame).startswith(_TEST_RUNNERS) for frame in frames) and find_spec("django") is not None
+
+
+def has_test_environment() -> bool:
+    """Whether Django's `setup_test_environment` is in effect, as under any test runner. Cheap enough for each call."""
+    utils = sys.modules.get("django.test.utils")
+    return utils is not None and hasattr(getattr(utils, "_TestState", None), "saved_data")
+
+
+def is_test_code(frame: FrameType) -> bool:
+    """Whether this is a frame of a test or a fixture, judged by the name of its module."""
+    return _TEST_MODULE.fullmatch(str(frame.f_globals.get("__name__")).rpartition(".")[2]) is not None
+
+
 def when_serving(callback: Callable[[], None]) -> None:
-    """Call back in each gunicorn worker that is forked from this process, and when this process is a Celery worker."""
+    """Call back in each worker that gunicorn or uWSGI forks from this process, and when this process is a Celery worker."""
+    if (uwsgi := _uwsgi()) and not uwsgi.worker_id():
+        _in_uwsgi_worker(uwsgi, callback)
     if hasattr(os, "register_at_fork"):
         os.register_at_fork(after_in_child=lambda: _in_gunicorn_worker(callback))
     if signals := sys.modules.get("celery.signals"):
@@ -52,7 +153,7 @@ def when_serving(callback: Callable[[], None]) -> None:
 
 
 def before_abrupt_exit(callback: Callable[[], None]) -> None:
-    """Call back when this process ends as a child of Celery's pool, which runs no exit hooks."""
+    """Call back when this process ends as a child of Celery's pool, or as a worker of uvicorn or uWSGI. They may run no exit hooks."""
     process = os.getpid()
 
     def ends(**_: object) -> None:
@@ -61,6 +162,53 @@ def before_abrupt_exit(callback: Callable[[], None]) -> None:
 
     if signals := sys.modules.get("celery.signals"):
         signals.worker_process_shutdown.connect(ends, weak=False)
+    if uwsgi := _uwsgi():
+        _append_hook(uwsgi, "atexit", ends)
+    for frame in _stack():
+        if _name(frame) == "uvicorn.server.serve":
+            _after_uvicorn(frame.f_locals["self"], ends)
+
+
+def _after_uvicorn(server: Any, callback: Callable[[], None]) -> None:
+    its_own = server.shutdown
+
+    async def shutdown(*args: object, **kwargs: object) -> None:
+        try:
+            await its_own(*args, **kwargs)
+        finally:
+            await asyncio.to_thread(callback)
+
+    server.shutdown = shutdown
+
+
+def _uwsgi() -> Any:
+    """The module that uWSGI puts into its interpreter, or None."""
+    module = sys.modules.get("uwsgi")
+    return module if hasattr(module, "worker_id") else None
+
+
+def _in_uwsgi_worker(uwsgi: Any, callback: Callable[[], None]) -> None:
+    """uWSGI has one hook, and calls none of Python's. Importing `uwsgidecorators` replaces the hook, so that comes first."""
+    before = getattr(uwsgi, "post_fork_hook", None)
+    if uwsgi.masterpid() and "uwsgidecorators" not in sys.modules and find_spec("uwsgidecorators"):
+        spooler = getattr(uwsgi, "spooler", None)
+        chain = import_module("uwsgidecorators").postfork_chain
+        chain.extend(filter(None, [before]))
+        uwsgi.spooler = spooler or uwsgi.spooler
+    _append_hook(uwsgi, "post_fork_hook", lambda: callback() if uwsgi.worker_id() else None)
+
+
+def _append_hook(uwsgi: Any, name: str, callback: Callable[[], None]) -> None:
+    before = getattr(uwsgi, name, None)
+
+    def hook() -> None:
+        try:
+            if before is not None:
+                before()
+        finally:
+            callback()
+
+    setattr(uwsgi, name, hook)
 
 
 def _in_gunicorn_worker(callback: Callable[[], None]) -> None:
@@ -105,6 +253,10 @@ def _stack() -> Iterator[FrameType]:
         caller = frame.f_back  # a generator's frame has none while it is suspended
         yield frame
         frame = caller
+
+
+def _called_by(*prefixes: str) -> bool:
+    return any(_name(frame).startswith(prefixes) for frame in _stack())
 
 
 def _name(frame: FrameType) -> str:

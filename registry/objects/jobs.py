@@ -1,5 +1,6 @@
 """`@every(30)` and `@cron("0 3 * * *")`: they declare a function, or a method of a singleton, as a job."""
 
+import logging
 from collections.abc import Callable
 from functools import cache, partial
 from inspect import (
@@ -14,6 +15,7 @@ from zoneinfo import ZoneInfo
 
 from quorate.core import ConfigError
 from quorate.core.runtime.program import Origin
+from quorate.registry.logs import LOGGER
 from quorate.registry.records.keys import encode_name
 
 from .crontab import check_expression
@@ -21,6 +23,30 @@ from .functions import job_class
 from .schedule import Cron, Missed, Period, Schedule, job_arguments
 
 F = TypeVar("F", bound=Callable[..., Any])
+
+
+class DefaultZone:
+    """The time zone of a `@cron` without `tz`. It is global, because decorators run before any node exists."""
+
+    def __init__(self) -> None:
+        self._name = "UTC"
+        self._used_by: str | None = None
+
+    def set(self, name: str) -> None:
+        """Only `quorate.django` calls this."""
+        if self._used_by is not None and name != self._name:
+            logging.getLogger(LOGGER).warning(
+                "@cron(%r) was imported before django.setup(), so it runs in %s and not in %s. Import it later, or pass tz=",
+                *(self._used_by, self._name, name),
+            )
+        self._name = name
+
+    def use_for(self, expression: str) -> str:
+        self._used_by = expression
+        return self._name
+
+
+DEFAULT_ZONE = DefaultZone()
 
 
 def every(
@@ -45,7 +71,7 @@ def every(
 def cron(
     expression: str,
     *,
-    tz: str | ZoneInfo = "UTC",
+    tz: str | ZoneInfo | None = None,
     missed: Missed = "once",
     repeat: bool = True,
     name: str | None = None,
@@ -55,6 +81,8 @@ def cron(
 
         @quorate.cron("*/5 * * * *", tz="Europe/Berlin")
         async def report(self, at: datetime) -> None: ...
+
+    The default of `tz` is UTC, or `TIME_ZONE` in a project with `quorate.django`.
 
     `at`, which may be left out, is the time for which it runs, in the zone `tz`. When clocks go back, the second pass of the
     repeated hour has a fixed offset instead. So the times of two runs are never equal.
@@ -95,8 +123,9 @@ def cron(
     """
     if not isinstance(expression, str):
         raise TypeError(f'cron() takes an expression, as in @cron("0 3 * * *"), not {expression!r:.100}')
-    check_expression(expression, str(tz))
-    return _scheduled(Cron(missed, repeat, str(tz), expression, timeout_s=timeout_s), name)
+    zone = DEFAULT_ZONE.use_for(expression) if tz is None else str(tz)
+    check_expression(expression, zone)
+    return _scheduled(Cron(missed, repeat, zone, expression, timeout_s=timeout_s), name)
 
 
 def _scheduled(schedule: Schedule, singleton: str | None) -> Callable[[F], F]:

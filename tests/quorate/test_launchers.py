@@ -238,7 +238,7 @@ def test_the_django_example_runs_its_job_and_counts_in_each_worker(tmp_path: Pat
     shutil.copytree(ROOT / "examples/web/django_site", tmp_path, dirs_exist_ok=True)
     with running("python manage.py migrate", tmp_path) as command:
         assert command.exit_code() == 0, command.output()
-    assert not (tmp_path / "quorate.db").exists()
+    assert not (tmp_path / "shop.db.quorate").exists()
     port, develops = run(free_port()), how == "runserver"
     visits: list[tuple[str, str]] = []
 

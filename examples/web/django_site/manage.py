@@ -1,10 +1,11 @@
 """A Django site with one job for all of its workers, and a durable counter for each page.
 
     python manage.py migrate                  # runs no jobs
+    python manage.py test                     # with a private store
     python manage.py runserver
     gunicorn shop.wsgi --workers 4            # also with --preload
 
-Quorate's part is `shop/jobs.py`. For several machines, set DATABASE_URL to that of a PostgreSQL database.
+Quorate finds `shop/jobs.py` and `shop/entities.py`. For several machines, make the default database a PostgreSQL.
 """
 
 import os

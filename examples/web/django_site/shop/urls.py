@@ -3,7 +3,9 @@ import os
 from django.http import HttpRequest, HttpResponse
 from django.urls import path
 
-from .jobs import Visits, cluster
+from quorate.django import cluster
+
+from .entities import Visits
 
 
 def page(request: HttpRequest, name: str) -> HttpResponse:

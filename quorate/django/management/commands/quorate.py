@@ -1,0 +1,47 @@
+"""`manage.py quorate`: the `quorate` command with the project's store, and a process that only runs objects."""
+
+import argparse
+import os
+from contextlib import suppress
+from typing import Any
+
+from django.core.management import BaseCommand, CommandError
+
+from quorate.cli import main
+from quorate.core import ConfigError
+from quorate.django.database import VARIABLE
+from quorate.django.project import PROJECT
+
+
+class Command(BaseCommand):  # type: ignore[misc]  # Django ships no types
+    help = (
+        "`worker` runs the project's loops, jobs and objects until it is stopped. Anything else, such as `status` or `jobs`, "
+        "is passed to the quorate command, with the project's store."
+    )
+    requires_system_checks = ()
+
+    def add_arguments(self, parser: argparse.ArgumentParser) -> None:
+        parser.add_argument("args", nargs=argparse.REMAINDER, metavar="COMMAND")
+
+    def handle(self, *arguments: str, **_: Any) -> None:
+        try:
+            if arguments[:1] == ("worker",):
+                _work(arguments[1:])
+            else:
+                _pass_on(arguments)
+        except ConfigError as error:
+            raise CommandError(error) from error
+
+
+def _work(arguments: tuple[str, ...]) -> None:
+    if arguments:
+        raise ConfigError("`quorate worker` takes no arguments. Its options are in the setting QUORATE")
+    with suppress(KeyboardInterrupt):
+        PROJECT.work()
+
+
+def _pass_on(arguments: tuple[str, ...]) -> None:
+    if isinstance(store := PROJECT.store(), str) and "://" in store:
+        os.environ[VARIABLE] = store
+    if code := main(arguments):
+        raise SystemExit(code)

@@ -1,0 +1,161 @@
+"""The ORM works again after PostgreSQL has ended its connections."""
+
+import subprocess
+from urllib.parse import parse_qs, urlsplit
+
+import pytest
+
+from tests import servers
+from tests.quorate.test_launchers import running
+
+from .project import SET_UP, output_of, write
+from .test_isolation import TESTS
+
+pytestmark = pytest.mark.long
+
+JOBS = """
+import asyncio, os, time
+from asgiref.sync import sync_to_async
+from django.db import Error, connection, transaction
+import quorate
+from quorate.django import cluster
+from .entities import say
+
+def backend(who):
+    with connection.cursor() as cursor:
+        cursor.execute("SET application_name = 'orm'")
+        say(who, "has", connection.connection.info.backend_pid)
+
+def patiently(who):
+    try:
+        backend(who)
+    except Error:
+        pass
+
+class Row(quorate.Durable, name="row"):
+    async def method(self):
+        await sync_to_async(patiently)("method")
+        await self.set_reminder(self.remind, after_s=0)
+
+    async def remind(self):
+        await asyncio.to_thread(patiently, "reminder")
+
+@quorate.every(0.2)
+async def job():
+    await sync_to_async(transaction.atomic(backend))("job")
+
+@quorate.only_one("loop")
+async def loop(own):
+    while True:
+        await asyncio.get_running_loop().run_in_executor(None, patiently, "loop")
+        await cluster.entity(Row, 1).within(60).acall(Row.method)
+        await asyncio.sleep(0.2)
+
+@quorate.only_one("blocking")
+def blocking(own):
+    while True:
+        patiently("blocking")
+        time.sleep(0.2)
+
+async def work():
+    await sync_to_async(patiently)("work")
+
+@quorate.every(0.2)
+async def submit():
+    await cluster.node.pool(pool).run(work)
+
+pool = quorate.Pool("p", quorate.pools.Subprocess("quorate.django:cluster", directory=os.getcwd()), idle_s=1)
+exports = [work]
+"""
+USERS = ("method", "reminder", "job", "loop", "blocking", "work")
+IDLE = """
+import time
+from contextlib import suppress
+import quorate
+from asgiref.sync import sync_to_async
+from django.db import Error, connection, transaction
+from quorate.core.runtime.orm import IDLE_S
+
+def ask(statement, *values):
+    with connection.cursor() as cursor:
+        cursor.execute(statement, values)
+        return cursor.fetchone()[0]
+
+def drop():
+    backend, other = ask("SELECT pg_backend_pid()"), connection.copy()
+    with other.cursor() as cursor:
+        cursor.execute("SELECT pg_terminate_backend(%s, 60000)", [backend])
+    other.close()
+    time.sleep(IDLE_S)
+
+def works():
+    try:
+        return ask("SELECT true")
+    except Error:
+        return False
+
+def story():
+    drop()
+    after_pause = works()
+    with suppress(Error), transaction.atomic():
+        drop()
+        in_transaction = [works(), works()]
+    return [after_pause, in_transaction, works()]
+
+class Teller(quorate.Singleton[None]):
+    async def tell(self):
+        return await sync_to_async(story)()
+
+with quorate.start(exports=[Teller], store="memory", preset="wan") as cluster:
+    print("object:", cluster.entity(Teller, 1).within(60).call(Teller.tell))
+    print("others:", story())
+"""
+
+
+@pytest.fixture(scope="module")
+def server():
+    with servers.folder() as folder, servers.postgres(folder) as address:
+        yield address
+
+
+def settings_for(server, **more):
+    host = parse_qs(urlsplit(server).query)["host"][0]
+    database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "test", "HOST": host}
+    return f"DATABASES = {{'default': {database | more}}}\n"
+
+
+def psql(server, statement):
+    command = [servers.program("psql"), server, "-Atc", statement]
+    return subprocess.run(command, check=True, capture_output=True, text=True).stdout.split()
+
+
+def test_all_kinds_of_code_get_a_new_connection(tmp_path, server):
+    psql(server, "CREATE ROLE owner; CREATE SCHEMA app AUTHORIZATION owner")
+    options = {"options": "-c search_path=app", "assume_role": "owner"}
+    write(tmp_path, {"shop/jobs.py": JOBS}, settings_for(server, OPTIONS=options))
+    with running("python manage.py quorate worker", tmp_path) as worker:
+        for who in USERS:
+            worker.says(f"{who} has")
+        ended = psql(
+            server,
+            "SELECT pid FROM pg_stat_activity WHERE CASE WHEN application_name = 'orm' THEN pg_terminate_backend(pid, 60000) END",
+        )
+        for who in USERS:
+            assert set(worker.says(rf"{who} has (\d+)")) & set(ended)
+            worker.until(lambda who=who: worker.says(rf"{who} has (\d+)")[-1] not in ended)
+        worker.terminate()
+    owners = "SELECT DISTINCT schemaname || '/' || tableowner FROM pg_tables WHERE tablename LIKE 'quorate%'"
+    assert psql(server, owners) == ["app/owner"]
+
+
+def test_an_idle_connection_is_replaced_before_it_fails_but_not_in_a_transaction(tmp_path, server):
+    write(tmp_path, {"script.py": SET_UP + IDLE}, settings_for(server) + "INSTALLED_APPS = []")
+    output = output_of("python script.py", tmp_path)
+    assert "object: [True, [False, False], True]" in output
+    assert "others: [False, [False, False], True]" in output
+    assert "was dropped, so a new one is opened" in output
+
+
+def test_the_tests_of_a_project_leave_no_connection_to_their_database(tmp_path, server):
+    write(tmp_path, {"shop/tests.py": TESTS}, settings_for(server))
+    assert "Ran 7 tests" in output_of("python manage.py test", tmp_path)

@@ -1,0 +1,106 @@
+"""`quorate.start` under gevent and uWSGI, on the real servers."""
+
+import os
+import re
+import sys
+import time
+
+import pytest
+
+from tests.support import run
+
+from .node_in_thread import free_port
+from .test_launchers import APP, get, gunicorn, running
+
+pytestmark = pytest.mark.long
+
+WSGI = """
+def application(environ, respond):
+    respond("200 OK", [])
+    return [f"{os.getpid()} {cluster.owns} {place.call(Place.process_id)}".encode()]
+"""
+# A thread in the master is common, as that of an error reporter is. uWSGI's workers do not learn that it is gone.
+THREAD = "threading.Thread(target=threading.Event().wait, daemon=True).start()\n"
+PATCH = "from gevent import monkey; monkey.patch_all()\n"
+
+
+def uwsgi(port, options=""):
+    return (
+        f"{sys.prefix}/bin/pyuwsgi --http-socket 127.0.0.1:{port} --processes 2 --enable-threads --need-app --die-on-term "
+        f"--module app {options}"
+    )
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        gunicorn("app -k gevent", 0),
+        gunicorn("app -k gevent --preload", 0),
+        "python -m celery -A app worker -P gevent",
+    ],
+)
+def test_under_gevent_an_owner_is_refused_with_the_cure(tmp_path, command):
+    celery = "import celery; app = celery.Celery('app', broker='memory://')" if "celery" in command else ""
+    (tmp_path / "app.py").write_text(APP + WSGI + celery)
+    with running(command, tmp_path) as server:
+        assert server.exit_code() != 0
+        assert re.search("gevent has patched this process.*-k gthread.*owns=False", server.output())
+
+
+@pytest.mark.parametrize(
+    "program",
+    [
+        PATCH
+        + APP.replace("preset=", "owns=False, preset=")
+        + "say('started'); place.call(Place.process_id)",
+        PATCH + "import quorate; print('started')\nwith quorate.connect(store='sqlite://q.db'): pass",
+        APP + "place.call(Place.process_id); say('started')\n" + PATCH + "place.call(Place.process_id)",
+    ],
+    ids=["caller", "client", "patched later"],
+)
+def test_under_gevent_a_call_is_refused_with_the_cure(tmp_path, program):
+    (tmp_path / "app.py").write_text(program)
+    with running("python -u app.py", tmp_path) as script:
+        assert script.exit_code() == 1
+        assert re.search("started\n.*gevent has patched this process", script.output(), re.DOTALL)
+
+
+@pytest.mark.parametrize("options", ["--master", "--master --threads 2", "--master --lazy-apps", ""])
+def test_the_workers_of_uwsgi_own_and_hand_over(tmp_path, options):
+    hooks = "import uwsgidecorators; uwsgidecorators.postfork(lambda: say('forked'))\n" * (
+        options == "--master"
+    )
+    (tmp_path / "app.py").write_text(APP + WSGI + THREAD + hooks)
+    port, pages = run(free_port()), {}
+
+    def both_have_answered():
+        if page := get(port).split():
+            pages[page[0]] = page[1]
+        return len(pages) == 2
+
+    with running(uwsgi(port, options), tmp_path) as server:
+        server.until(both_have_answered)
+        assert set(pages.values()) == {"True"}
+        if hooks:
+            server.says("forked", 2)
+        if options:
+            assert server.terminate() == 0
+            assert "handed over" in server.output()
+        assert "Segmentation" not in server.output() and "Traceback" not in server.output()
+
+
+def test_uwsgi_runs_a_blocking_job_without_a_request_also_after_a_reload(tmp_path):
+    job = "import os, quorate\n@quorate.every(0.5)\ndef job(own): print('runs with', own.fence, flush=True)\n"
+    start = "quorate.start(exports=[job], store='sqlite://q.db', preset='wan'); application = print"
+    (tmp_path / "app.py").write_text(job + start)
+    with running(uwsgi(run(free_port()), "--master --touch-workers-reload app.py"), tmp_path) as server:
+        before = server.says(r"runs with (\d+)")[-1]
+        os.utime(tmp_path / "app.py", (0, time.time() + 60))
+        server.until(lambda: server.says(r"runs with (\d+)")[-1] != before)
+        assert server.terminate() == 0
+
+
+def test_a_call_in_the_master_of_uwsgi_is_refused_with_the_cure(tmp_path):
+    (tmp_path / "app.py").write_text(APP + WSGI + "place.call(Place.process_id)")
+    with running(uwsgi(run(free_port()), "--master"), tmp_path) as server:
+        assert server.exit_code() != 0 and "set uWSGI's option lazy-apps" in server.output()
