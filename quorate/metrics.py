@@ -32,6 +32,7 @@ from quorate.registry.records.statuses import PAUSED
 
 from .monitoring.checks import ANSWER_S, call_on_loop
 from .monitoring.job_census import JobCensus, JobCounts
+from .monitoring.troubles import list_troubles
 from .node import Node
 from .operations.pools import STAGES, boots_fail, is_runner
 from .pools.status import PoolStatus
@@ -62,6 +63,8 @@ GAUGES = {
     "singletons_failing": "The number of singletons and partitions whose last start has failed.",
     "singletons_paused": "The number of paused singletons.",
     "outboxes_failing": "The number of objects on the node that have a failing or refused message in their outbox.",
+    "troubles": "The number of things that keep failing in the cluster, up to 50.",
+    "trouble": "1 for each thing that keeps failing in the cluster, with the type of its last error, and its cure.",
     "jobs": "The number of periodic jobs in the cluster.",
     "jobs_late": "The number of jobs whose next run is overdue by more than a minute.",
     "jobs_failed": "The number of jobs whose last run has not succeeded, unless they are paused.",
@@ -201,8 +204,14 @@ class NodeCollector(Collector):
         if self._census is None:
             with suppress(RuntimeError):  # the node is not open yet
                 self._census = JobCensus(node.store, node.singletons.survey.directory, node.runtime.clock)
-        counts = None if self._census is None else self._census.read()
-        return [*_samples(node), *(() if counts is None else _job_samples(counts))]
+        if self._census is None:
+            return [*_samples(node)]
+        counts = self._census.read()
+        return [
+            *_samples(node),
+            *(() if counts is None else _job_samples(counts)),
+            *_trouble_samples(node, counts),
+        ]
 
     def _read_singletons(self) -> list[_Sample]:
         """Visit the loop once for each few singletons. If it stops responding, return none instead of some."""
@@ -288,6 +297,18 @@ def _job_samples(counts: JobCounts) -> Iterator[_Sample]:
         yield _Sample("job_late_seconds", job.late_s, labels)
         yield _Sample("job_failed", job.failed and job.state != PAUSED, labels)
         yield _Sample("job_duration_seconds", job.last_duration_s, labels)
+
+
+def _trouble_samples(node: Node, jobs: JobCounts | None) -> Iterator[_Sample]:
+    """The port has no authentication, so they have neither names of objects nor texts of errors."""
+    troubles = list_troubles(node.store, node.singletons.survey.directory, jobs)
+    yield _Sample("troubles", len(troubles))
+    for one in troubles:
+        yield _Sample(
+            "trouble",
+            1,
+            {"kind": one["kind"], "what": one["title"], "error": one["brief"], "cure": one["cure"]},
+        )
 
 
 def _pool_samples(pool: PoolStatus) -> Iterator[_Sample]:

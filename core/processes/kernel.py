@@ -26,7 +26,7 @@ from quorate.core.scheduling.call_context import check_cycle, current_call_chain
 from quorate.core.scheduling.output_gate import when_due
 from quorate.core.scheduling.scheduler import Scheduler
 from quorate.core.scheduling.task_driver import TaskCache
-from quorate.core.scheduling.tracing import Tracer
+from quorate.core.scheduling.tracing import Listener, Tracer
 from quorate.core.values.codec import Codec
 from quorate.core.values.exports import Exports
 from quorate.core.values.frames import WhenFull
@@ -92,6 +92,7 @@ class Kernel:
         self.exit_hooks: list[tuple[Container[int], Callable[[Pid], object]]] = []
         self.crashes = self.restarts = 0
         self.tracer: Tracer | None = None
+        self.listener: Listener | None = None
         self.owner: object = None  # the node, which sets this
         self.parents: dict[int, ParentInfo] = {}  # of supervised processes, by serial
         self.mailboxes = MailboxMonitor(loop)

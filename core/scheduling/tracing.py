@@ -1,15 +1,17 @@
-"""The port through which a node traces calls and casts. `quorate.integrations.otel` implements it.
+"""The ports through which a node traces calls and casts. `quorate.integrations.otel` is a `Tracer`, and `registry/stories/` a `Listener`.
 
 A request carries a *trace*, which only a `Tracer` can read. If that is a `str`, it travels to other nodes as an additional field.
 Nodes without a tracer pass it on when a singleton moves; nodes of earlier versions ignore it.
 """
 
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
-from typing import Protocol
+from typing import Any, Protocol
 
 from quorate.core.runtime.safe_logger import Subject
 
 TRACE_LIMIT = 1024  # characters; a longer trace from a peer is ignored
+CALL, CAST = "call", "cast"
 
 
 class Handling(Protocol):
@@ -39,6 +41,16 @@ class Tracer(Protocol):
 
     def handle(self, trace: object, /, kind: str, method: str, subject: Subject) -> Handling:
         """A server of the class `kind` begins to handle a request. `trace` may be any text from a peer."""
+        ...
+
+
+class Listener(Protocol):
+    """Hears what the code of a node sends. Unlike a `Tracer`, it changes neither a request nor its way."""
+
+    def sends(
+        self, how: str, to: object, method: str, args: Sequence[Any], kwargs: Mapping[str, Any]
+    ) -> Callable[[object, BaseException | None], None] | None:
+        """The running code sends a `CALL` or a `CAST`. The result may be called with the reply or the error. Neither raises."""
         ...
 
 

@@ -78,6 +78,11 @@ class OptionalState:
         self.timed_out: deque[IdleTimeout] = deque()
         self.timer: Timer | None = None
 
+    def is_unused(self) -> bool:
+        """Whether the server could do without it."""
+        waits = self.continues or self.pending_replies or self.replies_after_exit or self.awaiting_exit
+        return not (waits or self.running or self.starting) and self.idle_s is None
+
     def close(self, why: CalleeExited) -> None:
         """Stop all concurrent calls. Callers that still wait for a reply get `why`."""
         self.stop_timer()

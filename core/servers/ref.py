@@ -14,6 +14,7 @@ from quorate.core.processes.cell import NOT_INLINE
 from quorate.core.processes.overload import Passage
 from quorate.core.scheduling.call_context import check_cycle, current_call_chain
 from quorate.core.scheduling.output_gate import OUTPUT_GATE
+from quorate.core.scheduling.tracing import CALL, CAST
 from quorate.core.values.pid import Pid
 
 from .gen_server import GenServer
@@ -81,6 +82,8 @@ class Ref(Generic[S_co]):
             name = method.__name__
         except AttributeError:
             raise _not_a_method(method) from None
+        if kernel.listener is not None and not getattr(method, "_quorate_drops_late", False):
+            kernel.listener.sends(CALL, self, name, args, kwargs)
         if (
             (type(method) is not FunctionType or method not in kernel.call_types.settled)
             and kernel.call_types.calling(method, pid, args, kwargs)
@@ -137,6 +140,8 @@ class Ref(Generic[S_co]):
         kernel, pid = self._kernel, self.pid
         if type(method) is not FunctionType or method not in kernel.call_types.settled:
             kernel.call_types.calling(method, pid, args, kwargs)
+        if kernel.listener is not None:
+            kernel.listener.sends(CAST, self, name, args, kwargs)
         trace = kernel.tracer and kernel.tracer.cast()
         if type(pid) is Pid and pid.node != kernel.name:
             kernel.remote.send_call(pid, name, args, kwargs, (), trace, None)
@@ -206,6 +211,8 @@ class Ref(Generic[S_co]):
         """Send a plain message, which `handle_info` receives."""
         if (gate := OUTPUT_GATE.get()) is not None and gate.holds(self, self.send, (message,), {}):
             return
+        if self._kernel.listener is not None:
+            self._kernel.listener.sends(CAST, self, "handle_info", (message,), {})
         self._kernel.send(self.pid, message)
 
     @classmethod

@@ -36,6 +36,7 @@ from .singletons import (
 )
 from .states import states_app
 from .store import store_app
+from .trace import trace
 
 
 class _Root(TyperGroup):
@@ -68,6 +69,7 @@ for command in (
     singletons,
     entities,
     outbox,
+    trace,
     ensure,
     move,
     unpin,
@@ -135,7 +137,7 @@ def runner(
 @app.command()
 @with_options
 def status(at: At = None, access: Access = ACCESS, json: Json = False) -> None:
-    """Show a node, its store and its singletons."""
+    """Show a node, its store, its singletons, and what keeps failing."""
     found = _expect(dict, connect.ask(at, "status", access=access), "status")
     if json:
         output.print_json(found)

@@ -103,7 +103,7 @@ async def _print_keys(node: str | None, access: Access, kind: str, prefix: str, 
     """Returns what is missing."""
     keys: list[str] = []
     missing: list[Any] = []
-    async with _client(node, access) as (client, _):
+    async with any_client(node, access) as (client, _):
         async for page in _key_pages(client, kind, prefix):
             missing += page["missing"]
             if json:
@@ -118,7 +118,7 @@ async def _print_keys(node: str | None, access: Access, kind: str, prefix: str, 
 async def _key_pages(client: Client, kind: str, prefix: str) -> AsyncIterator[dict[str, Any]]:
     after = b""
     while True:
-        yield (page := await _request(client, "entity_keys", [kind, prefix, after, PAGE_KEYS]))
+        yield (page := await request(client, "entity_keys", [kind, prefix, after, PAGE_KEYS]))
         if not (after := page["after"]):
             return
 
@@ -133,7 +133,7 @@ async def _export(node: str | None, access: Access, kind: str, prefix: str) -> l
 
     async def export(client: Client, keys: Iterator[str]) -> None:
         for key in keys:
-            if (found := await _request(client, "entity", [kind, key, STATE_BYTES])) is None:
+            if (found := await request(client, "entity", [kind, key, STATE_BYTES])) is None:
                 continue  # it was deleted meanwhile
             line = {name: found[name] for name in ("key", "state", "version", "reminders", "omitted")}
             sys.stdout.write(json_text(line) + "\n")
@@ -143,7 +143,7 @@ async def _export(node: str | None, access: Access, kind: str, prefix: str) -> l
                     [{"why": 'states over 1 MiB are cut: see "omitted"', "partitions": [found["partition"]]}]
                 )
 
-    async with _client(node, access) as (client, _):
+    async with any_client(node, access) as (client, _):
         async for page in _key_pages(client, kind, prefix):
             note(page["missing"])
             keys = iter(page["keys"])
@@ -214,13 +214,13 @@ def _with_json_escapes(text: str) -> str:
 
 
 async def ask(node: str | None, access: Access, op: str, args: object) -> Any:
-    async with _client(node, access) as (client, unreached):
+    async with any_client(node, access) as (client, unreached):
         if unreached and op in NEED_A_NODE:
             raise LinkError(f"{NEED_A_NODE[op]}, because that needs a link with a running node: {unreached}")
-        return await _request(client, op, args)
+        return await request(client, op, args)
 
 
-async def _request(client: Client, op: str, args: object) -> Any:
+async def request(client: Client, op: str, args: object) -> Any:
     try:
         return await client.request(op, args, timeout_s=ANSWER_S)
     except RemoteError as error:
@@ -232,14 +232,14 @@ async def _request(client: Client, op: str, args: object) -> Any:
 
 
 @asynccontextmanager
-async def _client(node: str | None, access: Access) -> AsyncIterator[tuple[Client, str]]:
+async def any_client(node: str | None, access: Access) -> AsyncIterator[tuple[Client, str]]:
     """A client of the node, or else of any node that the database lists, because only nodes know what runs, and where the states are.
 
     If none can be reached, the database itself answers. The text then says why, unless no node is running.
     """
     async with AsyncExitStack() as stack:
         client, unreached = await stack.enter_async_context(connect.client_of(node, access)), ""
-        members = [] if node is not None else [one["node"] for one in await _request(client, "members", None)]
+        members = [] if node is not None else [one["node"] for one in await request(client, "members", None)]
         for member in sorted(members, key=has_no_port)[:TRIED_NODES]:
             try:
                 client, unreached = await stack.enter_async_context(connect.client_of(member, access)), ""

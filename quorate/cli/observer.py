@@ -102,6 +102,7 @@ class Observer(Node):
             "more_singletons": own["more_singletons"],
             "names": [inspection.listed(one) for one in names[:SHOWN_NAMES]],
             "more_names": len(names) > SHOWN_NAMES,
+            "troubles": await self.admin.run("troubles", True),
             "not_exported": sorted(kind for kind in stored if members and not directory.is_exported(kind)),
         }
 

@@ -5,7 +5,7 @@ Names, keys, tags and errors are the users' text. Nothing here lets a terminal i
 
 import sys
 from collections.abc import Iterable, Mapping, Sequence
-from datetime import datetime
+from datetime import UTC, datetime
 from itertools import zip_longest
 from pathlib import Path
 from typing import Any
@@ -193,6 +193,23 @@ def print_status(status: Mapping[str, Any]) -> None:
         console().print(f"and {more:,} more singletons: `quorate singletons` lists all")
     if of_cluster:
         _print_names_and_classes(status)
+    for trouble in status.get("troubles") or ():
+        console().print()
+        print_facts(_facts_of_trouble(trouble))
+
+
+def _facts_of_trouble(one: Mapping[str, Any]) -> list[tuple[str, Any]]:
+    least, others = "at least " * one["more"], one["objects"] - len(one["names"])
+    facts = {
+        "failing": one["title"],
+        "objects": one["names"] and ", ".join(one["names"]) + f" and {least}{others:,} more" * (others > 0),
+        "on": some_names(one["nodes"]),
+        "since": one["since"] and f"{datetime.fromtimestamp(one['since'], UTC):%Y-%m-%d %H:%M:%S} UTC",
+        "failures": one["failures"] > 1 and f"{least}{one['failures']:,}",
+        "last error": one["error"] + f" at {one['where']}" * bool(one["where"]),
+        "cure": one["cure"],
+    }
+    return [(name, value) for name, value in facts.items() if value]
 
 
 def _print_names_and_classes(status: Mapping[str, Any]) -> None:

@@ -8,6 +8,7 @@ from typing import Any
 
 from quorate.cluster_store import REPLICATED
 from quorate.operations.engines import IN_DATABASE
+from quorate.registry.records.troubles import JOB, OWNER, START
 
 from .alarms import judged, phrases
 from .node_names import short_names
@@ -54,6 +55,7 @@ class Cluster:
     """`pulses` are those of the nodes that answer, and `problems` say why others do not. `facts` are those of `source`.
 
     `jobs` and `pools` are the census of each, and `entities` are the counts by class, where these are known.
+    `troubles` are the rows of `read_troubles`.
     """
 
     source: Pulse
@@ -64,6 +66,7 @@ class Cluster:
     jobs: Mapping[str, Any] | None = None
     entities: Sequence[Mapping[str, Any]] | None = None
     pools: Mapping[str, Any] | None = None
+    troubles: Sequence[Mapping[str, Any]] = ()
 
     @property
     def in_database(self) -> bool:
@@ -184,10 +187,8 @@ class Cluster:
                 "level": CRITICAL,
                 "text": f"No node that answers has a quorum. {self.short(self.source['node'])} says: {why}",
             }
-        parts = [self._majority(), self._singletons(), *self._jobs(), *self._pools()]
-        if senders := sum(pulse.get("failing_senders", 0) for pulse in self.pulses.values()):
-            parts.append((f"{counted(senders, 'object')} with undelivered messages", False))
-        parts += self._troubles(utc_offset_s)
+        parts = [self._majority(), self._singletons(), *self._jobs(), *self._pools(), *self._failing()]
+        parts += self._of_nodes(utc_offset_s)
         of_nodes = [(node, self.row(node)) for node in self.nodes]
         of_view = [(row["name"] or row["class"], row) for row in rows]
         parts += [(text, False) for text in phrases([*of_nodes, *of_view], self.listed)]
@@ -195,7 +196,7 @@ class Cluster:
             text = f"Nothing has been committed for {self.stalled_s:.0f} s, although writes wait"
             return {"level": CRITICAL, "text": "; ".join([text, *(text for text, _ in parts)])}
         return {
-            "level": OK if all(well for _, well in parts) else WARNING,
+            "level": OK if all(well for _, well in parts) and not self.troubles else WARNING,
             "text": "; ".join(text for text, _ in parts),
         }
 
@@ -285,7 +286,16 @@ class Cluster:
         troubles = [text.format(self.listed(census[state])) for state, text in words.items() if census[state]]
         yield ", ".join([*facts, *troubles]), not troubles
 
-    def _troubles(self, utc_offset_s: int) -> Iterable[tuple[str, bool]]:
+    def _failing(self) -> Iterable[tuple[str, bool]]:
+        """The troubles that the counts of singletons and jobs do not show."""
+        titles = [
+            one["title"] for one in self.troubles if one["nodes"] or one["kind"] not in (START, OWNER, JOB)
+        ]
+        yield from ((title, False) for title in titles[:LISTED])
+        if len(titles) > LISTED:
+            yield f"{len(titles) - LISTED} more failing", False
+
+    def _of_nodes(self, utc_offset_s: int) -> Iterable[tuple[str, bool]]:
         by_state: dict[str, list[str]] = {}
         for node in self.nodes:
             by_state.setdefault(self.state(node), []).append(node)

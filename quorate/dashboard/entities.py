@@ -82,8 +82,12 @@ class Entities:
         pair = self._pair(id)
         return pair and (pair[0], pair[1].decode(errors="replace"))
 
+    def id_of(self, kind: str, key: str) -> str:
+        """The inverse of `target`."""
+        return self._id(kind, key.encode())
+
     def _row(self, kind: str, key: str) -> Row:
-        return {"id": self._id(kind, key.encode()), "class": kind, "key": self._names.shown(key)}
+        return {"id": self.id_of(kind, key), "class": kind, "key": self._names.shown(key)}
 
     def _entity(self, one: Mapping[str, Any]) -> Row:
         """The state is text, because a browser would round its large integers."""

@@ -10,6 +10,8 @@ from dataclasses import replace
 from typing import Any
 
 from quorate.core import ConfigError, QuorateError, RemoteError
+from quorate.operations.objects import Target
+from quorate.registry.entities.literals import key_in
 from quorate.registry.survey import NEW_NODE
 
 from .alarms import judged
@@ -23,6 +25,8 @@ from .outbox import MESSAGE_ACTIONS, find_message, read_messages
 from .peers import FRESH_S, Peer, Peers
 from .pools import read_pools
 from .query import Query
+from .stories import Stories
+from .troubles import read_troubles
 
 ASKED_LIMIT = 25  # nodes that every view asks, the voters first
 OTHERS_S = 2.0  # between pulses of nodes that do not vote, except in the view of the nodes
@@ -55,6 +59,7 @@ class Overview:
         self.clock = peers.clock
         self._peers = peers
         self._names = names or Names()
+        self._stories = Stories(self.clock, self._names, states=states)
         self._seeds = dict.fromkeys(addresses, "")  # with the name of the node that answered there last
         self._known: list[str] = []
         self._voters: Sequence[str] = ()
@@ -81,15 +86,20 @@ class Overview:
             }
         entities = self._entities(cluster)
         pool_count = cluster.source.get("pools", 0)
-        jobs, pools, counts = await asyncio.gather(
+        jobs, pools, counts, troubles = await asyncio.gather(
             read_jobs(self._peer(_searcher(cluster)), query, self._names),
             read_pools(self._peer(cluster.source["node"]) if pool_count else None, query, self._names),
             entities.counts(),
+            read_troubles(self._explainer(cluster), entities, self._names, states=self._states),
         )
-        cluster = replace(cluster, jobs=jobs["census"], pools=pools["census"], entities=counts["classes"])
+        cluster = replace(
+            cluster, jobs=jobs["census"], pools=pools["census"], entities=counts["classes"], troubles=troubles
+        )
         data: Document | None = {"jobs": jobs, "pools": pools}.get(query.view)
         if query.view == "entities":
             data = await self._with_messages(cluster, await entities.view(counts, query), query)
+            entity = entities.target(query.open)
+            data["story"] = entity and await self._story(cluster, (entity[0], key_in(entity[1])))
         elif data is None:
             data = await getattr(self, f"_view_{query.view}")(cluster, query)
         if data and query.view == "singletons" and query.filter and counts["classes"]:
@@ -177,6 +187,15 @@ class Overview:
     def _entities(self, cluster: Cluster) -> Entities:
         return Entities(self._peer(_searcher(cluster)), self._names, states=self._states)
 
+    def _explainer(self, cluster: Cluster) -> Peer | None:
+        """The node that is asked about troubles, outboxes and stories, unless all are too old for that."""
+        node = _searcher(cluster)
+        return self._peer(node) if "explains" in cluster.pulses.get(node, cluster.source) else None
+
+    async def _story(self, cluster: Cluster, target: Target) -> Document | None:
+        peer = self._explainer(cluster)
+        return None if peer is None else await self._stories.read(peer, target)
+
     async def _cluster(self, query: Query) -> Cluster | None:
         pulses: dict[str, Pulse] = {}
         problems: dict[str, str] = {}
@@ -247,16 +266,17 @@ class Overview:
         events = [cluster.event(one, self._shown(one["names"])) for one in cluster.facts["events"]]
         nodes = [cluster.summary(node) for node in cluster.nodes[:ASKED_LIMIT]]
         counts = {"census": cluster.facts["census"], "jobs": cluster.jobs, "entities": cluster.entities}
-        return counts | {"pools": cluster.pools, "nodes": nodes, "events": events}
+        return counts | {
+            "pools": cluster.pools,
+            "troubles": cluster.troubles,
+            "nodes": nodes,
+            "events": events,
+        }
 
     async def _with_messages(self, cluster: Cluster, data: Document, query: Query) -> Document:
         """Add the failing messages of the entity that is open, or else of all objects."""
-        node, sender = _searcher(cluster), self._entities(cluster).target(query.open)
-        if "failing_senders" not in cluster.pulses.get(node, cluster.source):  # an earlier release
-            return data | {"outbox": None}
-        return data | {
-            "outbox": await read_messages(self._peer(node), sender, self._names, states=self._states)
-        }
+        peer, sender = self._explainer(cluster), self._entities(cluster).target(query.open)
+        return data | {"outbox": peer and await read_messages(peer, sender, self._names, states=self._states)}
 
     async def _view_singletons(self, cluster: Cluster, query: Query) -> Document | None:
         args = query.filter, query.order, query.offset, query.limit, not self._names.hidden
@@ -277,7 +297,10 @@ class Overview:
                 one | {"reason": cluster.shortened(one["reason"])} for one in detail["changes"]
             ]
         counts = {"total": page["total"], "partitions": page.get("partitions", 0), "offset": query.offset}
-        return counts | {"rows": list(map(judged, rows)), "open": detail}
+        story = (
+            await self._story(cluster, (None, opened["id"])) if opened and not opened["partition"] else None
+        )
+        return counts | {"rows": list(map(judged, rows)), "open": detail, "story": story}
 
     def _singleton(self, row: Mapping[str, Any]) -> Document:
         names = self._names
@@ -442,7 +465,7 @@ class Overview:
 def _searcher(cluster: Cluster) -> str:
     """The node that is asked about jobs and entities. In a rolling upgrade, the best informed one may be too old for that."""
     able = [pulse for pulse in cluster.pulses.values() if pulse.get("searches") and pulse["session"]]
-    able = [pulse for pulse in able if "failing_senders" in pulse] or able
+    able = [pulse for pulse in able if "explains" in pulse] or able
     return str((best_informed(able) if able else cluster.source)["node"])
 
 

@@ -15,6 +15,7 @@ from .query import Query
 
 BAR = 30  # columns
 ERROR_LINES = 8  # of a pool's error, below the table of all pools
+STORY_LINES = 10
 _STYLES = {
     "green": ("ok", "running", "scheduled", "ready", "yes"),
     "yellow": ("warning", "moving", "starting", "waiting", "unknown", "retrying", "closed", "relayed"),
@@ -54,6 +55,13 @@ class Drawing:
         return Group(*getattr(self, f"_{self._document['view']}")(data)) if data is not None else Text()
 
     def _now(self, data: Row) -> Iterable[RenderableType]:
+        for one in data["troubles"]:
+            names = ", ".join(each["name"] for each in one["names"])
+            more = ", ..." * (one["more"] or one["objects"] > len(one["names"]))
+            yield text(one["title"], "bold red") + text(f": {names}{more}" * bool(names))
+            error = (one["error"] or one["brief"]) + f" at {one['where']}" * bool(one["where"])
+            yield _facts({"last error": [error], "cure": [one["cure"]]})
+            yield text("")
         yield from self._problems(data["nodes"])
         events = Table.grid(padding=(0, 2))
         events.add_column(no_wrap=True, style="dim")
@@ -65,6 +73,7 @@ class Drawing:
     def _singletons(self, data: Row) -> Iterable[RenderableType]:
         if self._query.open:
             yield from self._singleton(data["open"])
+            yield from self._story(data["story"])
             return
         yield self._table(
             data["rows"],
@@ -100,6 +109,14 @@ class Drawing:
             (">fence", lambda row: row["fence"] or None),
             ("*reason", lambda row: row["reason"]),
         )
+
+    def _story(self, story: Row | None) -> Iterable[RenderableType]:
+        if story and story["lines"]:
+            yield text("")
+            for one in story["lines"][-STORY_LINES:]:
+                line = text(f"{self._time(one['at'])} ", "dim")
+                line += text("  " * one["inner"] + one["text"], _STYLE_OF.get(one["level"], ""))
+                yield line + text(f"  {one['timing']}", "dim")
 
     def _jobs(self, data: Row) -> Iterable[RenderableType]:
         if data["problem"]:
@@ -204,6 +221,7 @@ class Drawing:
                 yield text(data["open_problem"], "yellow")
             if data["open"] or not data["open_problem"]:
                 yield self._entity(data["open"]) if data["open"] else Text("There is no such entity.")
+            yield from self._story(data["story"])
             return
         yield from (text(problem, "yellow") for problem in (data["problem"], *data["missing"]) if problem)
         if not data["classes"]:

@@ -1,5 +1,6 @@
 """Counts the jobs of the cluster by their state, for metrics, without blocking the event loop."""
 
+import asyncio
 from dataclasses import dataclass, field
 
 from quorate.consensus import KeyValue, Store
@@ -9,8 +10,9 @@ from quorate.registry.records.directory import Directory
 from quorate.registry.records.job_statuses import statuses_in
 from quorate.registry.records.keys import JOBS, SCHEDULED
 from quorate.registry.records.statuses import PAUSED
+from quorate.registry.records.troubles import REPEATED
 
-NAMED = 100  # jobs that are late or have failed, and as many others
+NAMED = 100  # jobs that are late, have failed or are cut short each time, and as many others
 
 
 @dataclass(slots=True)
@@ -30,7 +32,8 @@ class JobCounts:
         self.late += status.late
         self.failed += status.failed and not paused
         self.paused += paused
-        listed = self.troubled if not paused and (status.late or status.failed) else self.others
+        troubled = status.late or status.failed or status.cut_short >= REPEATED
+        listed = self.troubled if troubled and not paused else self.others
         if len(listed) < NAMED:
             listed.append(status)
 
@@ -57,6 +60,13 @@ class JobCensus:
             for prefix in (JOBS, SCHEDULED):
                 self._backlog.add(count, self._store.peek_range(prefix).value)
             self._backlog.add(self._completed, [counts])
+        return self._last
+
+    async def fresh(self) -> JobCounts | None:
+        """Like `read`, but wait for the end of the count."""
+        self.read()
+        self._backlog.add(asyncio.Event.set, [counted := asyncio.Event()])
+        await counted.wait()
         return self._last
 
     def _completed(self, counts: JobCounts) -> None:

@@ -10,6 +10,8 @@ from quorate.consensus.engines.raft.backup import encode_backup
 from quorate.consensus.engines.sql.store import SqlStore
 from quorate.core import Clock, ConfigError, Links, Pid, ProcessNode, Timer
 from quorate.members import Member
+from quorate.monitoring.job_census import JobCensus
+from quorate.monitoring.troubles import list_troubles
 from quorate.outage import MAJORITY_LOST
 from quorate.registry import DrainReport, Registry, Where, names_page
 from quorate.registry.records.keys import WANTS, encode_name
@@ -18,6 +20,7 @@ from . import inspection
 from .entities import EntityOperations
 from .outbox import OutboxOperations
 from .reports import Reporting, Reports
+from .stories import StoryOperations
 from .typed_names import name_meant
 
 SHOWN_SINGLETONS = 200  # in `quorate status`; `quorate singletons` lists all
@@ -48,9 +51,12 @@ class Operations:
         self._backups = Backups(node.runtime.clock, self._take_backup)
         self._reports: Reports | None = None
         self._outbox: OutboxOperations | None = None
+        self._stories: StoryOperations | None = None
+        self._jobs: JobCensus | None = None
         self.entities = EntityOperations(node, lambda: parts.singletons)
         node.admin.add("backup", self._backups.part)
         node.admin.add("status", self._status)
+        node.admin.add("troubles", self._troubles)
         node.admin.add("names", self._names)
         node.admin.add("whereis", self._whereis)
         node.admin.add("singletons", self._singletons)
@@ -73,16 +79,31 @@ class Operations:
         """The node has all its parts now."""
         self._reports = Reports(self._node, self._parts, links)
         self._outbox = OutboxOperations(self._node, self._parts.singletons, self.entities.identity)
+        self._stories = StoryOperations(self._node, self._parts.singletons, self.entities.identity)
+        self._jobs = JobCensus(
+            self._parts.store, self._parts.singletons.survey.directory, self._node.runtime.clock
+        )
 
     def close(self) -> None:
         self._backups.drop()
         if self._outbox is not None:
             self._outbox.close()
+        if self._stories is not None:
+            self._stories.close()
         if self._reports is not None:
             self._reports.close()
 
     async def _status(self, _: Any) -> object:
-        return self._parts.status(limit=SHOWN_SINGLETONS)
+        return self._parts.status(limit=SHOWN_SINGLETONS) | {"troubles": await self._troubles(True)}
+
+    async def _troubles(self, values: Any) -> object:
+        """The texts of errors that may quote a state leave this node only with `values`."""
+        if self._jobs is None:  # the node is starting
+            return []
+        found = list_troubles(
+            self._parts.store, self._parts.singletons.survey.directory, await self._jobs.fresh()
+        )
+        return [one | {"error": None} if one["private"] and not values else one for one in found]
 
     async def _health(self, _: Any) -> object:
         return asdict(self._parts.health())

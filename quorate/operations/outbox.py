@@ -15,14 +15,14 @@ from quorate.core import NotCallable, ProcessNode, QuorateError, Ref, Request, n
 from quorate.registry import NotASingleton, SingletonError, Singletons
 from quorate.registry.entities.contents import plain_value
 from quorate.registry.entities.coverage import ATTEMPT_S, why_no_answer
-from quorate.registry.entities.literals import key_in, text_of_key, text_of_name
+from quorate.registry.entities.literals import text_of_key, text_of_name
 from quorate.registry.outbox import control
 from quorate.registry.outbox.post import SHOWN_BYTES, Post
 from quorate.registry.outbox.rows import Address, Unsent, describe, is_entity
-from quorate.registry.records.keys import decode_name, encode_name, entities_partition, partition_named
+from quorate.registry.records.keys import decode_name, partition_named
 
+from .objects import address_of, target_meant
 from .pools import is_runner
-from .typed_names import name_meant
 
 SERVICE = "quorate.outbox"
 LIMIT = 200  # messages in one answer
@@ -129,19 +129,10 @@ class OutboxOperations:
 
     async def _address(self, kind: str | None, text: str) -> Address:
         """Raises `NotASingleton`."""
-        if kind is not None:
-            if not self._site.directory.is_exported(kind := await self._identity(kind)):
-                raise NotASingleton(f"no running node exports {kind}, so its outboxes cannot be reached")
-            return entities_partition(kind, key := key_in(text)), key
-
-        async def exists(name: object) -> bool:
-            return self._singletons.status_of(name) is not None
-
-        name = encode_name(await name_meant(text, exists))
-        if (spec := self._site.directory.spec(name)) is None:
-            raise NotASingleton(f"there is no singleton {text}. For an entity, give its class and its key")
-        partition = spec.partition(name)
-        return (name, b"") if partition is None else (partition, name)
+        kind, name = await target_meant(self._singletons, self._identity, kind, text)
+        if kind is not None and not self._site.directory.is_exported(kind):
+            raise NotASingleton(f"no running node exports {kind}, so its outboxes cannot be reached")
+        return address_of(self._site.directory, (kind, name))
 
 
 def failing_here(post: Post, address: Address | None, values: bool) -> Plain:

@@ -85,6 +85,8 @@ class Reports:
             "entity_keys": entities.keys,
             "entity": entities.one,
             "outbox": lambda *args: node.admin.run("failing_messages", args),
+            "troubles": lambda values: node.admin.run("troubles", values),
+            "story": lambda *args: node.admin.run("story", args),
             "act": self._act,
         }
         for name, operation in operations.items():
@@ -118,7 +120,7 @@ class Reports:
             "voters": status.voters,
             "searches": True,  # earlier versions know neither jobs nor entities
             "pools": count_pools(self._survey.directory.members.values()),
-            "failing_senders": len(self._parts.singletons.catalog.site.post.failing),
+            "explains": True,  # releases before 0.4.0 have neither outboxes, troubles nor stories
             "runner": is_runner(self._survey.directory.members.get(self._node.name)),
             "vitals": self._vitals if with_vitals else {},
             "hears": self._hears(links),

@@ -12,21 +12,28 @@ from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from functools import partial
 from inspect import signature
+from traceback import walk_tb
 from typing import Any, Protocol
 
 from quorate.core import Clock, DecodeError, Exit, safe_repr
 from quorate.core.goals import reachable
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.servers.replies import for_the_caller
+from quorate.registry.records.failures import Failures
 from quorate.registry.records.keys import decode_name
+from quorate.registry.records.troubles import REMINDER, REPEATED, Failure, failure_in
 from quorate.registry.transactions.messages import Unsaved
 
 from .budget import Budget
-from .reminder import ATTEMPTS, Following, Reminder
+from .reminder import ATTEMPTS, MAX_DELAY_S, Following, Reminder
 from .timetable import SET_S, Timetable
 
 LOG_EACH = 60  # of the tries to call a method that is missing, so about once an hour
 UNDER_WAY = 8  # reminders of one owner that are being handled, before further ones wait
+ERROR_CHARS = 200
+HANGS_S = 300.0  # after which a method that has not returned is a trouble
+# For how long a failing reminder stays a trouble after its next time, if nothing more is heard of it; and one that is given up.
+UNHEARD_S, GIVEN_UP_S = 1.5 * MAX_DELAY_S, 3600.0
 
 # The reminder whose method has called this code.
 DELIVERED: ContextVar[Reminder | None] = ContextVar("delivered", default=None)
@@ -88,10 +95,17 @@ class Due:
                 DELIVERED.set(None)
         except (Exception, SystemExit, Exit) as error:
             on_purpose = isinstance(error, Exit) and not isinstance(error, Unsaved)
-            failed = partial(reminder.postponed, error=safe_repr(error, 200))
+            failed = partial(reminder.postponed, error=safe_repr(error, ERROR_CHARS))
+            if not on_purpose and reminder.tries + 1 >= REPEATED:
+                self.deliveries.report(replace(reminder, tries=reminder.tries + 1), error)
             await place.handled(reminder, reminder.following if on_purpose else failed)
             raise
         await place.handled(reminder, reminder.following)
+
+
+def is_of_a_reminder(error: BaseException) -> bool:
+    """Whether the method of a reminder has raised it. Then it was reported as that reminder's failure."""
+    return any(frame.f_code is Due.handle.__code__ for frame, _ in walk_tb(error.__traceback__))
 
 
 async def remind(server: Any, delivery: Due) -> None:
@@ -106,7 +120,10 @@ async def remind(server: Any, delivery: Due) -> None:
         return
 
     async def call() -> None:
-        every_s = reminder.every_s
+        every_s, patience = (
+            reminder.every_s,
+            kernel.clock.call_later(HANGS_S, delivery.deliveries.hangs, reminder),
+        )
         overrun = kernel.clock.call_later(max(every_s, SET_S), overran, every_s) if every_s else None
         try:
             await delivery.place.call(server, reminder.method, args)
@@ -114,6 +131,7 @@ async def remind(server: Any, delivery: Due) -> None:
             if for_the_caller(method, error) is None:  # otherwise it is dropped, as in a cast
                 raise
         finally:
+            patience.cancel()
             if overrun is not None:
                 overrun.cancel()
 
@@ -166,6 +184,7 @@ class Deliveries:
         deliver: Callable[[Due], None],
         log: Callable[[bytes], SafeLogger],
         moves: Callable[[], bool],
+        failures: Failures,
     ) -> None:
         self.log = log  # for records about an entity
         self.budget = budget
@@ -173,18 +192,44 @@ class Deliveries:
         self._clock = clock
         self._deliver = deliver
         self._moves = moves
+        self._failures = failures
         self._stopped = False
         self._places: dict[Reminder, Place] = {}
         self._timetable = Timetable(clock, budget, UNDER_WAY, self._send)
 
     def add(self, reminder: Reminder, place: Place) -> None:
         self._places[reminder] = place
+        if reminder.tries >= REPEATED:
+            self.report(reminder)
         if not (reminder.begun or reminder.given_up):
             self._schedule(reminder)
 
-    def remove(self, reminder: Reminder) -> None:
+    def remove(self, reminder: Reminder, *, stays: bool = False) -> None:
+        """If it `stays`, only its object has stopped."""
         self._places.pop(reminder, None)
         self._timetable.remove(reminder)
+        if self._failures.groups and not stays:
+            self._failures.ended(REMINDER, (self._name, reminder.key), reminder.method, reminder.title)
+
+    def report(self, reminder: Reminder, error: BaseException | None = None) -> None:
+        """Tell operators that it keeps failing."""
+        failure = (
+            Failure.stored(reminder.error or "") if error is None else failure_in(None, error, ERROR_CHARS)[1]
+        )
+        now, address = self._clock.monotonic(), (self._name, reminder.key)
+        lasts_s = (
+            GIVEN_UP_S if reminder.given_up else max(0.0, reminder.left_s(self._clock.wall())) + UNHEARD_S
+        )
+        self._failures.stuck(
+            REMINDER, address, reminder.method, reminder.title, failure, reminder.tries, now, now + lasts_s
+        )
+
+    def hangs(self, reminder: Reminder) -> None:
+        """Report it for as long as its method runs."""
+        if reminder.runs and self.is_current(reminder) and not self._stopped:
+            error = f"it has not returned within {HANGS_S:g} s"
+            self.report(replace(reminder, tries=reminder.tries + 1, error=error))
+            self._clock.call_later(MAX_DELAY_S, self.hangs, reminder)
 
     def stop(self) -> None:
         self._stopped = True
@@ -208,6 +253,8 @@ class Deliveries:
                 reachable("reminders: a delivery has not reached its object")
                 later = reminder.postponed(self._clock.wall(), "its object does not start, or has stopped")
                 reminder.tries, reminder.until, reminder.error = later.tries, later.until, later.error
+                if reminder.tries >= REPEATED:
+                    self.report(reminder)
                 self._schedule(reminder)
         self._timetable.done(reminder)
 

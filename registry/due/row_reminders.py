@@ -56,7 +56,7 @@ class RowReminders(OwnWrites):
 
     def stop(self) -> None:
         for reminder in self._by_key.pop(self._journal.key, {}).values():
-            self.deliveries.remove(reminder)
+            self.deliveries.remove(reminder, stays=True)
 
     async def begin(self, reminder: Reminder) -> None:
         reminder.begun = True

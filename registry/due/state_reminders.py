@@ -56,7 +56,7 @@ class StateReminders:
     def stop(self) -> None:
         self._stopped = True
         while self._given:
-            self._deliveries.remove(self._given.popitem()[1][0])
+            self._deliveries.remove(self._given.popitem()[1][0], stays=True)
 
     async def all(self) -> list[Reminder]:
         """Code outside of the open transaction sees those that are committed."""

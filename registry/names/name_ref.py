@@ -44,6 +44,7 @@ from quorate.core import (
 )
 from quorate.core.processes.overload import Passage
 from quorate.core.scheduling.output_gate import OUTPUT_GATE
+from quorate.core.scheduling.tracing import CALL, CAST
 from quorate.core.servers.late_calls import call_until
 from quorate.core.servers.repeats import IDEMPOTENT, repeat
 from quorate.registry.errors import OwnerExited, OwnerTimeout, OwnerUnreachable
@@ -99,6 +100,8 @@ class NameRef(Ref[S_co]):
             router = self._router
             call = router.call_idempotent if getattr(method, "_quorate_idempotent", False) else router.call
             request = Request(method_name(method), args, kwargs, None)
+            if self._kernel.listener is not None:
+                self._kernel.listener.sends(CALL, self, request.method, args, kwargs)
             if self._kernel.tracer is None:
                 return await call(self.address, request, self._timeout_s)
             with self._kernel.tracer.call(request.method, self) as request.trace:
@@ -114,6 +117,8 @@ class NameRef(Ref[S_co]):
                 return
             if type(method) is not FunctionType or method not in self._kernel.call_types.settled:
                 self._kernel.call_types.calling(method, self.pid, args, kwargs)
+            if self._kernel.listener is not None:
+                self._kernel.listener.sends(CAST, self, method_name(method), args, kwargs)
             trace = self._kernel.tracer and self._kernel.tracer.cast()
             self._router.cast(self.address, Request(method_name(method), args, kwargs, None, (), trace))
 

@@ -40,6 +40,7 @@ from quorate.registry.states.remains import DORMANT, LEFT
 from quorate.registry.transactions.blocks import transaction
 from quorate.registry.transactions.callers import SavedCaller
 from quorate.registry.transactions.journal import EXCLUSIVE, Journal
+from quorate.registry.transactions.listener import ObjectListener
 from quorate.registry.transactions.messages import (
     Method,
     StreamCommits,
@@ -91,7 +92,7 @@ def yields_unsaved(method: F) -> F:
     return method
 
 
-class _Cell(ConvoyCell):
+class DurableCell(ConvoyCell):
     """Runs `handle_info`, `handle_continue` and the other callbacks as transactions, like the methods."""
 
     __slots__ = ()
@@ -174,7 +175,7 @@ class Durable(Singleton[Any], Generic[Model]):
     """While an object keeps so many keys, it refuses calls with new ones."""
 
     _quorate_checkpoints: ClassVar[bool] = False  # see `makes_checkpoints`
-    _quorate_cell_kind = _Cell
+    _quorate_cell_kind = DurableCell
     _quorate_model: ClassVar[object] = None  # in a generic base, it may have type variables
     _quorate_schema: ClassVar[Schema | None] = None
     _quorate_raw: ClassVar[dict[str, Method]] = {}  # the methods without their transactions
@@ -254,6 +255,11 @@ class Durable(Singleton[Any], Generic[Model]):
 
     def _quorate_saved_at(self) -> float | None:
         return None if self._quorate_journal is None else self._quorate_journal.saved_at
+
+    def _quorate_listen(self, listener: ObjectListener | None) -> None:
+        super()._quorate_listen(listener)
+        if self._quorate_journal is not None:
+            self._quorate_journal.listener = listener
 
     def _quorate_may_retire(self) -> None:
         if self._quorate_kept is not None and self._quorate_kept.is_answering():
@@ -343,6 +349,9 @@ class Durable(Singleton[Any], Generic[Model]):
             typed=schema is not None,
         )
         await journal.load()
+        if self._quorate_listener is not None:
+            journal.listener = self._quorate_listener
+            journal.listener.loaded(journal.parts)
         if schema is None:
             journal.view = view = PlainView(kernel.codec, journal.host)
             self._quorate_stored = StoredState(journal, view)
@@ -523,6 +532,7 @@ class _Process:
 
     def failed(self, error: BaseException) -> None:
         report_failure(self._cell, error)
+        self._keeper.message_failed(error)
 
     async def retire(self) -> None:
         server: Any = self._cell.server

@@ -24,6 +24,7 @@ RETRY_S = (0.0, 10.0, 60.0, 300.0)  # the first interruption is rarely the job's
 CLOCKS_S = 3600.0  # by which the clocks of two nodes may differ
 SET_BACK_S = 60.0  # by which a clock may be set back before a job that skips goes by the new time
 APART_S = 1e-5  # between a run by hand and any other, so that their `datetime`s differ
+BEGUN_S = 1.0  # a node that stops may begin an attempt again, and cancel it immediately. That is no second cancellation
 ERROR_CHARACTERS = 500
 CUT_SHORT = "its singleton or its node has ended during the run"
 
@@ -96,12 +97,13 @@ class JobMachine:
         if record.run != run:
             return record
         self._reported_at = now
-        return self._planned(replace(record, run=None, last=outcome, interruptions=0), now)
+        return self._planned(replace(record, run=None, last=outcome, interruptions=0, cancellations=0), now)
 
     def put_back(self, record: JobRecord, run: Run, now: float) -> JobRecord:
-        """The record after an orderly move or stop has cancelled an attempt. That one does not count."""
+        """The record after an orderly move or stop has cancelled an attempt. That one counts only for operators."""
         if record.run != run:
             return record
+        record = replace(record, cancellations=record.cancellations + (now - run.began >= BEGUN_S))
         if self._schedule.repeats:
             record = replace(record, run=run._replace(attempt=run.attempt - 1, runner=None))
         else:
@@ -131,7 +133,7 @@ class JobMachine:
         self._reported_at = now
         if record.last == outcome or record.run is not None or outcome.at <= self._position(record):
             return record
-        return self._planned(replace(self._advanced(record, outcome.at), last=outcome), now)
+        return self._planned(replace(self._advanced(record, outcome.at), last=outcome, cancellations=0), now)
 
     # The steps of `settled`
 
@@ -154,7 +156,7 @@ class JobMachine:
             own = record.run if record.run is not None and record.run.runner == self._runner else None
             ahead = record.done > now + SET_BACK_S
             record = replace(record, run=own, interruptions=0, not_before=0.0, gap=None, behind=False)
-            record = replace(record, done=now if ahead else max(record.done, now))
+            record = replace(record, done=now if ahead else max(record.done, now), cancellations=0)
         elif record.restart and self._schedule.missed != "all":
             record = self._advanced(record, max(now, self._position(record)))
         return replace(record, reset=False, restart=False) if record.reset or record.restart else record

@@ -58,6 +58,7 @@ from quorate.registry.outbox.protocol import DELIVER
 from quorate.registry.records.job_records import FUNCTION
 from quorate.registry.routing.messages import DELETE, MESSAGE, RECONCILE, REMINDER
 from quorate.registry.states.owned import Owned
+from quorate.registry.transactions.listener import ObjectListener
 
 from .awaitables import Awaited, Done, WithModel, coroutine_function
 from .children import Children
@@ -159,6 +160,9 @@ class HostServices(Protocol):
     def dropped(self, parked: Parked[Any]) -> None: ...
 
     def merge_failed(self) -> None: ...
+
+    def message_failed(self, error: BaseException) -> None:
+        """It has raised an error that it does not declare."""
 
 
 class _OwnNode:
@@ -275,6 +279,7 @@ class Singleton(GenServer, Generic[State]):
     _quorate_work: Work | None = None
     _quorate_failure: Exception | None = None  # what `run` has raised
     _quorate_keeper: HostServices | None = None
+    _quorate_listener: ObjectListener | None = None  # while somebody watches it
     _quorate_reminders: StateReminders | RowReminders | None = None
     _quorate_checkpoint_at: float | None = None
     _quorate_dormant = False  # see `outbox/mail.py`
@@ -520,6 +525,10 @@ class Singleton(GenServer, Generic[State]):
             named=bool(name),
         )
         reminder.require_fits()
+        if self._quorate_listener is not None:
+            when = f"for {at}" if at else f"in {due - now:,.6g} s"
+            again = f", then every {every_s:,g} s" if every_s else ""
+            self._quorate_listener.sets_reminder(called, arguments, when + again)
         return reminder
 
     def _quorate_is_starting(self) -> bool:
@@ -545,6 +554,8 @@ class Singleton(GenServer, Generic[State]):
         It is saved and awaited as `set_reminder` is.
         """
         title = name if isinstance(name, str) else method_name(name)
+        if self._quorate_listener is not None:
+            self._quorate_listener.cancels_reminder(title)
 
         async def write() -> None:
             keeper = self._quorate_host("cancel reminders")
@@ -597,6 +608,9 @@ class Singleton(GenServer, Generic[State]):
 
     async def _quorate_save(self) -> None:
         """Wait until the state store has what was changed so far. Raises if it never will."""
+
+    def _quorate_listen(self, listener: ObjectListener | None) -> None:
+        self._quorate_listener = listener
 
     def _quorate_may_retire(self) -> None:
         """Raise if the running code must not retire."""

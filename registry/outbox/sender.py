@@ -143,6 +143,8 @@ class Sender:
         stream = self._start + blake2b(to[0] + to[1], digest_size=LANE_BYTES).digest()
         row = Row(stream, number, *to, method, arguments, now)
         journal.change(row_part(number), encode(row))
+        if journal.listener is not None:
+            journal.listener.posts(row.key, method, arguments, to)
         self._agenda.need(IMMEDIATELY)
         self._enter(row)
         journal.on_undo(partial(self._remove, number))
@@ -255,6 +257,8 @@ class Sender:
             return
         try:
             kind, body = await (self._repeat(row) if row.attempts else self._deliver(row))
+            if journal.listener is not None:
+                journal.listener.answered(row.key, row.method, row.to, kind, body)
             if kind == TICKET or not can_save(journal):
                 self._rest(number, LEASE_WAIT_S)
             elif kind in (DONE, UNMARKED):
@@ -292,6 +296,8 @@ class Sender:
     def _failed(self, row: Row) -> None:
         """`row` includes the failure."""
         journal = self._journal
+        if journal.listener is not None:
+            journal.listener.undelivered(row.key, row.method, row.to, str(row.error_type), str(row.error))
         if can_save(journal) and self._is_stored(row.number):
             before, self.rows[row.number] = self.rows[row.number], row
             self._list(row.number)

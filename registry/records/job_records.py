@@ -65,6 +65,7 @@ class JobRecord:
     asked: bool = False
     restart: bool = False
     reset: bool = False
+    cancellations: int = 0  # of attempts in a row, by orderly moves and stops
 
     def ahead_s(self, now: float) -> float:
         """By how much the record is ahead of this clock, if that is much; otherwise 0."""

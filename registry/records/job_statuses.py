@@ -12,6 +12,7 @@ from .directory import Directory
 from .job_records import FUNCTION, OK, STARTED, JobRecord, decode_jobs, owner_in
 from .keys import JOBS, decode_name
 from .statuses import PAUSED, RUNNING, Condition, condition
+from .troubles import REPEATED
 
 SCHEDULED, RETRYING, LATE, FAILED = "scheduled", "retrying", "late", "failed"
 LATE_S = 60.0  # longer than a failover
@@ -25,6 +26,7 @@ class JobStatus:
     `last_result` is "ok", "failed", "timed out", "interrupted" or "given up"; or "started" if the scheduler does not learn it.
     `last_at` is the time for which that run was made. `attempts` counts those of a run that is in progress, or will be repeated.
     `late_s` is by how much the next run is overdue. `problem` says what keeps the job from running, if that is known.
+    `cut_short` counts the attempts in a row that a move, a stop or a death has ended, since the last one that had a result.
     """
 
     singleton: object
@@ -41,6 +43,7 @@ class JobStatus:
     attempts: int = 0
     late_s: float = 0.0
     problem: str | None = None
+    cut_short: int = 0
 
     @property
     def late(self) -> bool:
@@ -79,7 +82,11 @@ def status_of(singleton: object, job: str, record: JobRecord, owner: Condition, 
     late_s = 0.0 if due is None or record.restart or record.reset else max(0.0, now - due)
     failed = last is not None and last.result not in (OK, STARTED)
     states = {PAUSED: paused, LATE: late_s > LATE_S, RUNNING: running, RETRYING: run, FAILED: failed}
-    problem = owner.problem
+    problem, cut_short = owner.problem, record.cancellations + record.interruptions
+    if cut_short >= REPEATED and problem is None:
+        problem = (
+            f"{cut_short} attempts in a row were cut short; run it in a process that lasts longer than a run"
+        )
     if ahead_s := record.ahead_s(now):
         problem = f"its record is {ahead_s:.0f} s ahead of the clock; if the clock is right, reset the job"
     return JobStatus(
@@ -97,6 +104,7 @@ def status_of(singleton: object, job: str, record: JobRecord, owner: Condition, 
         attempts=run.attempt if run else 0,
         late_s=late_s,
         problem=problem,
+        cut_short=cut_short,
     )
 
 

@@ -7,6 +7,7 @@
     mc/<node>  [pid] of a caller that cannot reach it     in the session of the caller; see `singletons/isolation.py`
     mw/<node>  empty; its objects still work in a drain   in the session of that node; see `singletons/drain.py`
     mu/<node>  empty; it has no member record, but is new  in the session of that node; see `singletons/old_clients.py`
+    mt/<node>  what keeps failing on it                   in the session of that node; see `troubles.py`
     mo/        empty; a client before 0.4.0 is connected   durable, written by the leader
     mr/        empty; idle partitions may be released      durable; see `singletons/old_clients.py`
     pr/<pool>/<id>  [pid] of a runner                     in the session of the runner; see `quorate/pools/runner.py`
@@ -54,6 +55,7 @@ MEMBERS = b"m/"
 COMPLAINTS = b"mc/"
 WORKING = b"mw/"
 UNLISTED = b"mu/"
+TROUBLES = b"mt/"
 OLD_CLIENTS = b"mo/"
 RELEASES = b"mr/"
 RUNNERS = b"pr/"

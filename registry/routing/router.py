@@ -44,6 +44,7 @@ from quorate.core.processes.calls import Caller, PendingCall, Ticket
 from quorate.core.processes.cell import NOT_INLINE
 from quorate.core.scheduling.call_context import call_chain_or
 from quorate.core.scheduling.output_gate import OUTPUT_GATE
+from quorate.core.scheduling.tracing import CALL, CAST
 from quorate.core.servers.late_calls import call_until
 from quorate.core.servers.ref import checked_timeout
 from quorate.core.servers.repeats import IDEMPOTENT, repeat
@@ -161,25 +162,36 @@ class SingletonRef(Ref[S_co]):
         if type(name) is not str:
             name = method_name(method)
         owner, timeout_s, passage = proxy.route.direct_to, self._timeout_s, None
-        if kernel.overload.watching and not hasattr(method, "_quorate_never_refused"):
-            callee, node = (None, "") if owner is None else ((self.name, self.key), owner.host.node)
-            passage = await kernel.overload.admit(callee, (node, proxy.kind, name), timeout_s, self)
-        if owner is not None and kernel.tracer is None and not proxy.router.transport.acting:
-            directly = proxy.call_here if owner.host.node == kernel.name else proxy.call_there
-            answer = directly(owner, self.key, name, args, kwargs)
+        heard = None if kernel.listener is None else kernel.listener.sends(CALL, self, name, args, kwargs)
+        answer: Any = NOT_INLINE
+        try:
+            if kernel.overload.watching and not hasattr(method, "_quorate_never_refused"):
+                callee, node = (None, "") if owner is None else ((self.name, self.key), owner.host.node)
+                passage = await kernel.overload.admit(callee, (node, proxy.kind, name), timeout_s, self)
+            if owner is not None and kernel.tracer is None and not proxy.router.transport.acting:
+                directly = proxy.call_here if owner.host.node == kernel.name else proxy.call_there
+                answer = directly(owner, self.key, name, args, kwargs)
             if type(answer) is PendingCall:
-                return await kernel.deadlines.wait_for(answer, timeout_s, None, passage)
-            if answer is not NOT_INLINE:
+                answer = await kernel.deadlines.wait_for(answer, timeout_s, None, passage)
+            elif answer is not NOT_INLINE:
                 scheduler = kernel.scheduler
                 if scheduler.inline_limit - scheduler.inline_budget > UNBROKEN_CALLS:
                     scheduler.renew_soon()
                     await asyncio.sleep(0)
-                return answer
-        content = (ENTITY, (self.key, name, args, kwargs), {}) if self.key else (name, args, kwargs)
-        if kernel.tracer is None:
-            return await kernel.ask(self.pid, *content, timeout_s, None, passage)
-        with kernel.tracer.call(name, self) as trace:  # it has a span wherever the owner is
-            return await kernel.ask(self.pid, *content, timeout_s, trace, passage)
+            else:
+                content = (ENTITY, (self.key, name, args, kwargs), {}) if self.key else (name, args, kwargs)
+                if kernel.tracer is None:
+                    answer = await kernel.ask(self.pid, *content, timeout_s, None, passage)
+                else:
+                    with kernel.tracer.call(name, self) as trace:  # it has a span wherever the owner is
+                        answer = await kernel.ask(self.pid, *content, timeout_s, trace, passage)
+        except BaseException as error:
+            if heard is not None:
+                heard(None, error)
+            raise
+        if heard is not None:
+            heard(answer, None)
+        return answer
 
     def _attempt(
         self, method: object, args: tuple[Any, ...], kwargs: dict[str, Any], left_s: float | None, again: bool
@@ -227,12 +239,16 @@ class EntityRef(SingletonRef[S_co]):
             if type(method) is not FunctionType or method not in self._kernel.call_types.settled:
                 self._kernel.call_types.calling(method)
             content, tracer = (self.key, method_name(method), args, kwargs), self._kernel.tracer
+            if self._kernel.listener is not None:
+                self._kernel.listener.sends(CAST, self, *content[1:])
             self._kernel.request(self.pid, Request(ENTITY, content, {}, None, (), tracer and tracer.cast()))
 
     def send(self, message: object) -> None:
         """See `Ref.send`."""
         if (gate := OUTPUT_GATE.get()) is not None and gate.holds(self, self.send, (message,), {}):
             return
+        if self._kernel.listener is not None:
+            self._kernel.listener.sends(CAST, self, MESSAGE, (message,), {})
         self._kernel.request(self.pid, Request(ENTITY, (self.key, MESSAGE, (message,), {}), {}, None))
 
     def __repr__(self) -> str:

@@ -30,6 +30,7 @@ from quorate.core.goals import reachable
 from quorate.core.processes.refusals import NO_ENTITY
 from quorate.core.servers.generators import open_streams, retiring
 from quorate.core.servers.start import start_held
+from quorate.registry.due.delivery import is_of_a_reminder
 from quorate.registry.errors import ClaimLost
 from quorate.registry.objects.children import Children
 from quorate.registry.objects.reminder_moves import out_of_former_state
@@ -41,6 +42,7 @@ from quorate.registry.outbox.methods import suits_dormant
 from quorate.registry.outbox.post import Post
 from quorate.registry.outbox.rows import is_entity
 from quorate.registry.records.keys import HAS_HINTS, IN_USE, WANTS, decode_name
+from quorate.registry.records.troubles import CRASH, START, failure_in
 from quorate.registry.routing.messages import DELETE
 from quorate.registry.states.owned import Owned, Pending
 
@@ -185,6 +187,8 @@ class Activation:
         self.server, self.control = server, control
         server.name, server.fence, server._quorate_keeper = self.term, self.fence, self
         control.on_exit = self._exited
+        if lease.site.listener is not None:
+            lease.site.listener.starts(self, state)
         if shard.kind._quorate_terminates:
             control.reprieve = lease.has_time
         plainly = shard.kind._quorate_starts_plainly and not self.has_former_state
@@ -377,6 +381,8 @@ class Activation:
 
     def interrupt(self) -> None:
         """Cancel all that it does, because its lease is lost."""
+        if self.server is not None and self.server._quorate_listener is not None:
+            self.server._quorate_listener.interrupted()
         if self._children is not None:
             self._children.kill()
         if self.control is not None and self.control.dependents is not None:
@@ -443,6 +449,8 @@ class Activation:
         site = self.shard.site
         if type(state) is LastSave:
             return Handed(state, state.data or site.no_state)
+        if self.server is not None and self.server._quorate_listener is not None:
+            self.server._quorate_listener.hands_over(state)
         try:
             outcome: bytes | EncodeError = site.encode_state(
                 state, f"the result of hand_over of {self.term!r}"
@@ -486,7 +494,13 @@ class Activation:
         elif self.error is None:
             failure = None if self.server is None else self.server._quorate_failure
             self.error = reason if self.stage is Stage.STARTING else failure
+        if self.shard.site.listener is not None:
+            self.shard.site.listener.stops(self, reason)
         self.step(Event.EXIT)
+        if self.stage is Stage.CRASHED and isinstance(reason, BaseException):
+            self.message_failed(reason)
+        elif self.stage is Stage.FAILED and self.is_entity and isinstance(self.error, BaseException):
+            self._report(START, self.error)  # the store has the failed starts of singletons
         if self._watch is not None:
             self._watch.cancel()
             self._watch = None
@@ -514,10 +528,18 @@ class Activation:
     async def checkpoint(self, fence: int, state: object, merged: int | None) -> None:
         self._require(fence)
         self._acted = True
+        listener = None if self.server is None else self.server._quorate_listener
+        ended = None if listener is None else listener.checkpoints(state)
         try:
             await self.shard.states.save(self, state, merged)
-        except ClaimLost:
-            raise ClaimLost(self.term, fence) from None
+        except Exception as error:
+            if ended is not None:
+                ended(error)
+            if isinstance(error, ClaimLost):
+                raise ClaimLost(self.term, fence) from None
+            raise
+        if ended is not None:
+            ended(None)
 
     def children(self) -> Children:
         if self._children is None:
@@ -592,6 +614,19 @@ class Activation:
         if self.control is not None and self.control.gate_open():
             reachable("shards: reconcile has failed")
             self.step(Event.DROP)
+
+    def message_failed(self, error: BaseException) -> None:
+        if not is_of_a_reminder(error):
+            self._report(CRASH, error)
+
+    def _report(self, kind: str, error: BaseException) -> None:
+        """Count a failure for operators, unless the loss of the lease explains it."""
+        shard, site = self.shard, self.shard.site
+        if not isinstance(error, ClaimLost):
+            method, failure = failure_in(shard.kind, error)
+            site.failures.crashed(
+                kind, (shard.lease.name, self.key), method * (kind == CRASH), failure, site.now()
+            )
 
     def job_records(self) -> JobKeeper:
         shard = self.shard
@@ -712,6 +747,7 @@ class Home(Protocol):
     factory: Factory | None
     states: States
     was_durable: bool
+    is_open: bool
 
     @property
     def quiescing(self) -> bool: ...

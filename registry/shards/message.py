@@ -33,7 +33,7 @@ class Message:
     It stands in for the request's caller.
     """
 
-    __slots__ = ("_activation", "caller", "key", "number", "origin", "request")
+    __slots__ = ("_activation", "arrived_at", "caller", "key", "number", "origin", "request")
 
     def __init__(self, key: bytes, request: Request, number: int, origin: Origin) -> None:
         assert request.caller is not None
@@ -42,6 +42,7 @@ class Message:
         self.caller: Caller = request.caller
         self.number = number  # in the order of arrival
         self.origin = origin
+        self.arrived_at: float | None = None  # only while somebody watches its object
         self._activation: Receiver | None = None
 
     def precedes(self, other: "Message") -> bool:

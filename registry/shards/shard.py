@@ -549,6 +549,8 @@ class Shard:
                 method, request.args, request.kwargs, request.caller, request.chain, request.trace
             )
         message = Message(key, request, self._numbers, origin)
+        if self.site.listener is not None:
+            self.site.listener.arrived(self.lease.name, message)
         for passing in (message,) if self._intake is None else self._intake.arrived(message):
             self._enter(passing)
             if self._finishing and self.is_open and key in self.active:
@@ -891,7 +893,7 @@ class Shard:
         if self._reminders is None:
             site, runs = self.site, self.active.__contains__ if issubclass(self.kind, Durable) else None
             deliveries = Deliveries(
-                self.lease.name, site.clock, site.due, self._remind, self.log, self._moves
+                self.lease.name, site.clock, site.due, self._remind, self.log, self._moves, site.failures
             )
             self._reminders = Reminders(self.stored(), site.reminders, deliveries, runs)
         return self._reminders

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 from operator import attrgetter
-from typing import Any
+from typing import Any, Protocol
 from weakref import WeakSet
 
 from quorate.consensus import Store
@@ -22,6 +22,7 @@ from quorate.registry.objects.versions import Versioned
 from quorate.registry.outbox.post import Post
 from quorate.registry.outbox.stored import report_removal
 from quorate.registry.records.directory import Directory
+from quorate.registry.records.failures import Failures
 from quorate.registry.records.job_watch import JobWatch
 from quorate.registry.records.keys import decode_name, is_partition, partition_named
 from quorate.registry.records.renames import Renames
@@ -32,6 +33,7 @@ from quorate.registry.states.owned import Stores
 from quorate.registry.states.port import StateStore
 
 from .deadline import Deadline
+from .message import Message
 from .pacer import Pacer
 
 log = logging.getLogger("quorate.registry")
@@ -49,6 +51,16 @@ class HostConfig:
     park_s: float = 5.0  # like `drain_s`, when the node stops without a drain, or has lost its session
     # For a live node to say whether it has the last state, before a new owner starts without it.
     ask_s: float = 10.0
+
+
+class ShardListener(Protocol):
+    """Hears of all activations, while somebody watches any object. `registry/stories/` implements it."""
+
+    def arrived(self, shard: bytes, message: Message) -> None: ...
+
+    def starts(self, one: Any, state: object) -> None: ...
+
+    def stops(self, one: Any, reason: object) -> None: ...
 
 
 class Site:
@@ -80,6 +92,8 @@ class Site:
         self.pid = transport.pid
         self.ref = ref
         self.post = Post(node, store, ref, transport.task)
+        self.failures = Failures(self.class_of)
+        self.listener: ShardListener | None = None
         self.starts = Backlog(self.clock, STARTS_AT_ONCE)
         self.due = Budget(self.clock, self.starts)
         self.wakes = wakes_of_node(self.clock, self.due)
@@ -150,6 +164,13 @@ class Site:
                 except ConfigError as error:
                     log.error("the state of %s cannot be stored, or moved to another node: %s", kind, error)
         return thing
+
+    def class_of(self, name: bytes) -> str:
+        """The name of a shard's class, as the store has it."""
+        if is_partition(name):
+            return partition_named(name).kind
+        spec = self.directory.wants.get(name)
+        return "" if spec is None else spec.kind
 
     def kind_of(self, name: bytes) -> type[Singleton[Any]] | None:
         """The class of the objects in a shard, if it is `runnable`."""

@@ -41,6 +41,7 @@ from quorate.registry.states.mover import Mover
 from quorate.registry.states.owned import Owned
 from quorate.registry.states.port import StateStore
 from quorate.registry.states.sweeper import Sweeper
+from quorate.registry.stories.stories import Stories
 
 from .appointments import Appointments
 from .dropped_jobs import DroppedJobs
@@ -50,6 +51,7 @@ from .isolation import Isolation
 from .member_record import MemberRecord
 from .old_owners import OldOwners
 from .released import Released
+from .trouble_record import TroubleRecord
 from .vacancy import orphan_release
 
 log = logging.getLogger("quorate.registry")
@@ -109,6 +111,8 @@ class Parts:
         self._old_owners = OldOwners(self.host.site)
         self._released = Released(self.host.site, self.wants.add_partition)
         self.catalog = Catalog(self.host.site, self.host.shards)
+        self.stories = Stories(self.host.site, self.host.shards)
+        self._troubles = TroubleRecord(self.host.site)
         self.record = record(self.host)
         self._isolation = Isolation(self.host.site, self.record, self.router.demand.unsent)
         self.controller = Controller(
@@ -292,6 +296,9 @@ class Parts:
         self._hint_search.look()
         self._released.look()
         self._old_owners.look()
+        self._troubles.look()
+        if self.stories.watched:
+            self.stories.look()
         self.transport.submit(self._isolation.look)
         if get is not None:
             self._start_exported(get)

@@ -121,6 +121,7 @@ class Singletons:
         self.tally = parts.directory.tally  # for monitoring
         self.survey = Survey(parts.host, parts.controller, parts.router.demand)
         self.catalog = parts.catalog  # for the operations on entities
+        self.stories = parts.stories  # for `quorate trace`, and the reports of tests
         self._found = 0  # how often `get` had nothing to wait for
 
     async def start(self) -> None:

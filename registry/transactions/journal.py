@@ -21,6 +21,7 @@ from quorate.registry.errors import ClaimLost
 from quorate.registry.states.hints import DUE, IMMEDIATELY, Hint, earlier
 from quorate.registry.states.owned import Loaded, Owned, Save
 
+from .listener import Ended, ObjectListener
 from .parts import AT_ONCE, Changes, EarlierParts, Parts
 from .transaction_machine import (
     Effect,
@@ -119,6 +120,7 @@ class Journal:
         "codec",
         "host",
         "key",
+        "listener",
         "machine",
         "on_commit",
         "owned",
@@ -142,6 +144,7 @@ class Journal:
         self.machine = TransactionMachine(self.parts, isolated=typed)
         self.view: View
         self.on_commit: Callable[[Transaction], None] | None = None  # called when `committed` has its changes
+        self.listener: ObjectListener | None = None
         self.closed = False
         self.retired: ClaimLost | None = None  # nothing is saved any more
         self.saved_at: float | None = None
@@ -434,10 +437,17 @@ class Journal:
             if DUE in write.changes:
                 self._due = write.changes[DUE]
                 write.changes[DUE] = earlier(self._due, self._due_aside)
-            self.owned.save(Save(self.key, self._token, write.changes, self._write_ended))
+            ended: Callable[[Save, Exception | None], None] = self._write_ended
+            if self.listener is not None:
+                ended = partial(self._told_write_ended, self.listener.saves(write.changes))
+            self.owned.save(Save(self.key, self._token, write.changes, ended))
         else:
             for effect in write.effects:
                 Context().run(effect)
+
+    def _told_write_ended(self, tell: Ended, save: Save, error: Exception | None) -> None:
+        tell(error or self._token.refusal)
+        self._write_ended(save, error)
 
     def _write_ended(self, save: Save, error: Exception | None) -> None:
         refusal, failed = self._token.refusal, self.machine.failure is not None

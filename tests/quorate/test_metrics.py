@@ -70,7 +70,7 @@ def test_the_leader_shows_a_follower_that_falls_behind_and_each_node_its_readine
             first, second = (NodeCollector(sim.node(name)) for name in (leader, late))
             names = {name.split()[0].removesuffix("_total") for name in scraped(first)}
             not_simulated = {"memory_bytes", "disk_free_bytes"}
-            assert names == {*GAUGES, *COUNTERS} - not_simulated - {"link_cut"}
+            assert names == {*GAUGES, *COUNTERS} - not_simulated - {"link_cut", "trouble"}
             assert (
                 scraped(second).items() >= {"ready": 1, "store_has_leader": 1, "store_is_leader": 0}.items()
             )

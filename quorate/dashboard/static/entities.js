@@ -4,6 +4,7 @@ import { h } from "./dom.js";
 import { age, counted, number, time } from "./format.js";
 import { messages } from "./outbox.js";
 import { action, card, facts, figure, heading, href, link, nodeName, note, panel, search, table } from "./parts.js";
+import { story } from "./story.js";
 
 const OLD_S = 30; // from which on the age of the counts is shown
 const COLUMNS = [
@@ -41,7 +42,7 @@ export function entities(page, data) {
     !open && failing && h("div.undelivered", card("Undelivered messages", failing)),
     h(
       open ? "div.split.open.even" : "div",
-      card(null, list, problems(data), (after || data.next) && h("span.pager", h("span.dim", "In the order of partitions"), steps)),
+      h("div.beside", story(page, data.story), card(null, list, problems(data), (after || data.next) && h("span.pager", h("span.dim", "In the order of partitions"), steps))),
       open && (data.open ? entity(page, data.open, data.open_problem, failing) : absent(page, data.open_problem)),
     ),
   ];

@@ -10,6 +10,8 @@ import {
   orders, pager, panel, search, short, table,
 } from "./parts.js";
 import { pools } from "./pools.js";
+import { story } from "./story.js";
+import { troubles } from "./troubles.js";
 
 export const VIEWS = {
   now: { title: "Now", question: "Is it broken, and since when?", draw: now },
@@ -24,7 +26,7 @@ export const VIEWS = {
   pools: { title: "Pools", question: "Are there enough runners, and do they boot?", draw: pools },
 };
 
-function now(page, { census, nodes, events, jobs: ofJobs, pools: ofPools, entities: classes }) {
+function now(page, { census, nodes, events, troubles: failures, jobs: ofJobs, pools: ofPools, entities: classes }) {
   const count = (state, label, level) => {
     const [all, partitions] = [census.states[state], census.partition_states?.[state] ?? 0];
     const shown =
@@ -52,7 +54,7 @@ function now(page, { census, nodes, events, jobs: ofJobs, pools: ofPools, entiti
       row.problem && h("div.problem", row.problem),
     );
   const sum = (field) => classes.reduce((all, one) => all + one[field], 0);
-  const troubles = ["failed", "late"].filter((trouble) => ofJobs?.[trouble]).map((trouble) => `${number(ofJobs[trouble])} ${trouble}`);
+  const badJobs = ["failed", "late"].filter((trouble) => ofJobs?.[trouble]).map((trouble) => `${number(ofJobs[trouble])} ${trouble}`);
   const failing = ofPools?.failing.length;
   const least = classes?.some((one) => one.missing.length) ? "≥ " : "";
   return [
@@ -62,12 +64,13 @@ function now(page, { census, nodes, events, jobs: ofJobs, pools: ofPools, entiti
       count("running", "running", ""),
       count("moving", "moving", "warning"),
       count("waiting", "without an owner", "warning"),
-      count("failing", "failing", "critical"),
+      count("failing", "failing to start", "critical"),
       count("paused", "paused", ""),
-      ofJobs?.jobs > 0 && h("a", { href: "#jobs" }, figure("jobs", number(ofJobs.jobs), troubles.length ? "critical" : "", troubles.join(", "))),
+      ofJobs?.jobs > 0 && h("a", { href: "#jobs" }, figure("jobs", number(ofJobs.jobs), badJobs.length ? "critical" : "", badJobs.join(", "))),
       ofPools?.pools > 0 && h("a", { href: "#pools" }, figure("runners", number(ofPools.runners), failing ? "critical" : "", failing ? `${counted(failing, "pool")} failing` : `in ${counted(ofPools.pools, "pool")}`)),
       classes?.length > 0 && h("a", { href: "#entities" }, figure("entities", least + number(sum("count")), "", `${least}${number(sum("running"))} running`)),
     ),
+    troubles(page, failures),
     h(
       "div.split",
       card("Events", events.length ? h("ol.events", events.map(event)) : note("Nothing has happened since this history began.")),
@@ -98,7 +101,7 @@ function singletons(page, data) {
     heading(page, search(page, "Name, key, node or state"), orders(page, { changed: "Last changed", name: "Name", state: "Trouble first" })),
     h(
       open ? "div.split.open" : "div",
-      card(null, list, pager(page, data, ROWS, data.partitions > 0 && `: ${placed(data.total, data.partitions)} of entities`)),
+      h("div.beside", story(page, data.story), card(null, list, pager(page, data, ROWS, data.partitions > 0 && `: ${placed(data.total, data.partitions)} of entities`))),
       open && (data.open ? singleton(page, data.open) : panel(page, "Gone", note("This singleton does not exist any more."))),
     ),
     matchingEntities(page, data.entities),

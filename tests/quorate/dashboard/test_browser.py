@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 from playwright.async_api import Page, ViewportSize, async_playwright, expect
 
-from quorate import Node
+from quorate import Node, RemoteError
 from quorate.consensus import Timing
 from quorate.dashboard.playground import COUNTERS, keep_busy, playground
 from quorate.dashboard.query import KEYS, VIEWS
@@ -27,6 +27,9 @@ from quorate.jepsen_like.real.cluster import RealCluster
 from quorate.jepsen_like.real.networks.backend import Shape
 from tests import servers
 from tests.jepsen_like.report.test_browser import BROWSER
+from tests.quorate.node_in_thread import free_port
+
+from .test_troubles import Order, Stock, orphan
 
 SCREENSHOTS = os.environ.get("SCREENSHOTS")
 ALL_SCREENSHOTS = os.environ.get("ALL_SCREENSHOTS")
@@ -164,6 +167,8 @@ def test_the_page_follows_a_killed_leader_and_a_cut_off_node_without_an_error() 
             await page.keyboard.press("Enter")
             await expect(page.locator("aside")).to_contain_text(f"the session of {name} ended")
             await expect(page.locator("[data-action]")).to_have_count(0)
+            await expect(page.locator(".story")).to_contain_text("runs with the fence")
+            await one.fits("singleton")
             await one.picture("singletons")
             await one.view("drain")
             await page.select_option("select", one.cluster.context.full(other))
@@ -315,6 +320,74 @@ def test_jobs_are_steered_and_entities_are_found_shown_and_deleted(store: str) -
 
     if store == "postgresql":
         servers.program("postgres")
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("states", [False, True])
+def test_what_keeps_failing_is_listed_and_leads_to_the_story_of_its_object(
+    tmp_path: Path, states: bool
+) -> None:
+    async def main() -> None:
+        async with AsyncExitStack() as stack, async_playwright() as playwright:
+            url, timing = f"sqlite://{tmp_path}/quorate.db", Timing(session_ttl_s=60.0, request_s=30.0)
+            async with Node("old@127.0.0.1", store=url, timing=timing, exports=[orphan]) as old:
+                while not old.singletons.status():
+                    await old.ready()
+                    await asyncio.sleep(0.05)
+            name = f"shop@127.0.0.1:{await free_port()}"
+            node = await stack.enter_async_context(
+                Node(name, store=url, timing=timing, exports=[Order, Stock])
+            )
+            await node.ready()
+            order = node.entity(Order, "<i>ada").within(60)
+            await order.call(Order.reserve, "tea")
+            await order.call(Order.remind, "secret")
+            command = await asyncio.create_subprocess_exec(
+                *(
+                    sys.executable,
+                    "-m",
+                    "quorate",
+                    "ui",
+                    "--store",
+                    url,
+                    "--port",
+                    "0",
+                    *["--show-states"] * states,
+                ),
+                stdout=asyncio.subprocess.PIPE,
+            )
+            stack.push_async_callback(command.communicate)
+            stack.callback(command.kill)
+            page = await (await playwright.chromium.launch(executable_path=BROWSER)).new_page(
+                viewport=VIEWPORT
+            )
+            errors: list[str] = []
+            page.on("pageerror", lambda error: errors.append(str(error)))
+            await page.goto(await next_link(command))
+            one, listed = Tab(page), page.locator(".troubles li")
+            await expect(listed).to_have_count(4)
+            await expect(page.locator("#status")).to_have_class("warning")
+            await expect(listed.filter(has_text="the outbox of Order")).to_contain_text(
+                "Fix the receiver's method"
+            )
+            await expect(listed.filter(has_text="no node can run")).to_contain_text("quorate remove")
+            assert ("secret" in await page.inner_text("main")) == states
+            await one.fits(f"troubles-{'states' if states else 'plain'}")
+
+            await listed.filter(has_text="the reminder").locator("a").click()
+            await expect(page.locator(".story")).to_contain_text("runs with the fence")
+            await order.call(Order.note, "<b>secret")
+            await order.call(Order.ask, "tea")
+            with pytest.raises(RemoteError):
+                await order.call(Order.mail, "secret")
+            await expect(page.locator(".story")).to_contain_text(
+                re.compile("call note.*saves notes.*saved in.*calls left.*raises OSError", re.DOTALL)
+            )
+            assert ("secret" in await page.inner_text("main")) == states
+            await expect(page.locator(".story code *")).to_have_count(0)
+            await one.fits(f"story-{'states' if states else 'plain'}")
+            assert errors == []
+
     asyncio.run(main())
 
 

@@ -88,7 +88,7 @@ async def test_messages_of_all_kinds_of_sender_are_found_retried_and_dropped(sim
         (None, "hall", "Box 'carol'", "put", "failing"),
     ]
     assert await listed(operator, open=(await opened(operator, "alice"))["id"]) == [alice]
-    assert "3 objects with undelivered messages" in await operator.says() and metric(sim) == 3
+    assert "the outbox of Box does not deliver put" in await operator.says() and metric(sim) == 3
 
     with pytest.raises(quorate.ConfigError, match="type offer to confirm"):
         await operator.act("drop-message", "put", id=alice["id"])
@@ -100,7 +100,8 @@ async def test_messages_of_all_kinds_of_sender_are_found_retried_and_dropped(sim
     assert "tried again" in await operator.act("retry-message", "offer", id=alice["id"])
     assert "not in the outbox" in await operator.act("retry-message", "offer", id=alice["id"])
     assert (await listed(operator), metric(sim), await call(sim, "bob", Box.unlock)) == ([], 0, ["first"])
-    assert "undelivered" not in await operator.says()
+    await sim.run_for(3)
+    assert "outbox" not in await operator.says()
 
 
 @operated

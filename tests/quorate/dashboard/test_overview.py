@@ -473,7 +473,9 @@ async def test_a_singleton_that_keeps_crashing_is_a_warning_for_a_while_and_one_
         with pytest.raises(RemoteError):
             await sim.start(VIEWER, ledger.call(Ledger.crash))
         await sim.run_for(12)
-    assert (await operator.says()).endswith("1 singleton, 1 restarting often")
+    assert (await operator.says()).endswith(
+        "1 singleton, 1 restarting often; Ledger.crash keeps raising an error"
+    )
     stopped = [event for event in await operator.events() if " stopped on a" in event.partition(":")[0]]
     assert len(stopped) == 1 and stopped[0].startswith("ledger stopped on a, 4 times:")
     later = Cluster({"engine": "raft", "voters": []}, operator.overview._facts or {}, {}, {}, 2e10)

@@ -68,7 +68,7 @@ FAILOVER = {
     "quorate_singletons_unowned": "0x58 500 0",
     "quorate_ownership_changes_total": "0x58 500 900",
     "quorate_store_term": "3x58 4 4",
-    "quorate_outboxes_failing": "0x58 40 0",
+    "quorate_trouble": "_x57 1 1 stale",
     "quorate_job_late_seconds": "0x58 70 0",
     "quorate_replica_running": "1x56 0 0 1 1",
     "quorate_loop_delay_seconds": "0x58 4 0",
@@ -83,7 +83,7 @@ CASES: list[tuple[dict[str, str], list[str]]] = [
     ({"quorate_singletons_failing": "2x60"}, ["SingletonsFailing"]),
     ({"quorate_job_late_seconds": "0+60x60"}, ["JobLate"]),
     ({"quorate_job_failed": "1x60"}, ["JobFailed"]),
-    ({"quorate_outboxes_failing": "1x60"}, ["OutboxFailing"]),
+    ({"quorate_trouble": "1x60"}, ["KeepsFailing"]),
     ({"quorate_pool_failing": "1x60"}, ["PoolFailing"]),
     ({"quorate_pool_failing": "1 0 0 0 " * 16}, ["PoolFailing"]),  # its calls are rare
     ({"quorate_pool_failing": "0x30 1 1 0x27"}, []),
@@ -143,6 +143,32 @@ def test_each_rule_fires_for_its_symptom_alone_and_none_for_a_failover(tmp_path:
         for changes, alerts in CASES
     ]
     promtool("test", {"rule_files": [str(ALERTS)], "evaluation_interval": "1m", "tests": tests}, tmp_path)
+
+
+@pytest.mark.long
+@needs_promtool
+def test_the_alert_of_a_trouble_has_its_last_error_and_its_cure(tmp_path: Path) -> None:
+    node, what = 'job="quorate", instance="a:9102", node="a"', "Cart.pay keeps raising an error"
+    trouble = f'quorate_trouble{{{node}, kind="crash", what="{what}", cure="Fix it.", error="%s"}}'
+    series = {
+        f"quorate_ready{{{node}}}": "1x9",
+        trouble % "KeyError": "1x3 stale",
+        trouble % "OSError": "_x4 1x5",
+    }
+    alert = {
+        "exp_labels": {"job": "quorate", "kind": "crash", "what": what, "severity": "warning"},
+        "exp_annotations": {
+            "summary": f"In quorate, {what}.",
+            "description": "Last error: OSError. Fix it.",
+            "runbook": "docs/troubleshooting.md#something-keeps-failing",
+        },
+    }
+    test = {
+        "interval": "1m",
+        "input_series": [{"series": name, "values": values} for name, values in series.items()],
+        "alert_rule_test": [{"eval_time": "6m", "alertname": "QuorateKeepsFailing", "exp_alerts": [alert]}],
+    }
+    promtool("test", {"rule_files": [str(ALERTS)], "evaluation_interval": "1m", "tests": [test]}, tmp_path)
 
 
 @pytest.mark.long

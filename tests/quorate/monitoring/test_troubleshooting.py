@@ -214,6 +214,21 @@ async def a_drain_does_not_finish(cluster: Cluster, patch: pytest.MonkeyPatch) -
     await cluster.type_next_block()
 
 
+async def something_keeps_failing(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
+    class Cart(quorate.Durable, name="cart"):
+        async def checkout(self) -> None:
+            await self.set_reminder(self.mail, after_s=0)
+
+        def mail(self) -> None:
+            raise OSError("no mail server")
+
+    voters = list(cluster.voters.values())
+    async with quorate.Node("w@127.0.0.1", cookie=COOKIE, cluster=voters, exports=[Cart]) as node:
+        await node.ready(timeout_s=PATIENCE_S)
+        await node.entity(Cart, "ada").once("pay").within(PATIENCE_S).call(Cart.checkout)
+        await cluster.type_next_block()
+
+
 async def a_job_is_late_or_has_failed(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
     @quorate.every(1, name="invoices")
     async def send() -> None:

@@ -119,6 +119,17 @@ def test_runs_differ_in_their_time_and_their_attempts_are_bounded(missed, repeat
         assert scheduled == [START + 60 * number for number in range(1, len(scheduled) + 1)]
 
 
+def test_cancellations_are_counted_until_an_attempt_ends_except_those_at_its_very_beginning() -> None:
+    owners, counts = Owners(Period("once", True, "UTC", 1000.0)), []
+    for begins, moves in ((1000, 1010), (1010, 1010.01), (1011, 1020)):
+        owners.begin(START + begins)
+        owners.move(START + moves)
+        counts.append(owners.record.cancellations)
+    owners.begin(START + 1020)
+    owners.end(START + 1030)
+    assert (counts, owners.record.cancellations) == ([1, 1, 2], 0)
+
+
 def test_a_run_that_is_always_interrupted_is_repeated_ever_later_and_then_given_up() -> None:
     owners = Owners(Period("once", True, "UTC", 1000.0))
     for second in range(1000, 2001):

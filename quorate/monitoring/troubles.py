@@ -1,0 +1,173 @@
+"""The list of all that keeps failing in the cluster, each with its last error and its cure.
+
+The page, `quorate status` and the metrics show this list. It comes from this node's copy of the store: from the records of nodes
+(`registry/singletons/trouble_record.py`), singletons and jobs. The work of reading it has a limit.
+"""
+
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Any
+
+from quorate.consensus import Store
+from quorate.registry import JobStatus
+from quorate.registry.entities.literals import text_of_key
+from quorate.registry.records.directory import Directory
+from quorate.registry.records.job_records import GIVEN_UP, INTERRUPTED
+from quorate.registry.records.keys import TROUBLES, encode_name, holds_singletons, is_partition
+from quorate.registry.records.troubles import (
+    CANCELLED,
+    CRASH,
+    JOB,
+    OUTBOX,
+    OWNER,
+    REMINDER,
+    REPEATED,
+    START,
+    Failure,
+    Trouble,
+    decode_troubles,
+)
+from quorate.registry.singletons.trouble_record import REFUSED
+
+from .job_census import JobCounts
+
+LISTED = 50
+NODES_LIMIT = 25  # whose records are read
+NAMES_LIMIT = 200  # singletons without an owner that are looked at, and as many that do not start
+
+_TITLES = {
+    CRASH: "{} keeps raising an error",
+    START: "{} does not start",
+    REMINDER: "the reminder {} keeps failing",
+    OUTBOX: "the outbox of {of} does not deliver {method}",
+    JOB: "the job {} has failed or is late",
+    CANCELLED: "the job {} is cut short each time",
+    OWNER: "no node can run {}",
+}
+_RETRY_OR_DROP = "then retry or drop the message, in the view Entities or with `quorate outbox`."
+_CURES: dict[str, dict[str, str]] = {  # by the beginning of the brief error
+    CRASH: {
+        "": "Fix the method; the node's log has the traceback. If the error is meant for the caller, declare it with "
+        "@quorate.raises. `quorate trace` shows the messages that cause it."
+    },
+    START: {
+        "StateUnavailable": "The state store does not answer. `quorate health` says why.",
+        "": "Fix __init__, upgrade or take_over, or roll the deploy back; the node's log has the traceback. The state is kept.",
+    },
+    REMINDER: {
+        "it has not returned": "The method hangs, and the other messages of its object wait. Give what it awaits a timeout. "
+        "The view Processes shows where it is.",
+        "cannot call": "Deploy a class that has this method with these arguments, or cancel the reminder in take_over.",
+        "its object or its node": "The method ends its object or its node, and is given up after five times. Look for a lack "
+        "of memory or for blocking code, then set the reminder again.",
+        "its object does not start": "Make the object start. The reminder is then delivered by itself.",
+        "": "Fix the method, or what it depends on. The reminder is tried again within a minute, until it succeeds or is cancelled.",
+    },
+    OUTBOX: {
+        REFUSED: f"The receiver has refused it, and the sender has no @quorate.on_refused. Remove the cause, {_RETRY_OR_DROP}",
+        "PartlyDone": f"The receiver has saved a part of its changes. Read its state, {_RETRY_OR_DROP}",
+        "NotCallable": "The receiver lacks this method, or cannot take its arguments. Deploy a class that can, or drop the "
+        "message, in the view Entities or with `quorate outbox`. Later messages to that receiver wait.",
+        "CallTimeout": "The receiver does not answer. Check that a node exports its class, and that it is neither paused nor "
+        "stuck. The message is then delivered by itself.",
+        "": "Fix the receiver's method, or what it depends on. The message is then delivered by itself. Later messages to that "
+        "receiver wait, unless you drop this one, in the view Entities or with `quorate outbox`.",
+    },
+    JOB: {
+        "its singleton": "A move, a stop or a death has cut the run short. Repeat it with `quorate jobs run`, or clear the "
+        "failure with `quorate jobs reset`.",
+        "late": "If the run hangs, give the job a timeout_s. Otherwise see why its singleton does not run.",
+        "": "Fix the cause. Then repeat the job with `quorate jobs run`, or clear the failure with `quorate jobs reset`.",
+    },
+    CANCELLED: {
+        "": "The run lasts longer than its node stays. Run the job in a process that is not recycled, such as `quorate node`, "
+        "or have it save checkpoints and go on from there. If the node dies, look for a lack of memory."
+    },
+    OWNER: {
+        "no node exports": "Start a node that exports it. If you have renamed it, export it with its former name. If you have "
+        "deleted it, use `quorate remove`.",
+        "all nodes": "Use `quorate uncordon` for one of them.",
+        "": "Start a node that meets its conditions, or change them with `quorate ensure`.",
+    },
+}
+
+
+def list_troubles(store: Store, directory: Directory, jobs: JobCounts | None) -> list[dict[str, Any]]:
+    """The first `LISTED` troubles as plain values. An `error` that is `private` may quote a state."""
+    found: dict[tuple[str, str, str], Trouble] = {}
+    nodes: dict[tuple[str, str, str], list[str]] = {}
+
+    def add(troubles: Iterable[Trouble], node: str = "") -> None:
+        for one in troubles:
+            key = one.kind, one.of, one.method
+            found[key] = found[key].joined(one) if key in found else one
+            if node:
+                nodes.setdefault(key, []).append(node)
+
+    for item in store.peek_range(TROUBLES).value[:NODES_LIMIT]:
+        add(decode_troubles(item.value), item.key.removeprefix(TROUBLES).decode(errors="replace"))
+    add(_of_singletons(directory))
+    add(_of_job(directory, one) for one in (jobs.troubled if jobs else ()))
+    return [_described(one, nodes.get(key, [])) for key, one in islice(found.items(), LISTED)]
+
+
+def _of_singletons(directory: Directory) -> Iterator[Trouble]:
+    for names in (directory.tally.failing, directory.tally.unowned):
+        for name in sorted(islice(names, NAMES_LIMIT)):
+            spec, failure = directory.spec(name), directory.failures.get(name)
+            kind, why = OWNER, directory.why_nowhere(name)
+            if why is None and failure is not None:
+                kind, why = START, failure.error
+            if spec is None or why is None:
+                continue
+            shown = [name]
+            if is_partition(name):
+                shown = list(islice(directory.rosters.get(name, ()), 1)) if holds_singletons(name) else []
+            counts = (
+                len(shown),
+                len(names) > NAMES_LIMIT or is_partition(name),
+                failure.tries if failure else 0,
+            )
+            yield Trouble(kind, spec.kind, "", shown, False, *counts, 0.0, 0.0, *Failure.stored(why))
+
+
+def _of_job(directory: Directory, job: JobStatus) -> Trouble:
+    name, kind, failures = encode_name(job.singleton), JOB, int(job.failed)
+    if job.cut_short >= REPEATED:
+        kind, failures, error = (
+            CANCELLED,
+            job.cut_short,
+            "its node or its singleton has stopped during the run",
+        )
+    elif job.late:
+        error = f"late: by {job.late_s:.0f} s" + ", and still running" * bool(job.running_since)
+    else:
+        kind = CANCELLED if job.last_result == GIVEN_UP else JOB
+        error = job.last_error or job.last_result or INTERRUPTED
+    spec, at = directory.spec(name), job.last_at.timestamp() if job.last_at and kind == JOB else 0.0
+    of = "" if spec is None else spec.kind
+    return Trouble(kind, of, job.job or "", [name], False, 1, False, failures, at, at, *Failure.stored(error))
+
+
+def _described(one: Trouble, nodes: list[str]) -> dict[str, Any]:
+    what = ".".join(filter(None, (one.of, one.method)))
+    cures = _CURES.get(one.kind, {})  # a later release may know more kinds
+    return {
+        "kind": one.kind,
+        "class": one.of,
+        "method": one.method,
+        "title": _TITLES.get(one.kind, "{} keeps failing").format(what, of=one.of, method=one.method),
+        "entities": one.entities,
+        "names": list(map(text_of_key, one.names)),
+        "objects": one.objects,
+        "more": one.more,
+        "failures": one.failures,
+        "since": one.since or None,
+        "at": one.at or None,
+        "nodes": nodes,
+        "brief": one.brief,
+        "error": one.error,
+        "private": bool(nodes),
+        "where": one.where,
+        "cure": next((cure for start, cure in cures.items() if one.brief.startswith(start)), ""),
+    }

@@ -1,0 +1,102 @@
+"""A trouble: something that keeps failing, as operators see it. Pure.
+
+All objects of a class that fail in the same method are one trouble, so the list does not grow with their number.
+A node stores the troubles that only it knows under `TROUBLES` (`singletons/trouble_record.py`), as a list of their fields.
+"""
+
+import re
+from collections.abc import Sequence
+from contextlib import suppress
+from os.path import basename
+from traceback import walk_tb
+from typing import NamedTuple
+
+from quorate.core import DecodeError, pack, safe_repr, unpack
+
+CRASH, START, REMINDER, OUTBOX = "crash", "start", "reminder", "outbox"
+JOB, CANCELLED, OWNER = "job", "cancelled", "owner"
+
+REPEATED = 3  # failures that make a trouble
+EXAMPLES = 3  # objects that a trouble names
+ERROR_CHARS = 500
+_BRIEF_CHARS = 100
+_LIBRARY = ("quorate.core.", "quorate.registry.", "asyncio.")
+_VALUES = re.compile(r"[^\w ./-]")  # where the values in the text of an error may begin
+
+
+class Failure(NamedTuple):
+    """An error in words. `brief` is its type, or the library's own words. Only `text` may quote a state."""
+
+    brief: str
+    text: str
+    where: str = ""
+
+    @classmethod
+    def stored(cls, text: str) -> "Failure":
+        """That of a stored error, which is a `repr` or a sentence."""
+        brief = _VALUES.split(text.removeprefix("run: "), maxsplit=1)[0]
+        return cls(brief[:_BRIEF_CHARS].strip(), text[:ERROR_CHARS])
+
+
+def failure_in(kind: type | None, error: BaseException, limit: int = ERROR_CHARS) -> tuple[str, Failure]:
+    """The method of a class in which an error was raised, or "", and the error. Its place is the last line in that method's file."""
+    frames = [
+        (frame.f_code, line)
+        for frame, line in walk_tb(error.__traceback__)
+        if not str(frame.f_globals.get("__name__")).startswith(_LIBRARY)
+    ]
+    failure = Failure(type(error).__name__, safe_repr(error, limit))
+    if not frames:
+        return "", failure
+    method = next((code for code, _ in frames if hasattr(kind, code.co_name)), frames[0][0])
+    code, line = next(one for one in reversed(frames) if one[0].co_filename == method.co_filename)
+    where = f"{basename(code.co_filename)}:{line} in {code.co_name}".encode(errors="replace").decode()
+    return method.co_name, failure._replace(where=where)
+
+
+class Trouble(NamedTuple):
+    """`objects` of the class `of` have failed in `method`, `failures` times in all, from `since` until `at` (0: not known).
+
+    With `more`, the counts are lower bounds. `names` are the encoded names of the latest ones, or their keys if they are `entities`.
+    `brief`, `error` and `where` are the last `Failure`.
+    """
+
+    kind: str
+    of: str
+    method: str
+    names: Sequence[bytes]
+    entities: bool
+    objects: int
+    more: bool
+    failures: int
+    since: float
+    at: float
+    brief: str
+    error: str
+    where: str
+
+    def joined(self, other: "Trouble") -> "Trouble":
+        """The same trouble of further objects."""
+        earlier, later = sorted((self, other), key=lambda one: one.at)
+        names = dict.fromkeys(
+            [*later.names, *earlier.names] if earlier.entities == later.entities else later.names
+        )
+        twice = len({*self.names} & {*other.names})  # an object that has moved
+        return later._replace(
+            names=list(names)[:EXAMPLES],
+            objects=self.objects + other.objects - twice,
+            more=self.more or other.more,
+            failures=self.failures + other.failures,
+            since=min(self.since, other.since),
+        )
+
+
+def encode_troubles(troubles: Sequence[Trouble]) -> bytes:
+    return pack([list(one) for one in troubles])
+
+
+def decode_troubles(data: bytes) -> list[Trouble]:
+    """Ignores the fields that a later release has added, and a record that it cannot read."""
+    with suppress(DecodeError, TypeError):
+        return [Trouble(*fields[: len(Trouble._fields)]) for fields in unpack(data)]
+    return []
