@@ -87,6 +87,30 @@ class Window:
 
 
 @dataclass(frozen=True, slots=True)
+class StoryLine:
+    """What an object did on `node`. `message` is the number of its message, or 0. An `inner` line is a step within that."""
+
+    time_ns: int
+    node: str
+    message: int
+    kind: str
+    text: str
+    timing: str
+    failed: bool
+    inner: bool
+
+
+@dataclass(frozen=True, slots=True)
+class StoryRecord:
+    """The story of one object, without its first `left_out` lines. `reason` says why a failure may involve it, or is ""."""
+
+    title: str
+    reason: str
+    left_out: int
+    lines: tuple[StoryLine, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class RunRecord:
     """One run. `nodes` are short names, and `logs` has the text that each of them logged.
 
@@ -100,6 +124,7 @@ class RunRecord:
     `owners` are those of the application's singletons, if they were observed. `goals` are the events of `Goals` in a run
     that is one of a set of seeds. Only the whole set must reach the goals, so they do not affect `outcome`.
     `marks` says how often a simulated run has reached each of the library's recovery branches (see `marks.py`).
+    `stories` are those of the objects in a `sim_test` that is not valid, the most involved first.
     """
 
     workload: str
@@ -122,6 +147,7 @@ class RunRecord:
     owners: tuple[OwnerRecord, ...] = ()
     goals: tuple[dict[str, Any], ...] = ()
     marks: Mapping[str, int] = field(default_factory=dict)
+    stories: tuple[StoryRecord, ...] = ()
 
     @property
     def outcome(self) -> Outcome:

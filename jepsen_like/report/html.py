@@ -16,6 +16,7 @@ from quorate.jepsen_like.record import SIMULATION, RunRecord
 from .excerpts import linked, shown_windows
 from .gaps import Gap, gaps_of
 from .marks import Mark, marks_of, page_data
+from .stories import story_section
 from .tables import fault_table, gap_table, latencies, log_list, operation_table, verdict_list
 from .text import count, duration, embedded, escape, figure, seconds
 from .window import window_section
@@ -42,6 +43,7 @@ def render(record: RunRecord) -> str:
             _masthead(record, marks, gaps),
             *(window_section(record, window, marks, first=not n) for n, window in enumerate(windows)),
             *((_timeline(marks), verdicts) if record.outcome == "valid" else (verdicts, _timeline(marks))),
+            story_section(record.stories),
             f'<section id="gaps"><h2>Availability</h2>{gap_table(gaps, record.faults)}</section>'
             if marks
             else "",
@@ -97,6 +99,7 @@ def _masthead(record: RunRecord, marks: list[Mark], gaps: list[Gap]) -> str:
     places = {
         "timeline": marks and "Timeline",
         "verdicts": "Verdicts",
+        "stories": record.stories and "Stories",
         "gaps": marks and "Availability",
         "faults": "Faults",
         "operations": "Operations",

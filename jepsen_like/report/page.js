@@ -394,6 +394,27 @@ function grepping() {
   });
 }
 
+// Filters the stories by a text. A message is shown or hidden with all its lines.
+function seeking() {
+  const field = byId('seek');
+  const eventful = byId('eventful');
+  if (!field) return;
+  byId('stories').addEventListener('input', () => {
+    const wanted = field.value.toLowerCase();
+    for (const box of document.querySelectorAll('.story')) {
+      const rows = [...box.querySelectorAll('tr')];
+      const message = (row) => row.cells[2].textContent || row;
+      const named = box.querySelector('b').textContent.toLowerCase().includes(wanted);
+      const found = new Set(rows.filter((row) => named || row.textContent.toLowerCase().includes(wanted)).map(message));
+      const notable = new Set(rows.filter((row) => !eventful.checked || row.matches('.failed, .life')).map(message));
+      for (const row of rows) row.hidden = !(found.has(message(row)) && notable.has(message(row)));
+      const shown = new Set(rows.filter((row) => !row.hidden).map(message)).size;
+      box.querySelector('output').textContent = wanted || eventful.checked ? `${shown.toLocaleString('en')} found` : '';
+      if (wanted || eventful.checked) box.open = shown > 0;
+    }
+  });
+}
+
 function chip(text, fill, hidden, id, css) {
   const made = element('button', '', 'chip ' + css);
   made.type = 'button';
@@ -440,6 +461,7 @@ function copying() {
 function start() {
   copying();
   grepping();
+  seeking();
   if (!holder) return;
   build();
   legend();

@@ -29,6 +29,7 @@ from .checking import Checked
 from .node_logs import NodeLogs
 from .owners import Owners
 from .spec import RunSpec
+from .stories import Stories
 
 LIMIT_S = 600.0  # of simulated time, beyond the time of the spec; a longer run is aborted
 WARM_UP_S = 1.0
@@ -49,7 +50,7 @@ class Body(ABC):
     goals: Sequence[GoalEvent] = ()
     command = ""
     timing: Timing | None = None  # if not that of the preset
-    keeps_logs = False  # in the record
+    explains = False  # the record has the nodes' logs and, unless the run is valid, the stories of objects
 
     @abstractmethod
     async def play(self, run: "Run[Body]") -> None:
@@ -92,6 +93,7 @@ class Run(Generic[B_co]):
         self._leaders: list[LeaderRecord] = []
         self._owners = Owners()
         self._logs = NodeLogs()
+        self._stories = Stories()
         self._watching: asyncio.Task[None] | None = None
         self._figures: dict[str, Any] = {"attempt": body.spec.attempt} if body.spec.attempt else {}
         self._trace_hash = ""
@@ -127,6 +129,8 @@ class Run(Generic[B_co]):
             verdicts.insert(0, broken)
         if self._findings:
             verdicts.append(judge("nodes", self._findings, 1, "events that no fault explains"))
+        problems = [text for one in verdicts if not one.valid for text in (one.summary, *one.problems)]
+        named = [*problems, *(repr(window.key) for window in windows), str(self.error or "")]
         self.record = RunRecord(
             workload=body.name,
             seed=spec.seed,
@@ -145,6 +149,7 @@ class Run(Generic[B_co]):
             logs=self._logs.texts(),
             goals=tuple(self.goals.events),
             marks=dict(sorted(self._marks.items())),
+            stories=self._stories.involved(named, self.history) if problems else (),
         )
 
     async def _main(self, trace: bool) -> None:
@@ -165,12 +170,15 @@ class Run(Generic[B_co]):
         ) as sim:
             self.sim = sim
             watchdogs = Watchdogs(sim, late=LATE_WATCHDOGS) if spec.watchdog else None
-            logging = self._logs.collecting(sim.loop) if self.body.keeps_logs else nullcontext()
+            logging = self._logs.collecting(sim.loop) if self.body.explains else nullcontext()
+            if self.body.explains:
+                self._stories.collect(sim)
             try:
                 with watching(self._count), logging:
                     await sim.run_for(WARM_UP_S)
                     await self._play(Nemesis(sim, spec.plan, self.history))
             finally:
+                self._stories.stop()
                 self._measure(watchdogs)
 
     def _count(self, name: str, is_mark: bool) -> None:

@@ -101,7 +101,7 @@ def shrink_trial(scenario: Scenario, trial: Trial, limit_s: float) -> Trial | No
 class _TestBody(Body):
     """The body of a test runs during the faults, and is judged by what it raises and returns."""
 
-    keeps_logs = True
+    explains = True
 
     def __init__(self, scenario: Scenario, spec: RunSpec) -> None:
         self.name, self.exports = scenario.name, scenario.exports

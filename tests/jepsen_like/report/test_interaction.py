@@ -15,6 +15,7 @@ from quorate.jepsen_like.record import RunRecord
 from quorate.jepsen_like.report import render
 from quorate.jepsen_like.runs.campaign import quiet, run_one
 from quorate.jepsen_like.runs.results import Keep
+from tests.jepsen_like.testing.test_stories import failed_trial
 from tests.planted.bugs import BUGS
 from tests.planted.campaign import spec_of
 
@@ -67,6 +68,31 @@ def after(page: Page, action: Callable[[], object]) -> tuple[float, float, int]:
     found = re.match(r"In view: (\S+) s to (\S+) s, ([\d,]+) op", line.inner_text())
     assert found is not None
     return float(found[1]), float(found[2]), int(found[3].replace(",", ""))
+
+
+@pytest.fixture(scope="module")
+def with_stories() -> RunRecord:
+    """It is made before the browser's event loop runs."""
+    return failed_trial().record
+
+
+@pytest.mark.parametrize("width", [390, 1200])
+def test_the_stories_of_a_failed_test_are_searched_by_message(
+    with_stories: RunRecord, opened: Open, width: int
+) -> None:
+    page = opened(with_stories, width)
+    expect(page.locator(".story").first).to_contain_text("Purse 'ada'")
+    assert page.evaluate("document.documentElement.scrollWidth") <= width
+    if folder := os.environ.get("ALL_SCREENSHOTS"):
+        page.screenshot(path=f"{folder}/report-stories-{width}.png", full_page=True)
+    page.fill("#seek", "<b>frozen")
+    expect(page.locator(".story[open]").first.locator("tr.first:visible")).to_have_text(
+        [re.compile("call pay")]
+    )
+    expect(page.locator(".story td b")).to_have_count(0)
+    page.fill("#seek", "")
+    page.check("#eventful")
+    expect(page.locator(".story tr.first:visible")).to_have_count(2)
 
 
 def test_keys_and_the_pointer_zoom_and_filters_narrow(opened: Open) -> None:

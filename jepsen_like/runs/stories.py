@@ -1,0 +1,172 @@
+"""Collects the stories of all objects in a simulation, and chooses those that a failure involves. It does not change the run."""
+
+import re
+from bisect import bisect_right
+from collections.abc import Collection, Iterable, Mapping
+
+from quorate.jepsen_like.history import History
+from quorate.jepsen_like.record import StoryLine, StoryRecord
+from quorate.jepsen_like.simulation import SimEvent, Simulation
+from quorate.jepsen_like.simulation.clock import EPOCH_S
+from quorate.registry.outbox.rows import Address, describe
+from quorate.registry.records.keys import decode_name
+from quorate.registry.stories.story import (
+    CAST,
+    CRASH,
+    ERROR,
+    FAILURES,
+    LEAVE,
+    MESSAGE,
+    RESULT,
+    START,
+    STOP,
+    Line,
+    Story,
+)
+
+OBJECTS_LIMIT = 5000
+LINES_LIMIT = 3000  # of each object; the latest are kept
+SHOWN, SHOWN_LINES = 30, 15_000  # in a report
+_DEATHS = {"killed": "is killed", "crashed": "loses its power", "failed": "has failed"}
+_PAUSES = {"paused": "is paused", "resumed": "goes on"}
+
+
+class Stories:
+    """Those of one run. An object has one story on all nodes, by the global simulated time."""
+
+    def __init__(self) -> None:
+        self._stories: dict[Address, Story] = {}
+        self._sim: Simulation | None = None
+        self._over = False
+
+    def collect(self, sim: Simulation) -> None:
+        self._sim = sim
+        sim.on_event(self._happened)
+        for name in filter(sim.ready, sim.names):
+            self._listen(name)
+
+    def stop(self) -> None:
+        """What the end of the simulation does to the objects is no part of their stories."""
+        self._over = True
+        self._stories = {address: _frozen(story) for address, story in self._stories.items()}
+
+    def _listen(self, name: str) -> None:
+        assert self._sim is not None
+        self._sim.node(name).singletons.stories.record(self._sim.clock, self._story_of)
+
+    def _story_of(self, address: Address) -> Story | None:
+        if self._over:
+            return None
+        if address not in self._stories and len(self._stories) < OBJECTS_LIMIT:
+            self._stories[address] = Story(LINES_LIMIT)
+        return self._stories.get(address)
+
+    def _happened(self, event: SimEvent) -> None:
+        """An object cannot tell of the death of its node."""
+        assert self._sim is not None
+        if event.kind == "ready":
+            self._listen(event.node)
+        elif (text := (_DEATHS | _PAUSES).get(event.kind)) and not self._over:
+            node, kind = self._sim.full(event.node), CRASH if event.kind in _DEATHS else LEAVE
+            for story in self._stories.values():
+                if _may_run_on(story, node):
+                    story.add(Line(EPOCH_S + event.at_s, node, 0, kind, f"its node {text}"))
+
+    def involved(self, problems: Iterable[str], history: History) -> tuple[StoryRecord, ...]:
+        """First the objects that the `problems` name, then those that these deal with, then those that have failed."""
+        text, stories = (
+            "\n".join(problems),
+            {address: one for address, one in self._stories.items() if one.count},
+        )
+        named = {address for address in stories if _is_named(address, text)}
+        partners = {line.other for address in named for line in stories[address].lines}
+        lost = _lost_casts(stories)
+        last_key = history[len(history) - 1].key if len(history) else None
+
+        def why(address: Address) -> tuple[int, str]:
+            reasons = {
+                "the failure names it": address in named,
+                "it deals with an object that the failure names": describe(address) in partners,
+                "the last operation has its key": last_key is not None and _is_named(address, last_key),
+                "it has had a failure": any(
+                    line.kind in FAILURES or line in lost for line in stories[address].lines
+                ),
+                "": True,
+            }
+            return next((rank, reason) for rank, (reason, holds) in enumerate(reasons.items()) if holds)
+
+        ranked = sorted((why(address), -story.lines[-1].at, address) for address, story in stories.items())
+        found, room = list[StoryRecord](), SHOWN_LINES
+        for (_, reason), _, address in ranked[:SHOWN]:
+            if (room := room - len(stories[address].lines)) >= 0:
+                found.append(self._record(address, reason, lost))
+        return tuple(found)
+
+    def _record(self, address: Address, reason: str, lost: Collection[Line]) -> StoryRecord:
+        assert self._sim is not None
+        story, lines = self._stories[address], list[StoryLine]()
+        ended = {line.message for line in story.lines if line.kind in (RESULT, ERROR)}
+        for line in story.lines:
+            remark = "never ended" if line.kind == MESSAGE and line.message not in ended else ""
+            remark = "never handled" if line in lost else remark
+            place = round((line.at - EPOCH_S) * 1e6) * 1000, self._sim.short(line.node), line.message
+            timing, failed = (
+                ", ".join(filter(None, [line.timing, remark])),
+                bool(remark) or line.kind in FAILURES,
+            )
+            lines.append(StoryLine(*place, line.kind, line.words, timing, failed, line.is_inner))
+        return StoryRecord(describe(address), reason, story.count - len(lines), tuple(lines))
+
+
+def _lost_casts(stories: Mapping[Address, Story]) -> set[Line]:
+    """The casts between objects that their receivers have not begun. No error tells of that.
+
+    A cast has no identity. So each one that has begun counts for the latest one sent that reads the same, or else has that method.
+    """
+    whole = {describe(address): one for address, one in stories.items() if one.count == len(one.lines)}
+    unmatched: dict[tuple[str, str], list[Line]] = {}
+    casts = (line for one in stories.values() for line in one.lines if line.kind == CAST)
+    for line in sorted(casts, key=lambda line: line.at):
+        if line.other in whole:
+            unmatched.setdefault((line.other, _cast_in(line.text)), []).append(line)
+    for title, story in whole.items():
+        for begun in (line for line in story.lines if line.kind == MESSAGE and line.text.startswith("cast ")):
+            sent = unmatched.get((title, _cast_in(begun.text)), [])
+            if earlier := sent[: bisect_right(sent, begun.at, key=lambda line: line.at)]:
+                same = (
+                    one
+                    for one in reversed(earlier)
+                    if _cast_in(one.with_values) == _cast_in(begun.with_values)
+                )
+                sent.remove(next(same, earlier[-1]))
+    return {line for lines in unmatched.values() for line in lines}
+
+
+def _cast_in(text: str) -> str:
+    """The method and the arguments, in the words of the sender or the receiver."""
+    return text.partition(" ")[2].removesuffix(" to")
+
+
+def _frozen(story: Story) -> Story:
+    """A copy, to which no narrator adds."""
+    copy = Story(LINES_LIMIT)
+    copy.lines += story.lines
+    copy.count = story.count
+    return copy
+
+
+def _may_run_on(story: Story, node: str) -> bool:
+    """Whether it has started on that node, and its last line there does not end its life."""
+    for line in reversed(story.lines):
+        if line.node == node:
+            return line.kind not in (STOP, CRASH)
+        if line.kind == START:
+            return False
+    return False
+
+
+def _is_named(address: Address, text: str) -> bool:
+    """A short name counts only in quotes, or alone, because it could be any word or number."""
+    name = str(decode_name(address[1] or address[0]))
+    pattern = rf"(?<!\w){re.escape(name)}(?!\w)" if len(name) > 2 else rf"""['"]{re.escape(name)}['"]"""
+    return name == text or (name in text and re.search(pattern, text) is not None)
