@@ -18,9 +18,9 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, context
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypedDict, Unpack
 
+from .configuration.options import MAKES_NODE, NodeOptions
 from .core import ConfigError
-from .node import Node
-from .node_options import MAKES_NODE, NodeOptions, checked_options, warn_if_alone
+from .node import Node, checked_options, warn_if_alone
 
 if TYPE_CHECKING:
     from .shared_metrics import SharedMetrics

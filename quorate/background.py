@@ -18,7 +18,7 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import Context, ContextVar
-from typing import Self, Unpack, cast
+from typing import Self, Unpack
 
 from quorate.consensus import NoQuorum
 from quorate.core import ConfigError
@@ -28,9 +28,10 @@ from quorate.core.values.exports import is_pool
 
 from . import launchers
 from .client import ClientNode, LoopThread, SyncClient
+from .configuration.client import client_options
+from .configuration.options import MAKES_NODE, NodeOptions, require_seconds
 from .monitoring.health import Health
-from .node import Node
-from .node_options import MAKES_NODE, NodeOptions, checked_options, require_seconds, warn_if_alone
+from .node import Node, checked_options, warn_if_alone
 from .pools.orders import VARIABLE as RUNNER_VARIABLE
 
 log = logging.getLogger("quorate.node")
@@ -39,7 +40,6 @@ DRAIN_S = 10.0
 OPEN_S = 60.0  # how long a call waits for the node to open
 CLOSE_S = 30.0  # how long a stop waits beyond the drain, so that a blocked event loop cannot keep the process
 BRIEF_S = 3.0  # a script that ends so soon after its start has probably forgotten to wait
-_OF_OWNERS = ("voters", "data_dir", "role", "states", "applications", "watchdog")
 _FOR_RUNNER = ContextVar("quorate_imports_for_runner", default=False)
 
 
@@ -394,16 +394,7 @@ def _before_exit(hook: Callable[[], None]) -> None:
 
 def _caller(options: NodeOptions) -> Node:
     """A node that calls into the cluster of these options. It owns nothing, and has neither their port nor their directory."""
-    kept = cast(NodeOptions, {key: value for key, value in options.items() if key not in _OF_OWNERS})
-    kept["weight"] = 0
-    name, voters = options.get("name"), options.get("voters", ())
-    if name is not None:
-        app_and_host, _, port = name.rpartition(":")
-        kept["name"] = app_and_host if port.isdigit() else name
-        if options.get("store") in (None, "raft", "pysyncobj"):
-            known = [*options.get("cluster", ()), *(() if isinstance(voters, int) else voters)]
-            kept["cluster"] = [*dict.fromkeys([*known, name] if options.get("data_dir") else known)]
-    node = ClientNode(**kept)
+    node = ClientNode(**client_options(options))
     if node.alone or options.get("store") == "memory":
         raise ConfigError(
             "this process runs no singletons, and cannot reach a store in the memory of another one, so nothing was sent. "

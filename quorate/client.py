@@ -38,10 +38,10 @@ from quorate.registry.entities.coverage import PATIENCE_S
 from quorate.registry.entities.entities import CONCURRENCY, Entities, EntityInfo, EntityResult
 from quorate.registry.groups.topic import GroupName
 
+from .configuration.config import STORE_VARIABLE
 from .launchers import require_real_threads
 from .loop import loop_factory
 from .node import Node
-from .node_config import STORE_VARIABLE
 from .pools import Pool, PoolRef, PoolStatus
 from .presets import Preset
 

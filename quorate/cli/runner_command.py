@@ -20,14 +20,14 @@ import traceback
 from typing import Any
 
 from quorate.background import importing_for_runner
+from quorate.configuration.options import MAKES_NODE
+from quorate.configuration.runner import HOST_VARIABLE
 from quorate.core import ConfigError
 from quorate.core.runtime.worker import Worker
-from quorate.node import Node
-from quorate.node_options import MAKES_NODE
+from quorate.node import Node, runner_node
 from quorate.pools import Orders, kept_log, workers
 from quorate.pools.keeper import LOST
 from quorate.pools.runner import serve
-from quorate.runner_node import HOST_VARIABLE, runner_node
 
 from .failures import DONE, FAILED, UNREACHABLE, complain, exit_code, is_expected
 from .imports import load, no_programs, search_here

@@ -14,11 +14,11 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import wraps
 from typing import Any, TypeVar, cast
 
+from quorate.configuration.options import NodeOptions
 from quorate.core import ConfigError, Exports
 from quorate.core.runtime.loop_monitor import frames_of
 from quorate.core.values.exports import declared
 from quorate.node import Node
-from quorate.node_options import NodeOptions
 from quorate.pools import Pool, PoolRef
 from quorate.registry.records.declarations import given_name
 

@@ -8,8 +8,8 @@ from functools import cached_property
 from typing import Any, cast
 
 from quorate.background import DRAIN_S, BackgroundNode, require_owns
+from quorate.configuration.options import NodeOptions, require_seconds
 from quorate.core import ConfigError
-from quorate.node_options import NodeOptions, require_seconds
 
 from .database import store_of
 from .discovery import exports_of_applications

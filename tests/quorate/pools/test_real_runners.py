@@ -14,9 +14,9 @@ import quorate
 from quorate.cli import main as quorate_command
 from quorate.cli.runner_command import application_node
 from quorate.core import ConfigError, real_runtime
+from quorate.node import runner_node
 from quorate.pools import BootFailed, Command, Launch, Orders, Pool, RunnerLost, Subprocess, keeper
 from quorate.pools.orders import VARIABLE
-from quorate.runner_node import runner_node
 from tests.ports import free_ports
 from tests.support import run
 
