@@ -12,6 +12,7 @@ from quorate.consensus.capabilities import Capabilities
 from quorate.consensus.engines.sql.port import Identity
 from quorate.consensus.state.commands import TTL_LIMIT_S
 from quorate.core import LinkConfig, Links, Runtime
+from quorate.core.authentication.cookie import keys_of
 from quorate.node import Node
 
 from .clock import SimClock
@@ -25,6 +26,7 @@ from .tables import Tables
 T = TypeVar("T")
 
 CALLER, OWNER = "test", "owner"
+KEYS = keys_of(COOKIE)  # that is slow on purpose
 NEVER_S = 1e9
 TIMING = Timing(session_ttl_s=TTL_LIMIT_S, keepalive_s=0.8 * TTL_LIMIT_S)
 LINKS = LinkConfig(
@@ -91,7 +93,7 @@ class Pair(Simulation):
     def _make_node(self, group: Group, name: str, runtime: Runtime) -> Node:
         settings = self._settings | self._own_settings[name]
         node = _Node(
-            group, self.full(name), cookie=COOKIE, runtime=runtime, states=SimStates(self._ask), **settings
+            group, self.full(name), cookie=KEYS, runtime=runtime, states=SimStates(self._ask), **settings
         )
         node.backend = self._backend
         return node

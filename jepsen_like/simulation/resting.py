@@ -15,7 +15,8 @@ from quorate.core import Timer
 from .clock import SimClock
 from .loop import Group, SimLoop
 
-STRETCH = 4.0  # a routine waits for this many times as long as the loop has been idle
+AWAKE_S = 0.75  # after something has happened, for which routines keep their periods
+STRETCH = 200.0  # later, a routine waits for this many times as long as the loop has been idle
 
 
 class _Routine:
@@ -84,5 +85,6 @@ class RestingClock(SimClock):
     def call_routinely(self, period_s: float, callback: Callable[[], object], latest_s: float) -> Timer:
         loop, now = self._loop, self._group.moment(self._loop.now)
         routine = _Routine(loop, self._group, callback, now + period_s)
-        routine.set(now + min(latest_s, max(period_s, STRETCH * (now - loop.active_at))))
+        idle_s = now - loop.active_at
+        routine.set(now + min(latest_s, max(period_s, STRETCH * idle_s if idle_s > AWAKE_S else 0.0)))
         return routine
