@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from quorate.jepsen_like import History
     from quorate.jepsen_like.real.fixtures import ClusterFixture, NemesisFixture
 
-_ISOLATION = "quorate.django.isolation"  # it is imported only if a node needs it
+_ISOLATION = "quorate.private_nodes"  # it is imported only if a node needs it
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -228,7 +228,7 @@ class BackgroundNode(SyncClient):
 
     def _isolate(self) -> None:
         """From now on, use only private nodes."""
-        from .django.isolation import TESTS
+        from .private_nodes import TESTS
 
         self._isolated = True
         self._discard()
@@ -284,7 +284,7 @@ class BackgroundNode(SyncClient):
         if self._isolates and not self._isolated and launchers.runs_django_tests():
             self._isolate()
         if self._isolated:
-            from .django.isolation import PrivateNode
+            from .private_nodes import PrivateNode
 
             self._threads[os.getpid()] = NodeThread(PrivateNode(self._without_store()), None)
         elif self._owns_when_serving and launchers.is_uwsgi_worker():
