@@ -43,11 +43,11 @@ from .runtime.ports import Runtime
 from .runtime.program import in_child
 from .runtime.slices import Overtime
 from .runtime.timers import MessageTimer, timeout
-from .scheduling.call_context import CURRENT_PID
 from .scheduling.output_gate import OUTPUT_GATE
 from .scheduling.tracing import Tracer
 from .servers.dependents import release_loop
 from .servers.gen_server import GenServer
+from .servers.offshoots import current_work
 from .servers.ref import Ref
 from .servers.server_cell import ServerCell
 from .servers.start import start
@@ -102,7 +102,7 @@ class ProcessNode:
         self.lowlevel = LowLevel(self._remote, self.admin)
         self._tracer: Tracer | None = None
         if runtime.monitor_loop is not None:  # a simulation has no real threads, and no connections
-            watch_connections(lambda: CURRENT_PID.get() is not None or in_child())
+            watch_connections(lambda: True if in_child() else current_work())
 
     # -- start and stop ------------------------------------------------------------------------------------
 

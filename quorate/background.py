@@ -263,6 +263,10 @@ class BackgroundNode(SyncClient):
     def _is_isolated(self) -> bool:
         """An unknown test runner is noticed only when it has set up Django's test environment."""
         if self._isolates and not self._isolated and launchers.has_test_environment():
+            log.warning(
+                "Django's test environment was set up, so from now on this process uses a private store in memory. It no longer "
+                "sees the project's entities, and runs no loops or jobs"
+            )
             self._isolate()
         return self._isolated
 

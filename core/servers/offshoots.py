@@ -27,6 +27,7 @@ from quorate.core.processes.cell import DEPENDENTS
 from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.commands import Commands, Reaper, marked
 from quorate.core.runtime.safe_logger import SubjectLogger
+from quorate.core.scheduling.call_context import CALL_CONTEXT, CURRENT_PID
 
 _LOOKUPS = ("getaddrinfo", "getnameinfo")  # asyncio makes them in threads, and they change nothing
 _ENV_POSITION = 10  # among the arguments of `Popen`
@@ -96,6 +97,13 @@ class Offshoots:
         for call in calls:
             call.abandoned = True
         self.stop(kernel.loop, everything=everything, kill=True)
+        if queued := [call for call in calls if call.waits]:
+            log.warning(
+                "%d queued calls in threads, such as %s, are dropped, because %s has stopped. Wait for them in `terminate`",
+                len(queued),
+                queued[0].name(),
+                who,
+            )
         for call in calls:
             call.leave(but=self)
             if not call.runs:
@@ -191,6 +199,10 @@ class ThreadCall:
         future.add_done_callback(self._done)
 
     @property
+    def waits(self) -> bool:
+        return not (self._begun or self._cancelled)
+
+    @property
     def runs(self) -> bool:
         return self._begun and not self._finished
 
@@ -228,6 +240,12 @@ class _Thread(threading.local):
 
 
 _THREAD = _Thread()
+
+
+def current_work() -> object:
+    """What stands for the job's run, the pool's work, the message or the process to which the running code belongs. None for other code."""
+    found = (PART.get(), CALL_CONTEXT.get(), _THREAD.own_call(), CURRENT_PID.get())
+    return next((one for one in found if one is not None), None)
 
 
 class Hooks:

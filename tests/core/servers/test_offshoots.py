@@ -267,6 +267,33 @@ def test_a_thread_is_waited_for_and_then_reported(real, caplog, way, ends):
     assert ("Reader.consume still runs in a thread" in caplog.text) != ends
 
 
+def test_queued_calls_that_are_dropped_are_counted(real, caplog):
+    async def main(node, world):
+        control, begun, free, calls = held(node), threading.Event(), threading.Event(), []
+
+        def queue(_):
+            loop = asyncio.get_running_loop()
+            return [loop.run_in_executor(pool, lambda: (begun.set(), free.wait()))] + [
+                loop.run_in_executor(pool, calls.append, number) for number in range(3)
+            ]
+
+        with ThreadPoolExecutor(1) as pool:
+            futures = await control.run(queue)
+            await asyncio.to_thread(begun.wait)
+            ending = asyncio.create_task(control.dependents.ended())
+            try:
+                await turns(40)
+                await world.clock.pass_time(DEADLINE_S)
+                await ending
+            finally:
+                free.set()
+            await asyncio.gather(*futures, return_exceptions=True)
+        assert not calls
+
+    real.one(main)
+    assert "3 queued calls in threads, such as list.append, are dropped" in caplog.text
+
+
 def test_a_cancelled_call_that_has_not_begun_is_not_waited_for(real):
     async def main(node, world):
         control, free, calls = held(node), threading.Event(), []

@@ -94,21 +94,29 @@ def works():
     except Error:
         return False
 
-def story():
-    drop()
-    after_pause = works()
+def do(statement):
+    with suppress(Error), connection.cursor() as cursor:
+        cursor.execute(statement)
+        return True
+    return False
+
+def begins(): return [works()]
+def midway(): return [works(), drop(), works(), works()]
+def atomic():
     with suppress(Error), transaction.atomic():
-        drop()
-        in_transaction = [works(), works()]
-    return [after_pause, in_transaction, works()]
+        found = [drop(), works(), works()]
+    return [*found, works()]
+def savepoint(): return [do(one) for one in ("BEGIN", "SAVEPOINT s", "nonsense", "ROLLBACK TO s", "COMMIT")]
+def raw(): return [do("BEGIN"), drop(), works(), works(), do("COMMIT")]
 
 class Teller(quorate.Singleton[None]):
-    async def tell(self):
-        return await sync_to_async(story)()
+    async def tell(self, name):
+        return await sync_to_async(globals()[name])()
 
 with quorate.start(exports=[Teller], store="memory", preset="wan") as cluster:
-    print("object:", cluster.entity(Teller, 1).within(60).call(Teller.tell))
-    print("others:", story())
+    for name in ("drop", "begins", "midway", "atomic", "savepoint", "raw", "begins"):
+        print(name, cluster.entity(Teller, 1).within(60).call(Teller.tell, name))
+    print("others", midway())
 """
 
 
@@ -148,11 +156,20 @@ def test_all_kinds_of_code_get_a_new_connection(tmp_path, server):
     assert psql(server, owners) == ["app/owner"]
 
 
-def test_an_idle_connection_is_replaced_before_it_fails_but_not_in_a_transaction(tmp_path, server):
+def test_a_connection_is_replaced_when_a_message_begins_or_after_an_error_but_not_in_a_transaction(
+    tmp_path, server
+):
     write(tmp_path, {"script.py": SET_UP + IDLE}, settings_for(server) + "INSTALLED_APPS = []")
     output = output_of("python script.py", tmp_path)
-    assert "object: [True, [False, False], True]" in output
-    assert "others: [False, [False, False], True]" in output
+    assert [line for line in output.splitlines() if line.endswith("]")] == [
+        "begins [True]",
+        "midway [True, None, False, True]",
+        "atomic [None, False, False, True]",
+        "savepoint [True, True, False, True, True]",
+        "raw [True, None, False, False, False]",
+        "begins [True]",
+        "others [True, None, False, False]",
+    ]
     assert "was dropped, so a new one is opened" in output
 
 
