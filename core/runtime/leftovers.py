@@ -1,45 +1,48 @@
 """Finds what a run has left in its process, on which the next run may rely: threads, processes, imports, and changed objects.
 
-It compares the objects that the function can reach, the nearest first, and runs none of their code. It follows functions, classes
-and modules only if they come from the same entry of `sys.path` as the function.
+It compares all objects that the function can reach, and runs none of their code. It follows functions, classes and modules unless
+they belong to a library (`libraries.py`). Whatever it cannot compare counts as changed.
 """
 
 import gc
 import os
 import sys
 import threading
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
-from itertools import chain, islice, zip_longest
-from types import CodeType, FunctionType, GeneratorType, ModuleType
+from dis import opmap
+from itertools import chain, zip_longest
+from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any
 
-from .program import root_of
+from .libraries import is_library
 
-OBJECTS = 3000  # that are compared
-ITEMS = 200  # of one container, beside their number
-MODULES = 100  # a run that imports more should not do so again
-_CACHING = (
-    "logging",
-    "django",
-    "quorate",
-    "pathlib",
-    "zoneinfo",
-    "typing",
-    "enum",
-)  # their objects change only to be faster
-_OPAQUE = ("random", "itertools", "numpy.random")  # their objects change unseen
+OBJECTS = 20_000  # that are compared
+MODULES = 100  # of libraries. A run that imports more should not do so again
+# The objects of these packages never change, or only to be faster.
+_STEADY = frozenset(
+    "__future__ _abc _struct _thread datetime decimal django enum logging pathlib quorate re typing zoneinfo".split()  # noqa: SIM905 -- shorter
+)
+_ATOMS = frozenset({type(None), bool, int, float, complex, str, bytes, range, object, type(...), CodeType})
+# The types that are written in C, and whose whole content the garbage collector shows.
+_CLEAR = frozenset(
+    """object tuple list dict set frozenset deque OrderedDict defaultdict SimpleNamespace mappingproxy cell method partial property
+    staticmethod classmethod _lru_cache_wrapper member_descriptor getset_descriptor method_descriptor wrapper_descriptor _tuplegetter
+    GenericAlias UnionType Generic ContextVar int float str bytes""".split()  # noqa: SIM905 -- shorter
+)
+_HEAP_TYPE, _IMMUTABLE_TYPE = 1 << 9, 1 << 8
 
 Reached = tuple[str, object]  # an object, after the name of the global through which it was found
 
 
 class Leftovers:
-    """Create it before the function runs."""
+    """Create it before the function runs. `unseen` says what it cannot compare, as in "it ...", or is ""."""
 
     def __init__(self, function: Callable[..., object]) -> None:
         self._function = function
-        self._root = _root(function.__module__)
-        self._modules = len(sys.modules)
+        self._modules = set(sys.modules)
+        self._surroundings = _surroundings()
+        self.unseen = ""
         self._before = self._reached()
         self._found = ""
 
@@ -53,68 +56,107 @@ class Leftovers:
             return f"leaves the thread {others[0]!r} running"
         if _has_processes():
             return "leaves a process running"
-        if (count := len(sys.modules) - self._modules) > MODULES:
-            return f"imports {count} modules"
+        if len(imported := sys.modules.keys() - self._modules) > MODULES:
+            return f"imports {len(imported)} modules"
+        if own := sorted(filter(_is_followed, imported)):
+            return f"imports {own[0]} while it runs"
+        for what, now in _surroundings().items():
+            if now != self._surroundings[what]:
+                return f"changes {what}"
         for (name, old), (other, new) in zip_longest(self._before, self._reached(), fillvalue=("", self)):
             if old is not new and not (type(old) is type(new) is int and old == new):
                 return f"changes {name or other}"
-        return ""
+        return self.unseen
 
     def _reached(self) -> list[Reached]:
         reached: list[Reached] = [(self._function.__qualname__, self._function)]
         seen = set[int]()
         for name, value in reached:  # the list grows meanwhile
-            if len(reached) < OBJECTS and type(value) not in (int, str, object) and id(value) not in seen:
+            if len(reached) > OBJECTS:
+                self.unseen = self.unseen or f"reaches too many objects to compare, such as those of {name}"
+                break
+            if type(value) not in _ATOMS and id(value) not in seen:
                 seen.add(id(value))
                 reached.extend(self._parts(name, value))
         return reached
 
     def _parts(self, name: str, value: Any) -> Iterator[Reached]:
         kind = type(value)
-        if kind is FunctionType and _root(value.__module__) == self._root:
-            scope = value.__globals__
-            yield from (
-                (one, scope[one]) for one in _names(value.__code__) if one in scope and one[:2] != "__"
-            )
-            inner = [value.__defaults__, value.__kwdefaults__, value.__closure__, *_own(vars(value))]
-            yield from ((name, one) for one in (*inner, vars(value).get("__wrapped__")))
-        elif kind is FunctionType:
-            yield name, vars(value).get("__wrapped__")
-        elif issubclass(kind, type | ModuleType):
-            module = vars(value).get("__module__" if issubclass(kind, type) else "__name__")
-            if _root(module) == self._root:
-                yield from ((name, one) for one in _own(vars(value)))
-        else:
-            yield from ((name, one) for one in _content(value))
+        parts: list[object] = []
+        if kind is FunctionType:
+            parts = [vars(value).get("__wrapped__")]
+            if _is_followed(value.__globals__.get("__name__")):
+                yield from _used_by(value.__code__, value.__globals__)
+                parts += [value.__defaults__, value.__kwdefaults__, value.__closure__, *_own(vars(value))]
+        elif issubclass(kind, type):
+            if _is_followed(vars(value).get("__module__")):
+                parts = [*_own(vars(value)), *value.__bases__]
+        elif issubclass(kind, ModuleType):
+            if _is_followed(vars(value).get("__name__")):
+                parts = _own(vars(value))
+        elif kind is BuiltinFunctionType:
+            parts = [value.__self__]
+        elif kind is dict:  # the garbage collector omits its keys
+            parts = [len(value), *chain.from_iterable(value.items())]
+        elif str(kind.__module__).partition(".")[0] not in _STEADY and not _is_shared(value):
+            if not all(map(_is_clear, kind.__mro__)):
+                self.unseen = self.unseen or f"uses a {kind.__qualname__} in {name}, which may change unseen"
+                return
+            with suppress(AttributeError):  # otherwise its first use would look like a change
+                object.__getattribute__(value, "__dict__")
+            parts = gc.get_referents(value)
+            parts = [len(parts), *parts]
+        yield from ((name, one) for one in parts)
 
 
-def _root(module: object) -> str | None:
+def _is_followed(module: object) -> bool:
     scope = getattr(sys.modules.get(str(module)), "__dict__", {})
-    return root_of(str(module), scope["__file__"]) if scope.get("__file__") else None
+    return str(module).partition(".")[0] != "quorate" and not is_library(str(module), scope.get("__file__"))
 
 
-def _names(code: CodeType) -> Iterator[str]:
-    yield from code.co_names
-    for one in code.co_consts:
-        if isinstance(one, CodeType):
-            yield from _names(one)
+def _is_clear(kind: type) -> bool:
+    in_python = kind.__flags__ & _HEAP_TYPE and not kind.__flags__ & _IMMUTABLE_TYPE
+    is_extension = isinstance(vars(kind).get("__new__"), BuiltinFunctionType)
+    return bool(in_python and not is_extension) or kind.__name__ in _CLEAR
+
+
+def _is_shared(value: object) -> bool:
+    """The environment is compared apart. The module `random` seeds its own generator anew in each fork."""
+    return value is os.environ or value is getattr(sys.modules.get("random"), "_inst", None)
+
+
+def _used_by(code: CodeType, scope: dict[str, Any]) -> Iterator[Reached]:
+    """The globals that some code names, and the modules that it imports, if they are loaded."""
+    yield from ((one, scope[one]) for one in code.co_names if one in scope and one[:2] != "__")
+    if opmap["IMPORT_NAME"] in code.co_code[::2]:
+        package = str(scope.get("__package__") or "")  # for relative imports
+        names = (one.partition(".")[0] for one in (*code.co_names, package))
+        yield from ((one, sys.modules[one]) for one in names if one in sys.modules)
+    for inner in code.co_consts:
+        if isinstance(inner, CodeType):
+            yield from _used_by(inner, scope)
 
 
 def _own(attributes: Any) -> list[object]:
-    return [one for name, one in attributes.items() if not name.startswith(("__", "_quorate"))]
+    """Special methods count, but not what Python and Quorate record under such names."""
+    return [
+        one
+        for name, one in attributes.items()
+        if not name.startswith("_quorate") and (not name.startswith("__") or type(one) is FunctionType)
+    ]
 
 
-def _content(value: Any) -> Iterable[object]:
-    kind = type(value)
-    package = f"{kind.__module__}."
-    if kind is GeneratorType or package.startswith(tuple(f"{one}." for one in _OPAQUE)):
-        return [object()]  # it never equals the one before
-    if package.partition(".")[0] in _CACHING:
-        return ()
-    if kind in (dict, list, tuple, set, frozenset, bytearray):
-        return [len(value), *islice(chain.from_iterable(value.items()) if kind is dict else value, ITEMS)]
-    parts = gc.get_referents(value)
-    return [len(parts), *parts[:ITEMS]]
+def _surroundings() -> dict[str, object]:
+    """What programs commonly keep in the standard library and in Django."""
+    caches = getattr(sys.modules.get("django.core.cache.backends.locmem"), "_caches", {})
+    folder = None
+    with suppress(OSError):
+        folder = os.getcwd()
+    return {
+        "os.environ": dict(os.environ),
+        "its working directory": folder,
+        "Django's cache in memory": {name: dict(one) for name, one in caches.items() if one},
+    }
 
 
 def _has_processes() -> bool:

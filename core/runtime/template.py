@@ -6,12 +6,14 @@ So a run costs no import, and a job holds no process between its runs. The templ
 a guard of its own, to which the node sends deadlines as to any other (`guard.py`).
 
 A fork would lack the threads of the template, and share its connections and files. So a module whose import leaves any of them is
-refused, and its jobs get fresh interpreters. Only Linux shows both, and has system libraries that tolerate a fork.
+refused, and its jobs get fresh interpreters. So is one that has an exit handler or reads its fence, and a function whose changes
+could not be noticed (`leftovers.py`). Only Linux shows both, and has system libraries that tolerate a fork.
 """
 
 import asyncio
 import atexit
 import gc
+import io
 import json
 import logging
 import os
@@ -21,17 +23,18 @@ import socket
 import sys
 import threading
 import traceback
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from importlib import import_module
 from inspect import isbuiltin
-from typing import Any, NoReturn
+from typing import Any, NoReturn, cast
 
 from . import guard
 from .debugging import DebuggedChild
 from .fork_guard import FORK_GUARD
 from .guarded_child import PASSED, Ending, Launch, Leased, Starter, unleased
 from .interpreter import Parent
+from .libraries import is_library
 from .ports import Clock
 from .program import Location, attribute, end_call
 from .timers import timeout
@@ -40,6 +43,8 @@ REQUESTS = "QUORATE_FORKS"  # in the template's environment: the socket on which
 REQUEST_BYTES, REQUEST_FDS = 256 * 1024, 253  # the latter is Linux's limit
 LOAD_S = 60.0  # for one import, during which no other job starts
 BURST = 50  # requests for forks, after which the node waits for a reply, so that their socket never fills
+_OF_A_JOB = ("QUORATE_OWNER", "QUORATE_FENCE")
+_TIDY = ("quorate", "certifi")  # their exit handlers save nothing
 REFUSALS = 3  # of modules. Each has cost an import, so then no further module is tried
 
 
@@ -52,6 +57,7 @@ class Templates:
         self._loading = asyncio.Lock()
         self._accepted: set[str] = set()  # modules
         self._refused: dict[str, str] = {}
+        self._unfit: dict[tuple[str, str], str] = {}  # functions
 
     def use(self) -> "Use":
         self._uses.add(use := Use(self._release))
@@ -61,6 +67,8 @@ class Templates:
         """Why a function cannot be forked, or ""."""
         if sys.platform != "linux":
             return "only Linux can fork it safely"
+        if why := self._unfit.get((location.module, location.name)):
+            return why
         if len(self._refused) >= REFUSALS and location.module not in self._accepted:
             return self._refused.get(location.module) or next(iter(self._refused.values()))
         return self._refused.get(location.module, "")
@@ -68,7 +76,13 @@ class Templates:
     def ready(self, location: Location) -> "Template | None":
         """The template, if it can fork this function now. Ask for the fork before the next `await`."""
         template = self._template
-        return template if template is not None and template.has(location) else None
+        fits = template is not None and template.has(location) and not self.refusal(location)
+        return template if fits else None
+
+    def renew(self, failed: "Fork") -> None:
+        """After a failed run, the next one gets a new import, which may read a new password or a mended file."""
+        if failed.template is self._template:
+            self._retire(lambda ending: None)
 
     async def load(self, location: Location, start: "Callable[[], Template]", clock: Clock) -> None:
         """Try to make the template `ready` for a function. Run it in a task of the node."""
@@ -80,7 +94,9 @@ class Templates:
                 if template is None or not template.running:
                     template = self._template = start()
                 async with timeout(clock, LOAD_S):
-                    why = await template.load(location)
+                    why, unfit = await template.load(location)
+                if unfit:
+                    self._unfit[location.module, location.name] = f"it {unfit}"
             except OSError as error:  # also `TimeoutError`
                 why = str(error) or f"takes over {LOAD_S:g} s"
             if not why:
@@ -133,15 +149,15 @@ class Template(DebuggedChild):
     def has(self, location: Location) -> bool:
         return self.running and self._credit > 0 and (location.module, location.name) in self._loaded
 
-    async def load(self, location: Location) -> str:
-        """Import a function. Returns what the import does that forbids any further fork, or ""."""
+    async def load(self, location: Location) -> tuple[str, str]:
+        """Import a function. Returns what the import does that forbids any further fork, and what forbids only its own, or ""."""
         self._credit = 0
         reply = await self.exchange([location])
         if reply is None or reply[0]:
-            return "ends its process" if reply is None else str(reply[0])
+            return "ends its process" if reply is None else str(reply[0]), ""
         self._loaded.add((location.module, location.name))
         self._credit = BURST
-        return ""
+        return "", str(reply[1])
 
     def fork(self, launch: Launch) -> None:
         """Raises `OSError`."""
@@ -189,12 +205,12 @@ class Fork(DebuggedChild):
     """An `Interpreter` that a `template` forks. It runs the `main` that the template serves."""
 
     def __init__(self, *args: Any, template: Template, **options: Any) -> None:
-        self._template = template
+        self.template = template
         super().__init__(*args, **options)
 
     def _starter(self, launch: Launch) -> Starter:
-        self._template.fork(launch)
-        self._template.forks.add(self)
+        self.template.fork(launch)
+        self.template.forks.add(self)
         return lambda: self._wait
 
     def _wait(self) -> None:
@@ -203,7 +219,7 @@ class Fork(DebuggedChild):
 
     def _ended(self, ending: Ending) -> None:
         super()._ended(ending)
-        self._template.forget(self)
+        self.template.forget(self)
 
 
 # -- in the template, and in its forks -----------------------------------------------------------------------
@@ -223,8 +239,8 @@ class _TemplateParent(Parent):
         _reap()
 
 
-def serve(main: Callable[[ForkParent], object]) -> None:
-    """Be the template. Each fork calls `main`."""
+def serve(main: Callable[[ForkParent], object], unfit: Callable[[object], str]) -> None:
+    """Be the template. Each fork calls `main`. `unfit` says why a loaded function should not be forked."""
     channel = int(os.environ[PASSED].split()[0])
     parent, requests = _TemplateParent(), socket.socket(fileno=int(os.environ.pop(REQUESTS)))
     requests.set_inheritable(False)
@@ -246,7 +262,7 @@ def serve(main: Callable[[ForkParent], object]) -> None:
             loaded.add(location.module)
             handlers = {number: signal.getsignal(number) for number in handlers}
             parent.between_imports()
-        parent.send([why])
+        parent.send([why, "" if why else unfit(attribute(sys.modules[location.module], location.name))])
         # Forks come first, because the node has asked for them before an import that may be refused.
         while requests.fileno() in dict(events.poll()):
             _fork(requests, handlers, main)
@@ -255,10 +271,13 @@ def serve(main: Callable[[ForkParent], object]) -> None:
 
 def _load(location: Location, own: dict[str, str]) -> str:
     try:
-        location.load()
+        with _noticing() as noticed:
+            location.load()
         end_call()
     except BaseException as error:  # noqa: BLE001 -- a fresh interpreter reports it
         return f"raises {type(error).__name__}"
+    if noticed:
+        return noticed[0]
     if not isbuiltin(os.fork):
         return "replaces os.fork, as gevent does"
     for logger in (logging.root, *logging.root.manager.loggerDict.values()):
@@ -277,6 +296,42 @@ def _load(location: Location, own: dict[str, str]) -> str:
         return "starts a thread" if _threads() > 1 else f"leaves {opened[0]} open" if opened else ""
     except OSError as error:
         return f"cannot be checked: {error}"
+
+
+@contextmanager
+def _noticing() -> Iterator[list[str]]:
+    """List what an import does that belongs to the process of one job."""
+    noticed, register, encode = list[str](), atexit.register, os.environ.encodekey
+
+    def registering(function: Callable[..., object], /, *args: Any, **kwargs: Any) -> Any:
+        scope = sys._getframe(1).f_globals
+        package = str(scope.get("__name__")).partition(".")[0]
+        if package not in _TIDY and not is_library(package, scope.get("__file__")):
+            noticed.append(f"registers an exit handler in {scope.get('__name__')}")
+        return register(function, *args, **kwargs)
+
+    def encoding(key: str) -> Any:
+        if key in _OF_A_JOB:
+            noticed.append(f"reads {key}")
+        return encode(key)
+
+    cast(Any, atexit).register, os.environ.encodekey = registering, encoding
+    try:
+        yield noticed
+    finally:
+        cast(Any, atexit).register, os.environ.encodekey = register, encode
+
+
+def _close_files() -> None:
+    """Close those of a run, as the end of a program does: each before the one to which it writes."""
+
+    def depth(file: io.IOBase) -> int:
+        kind = type(file)
+        return 0 if kind is io.TextIOWrapper else 3 if kind is io.FileIO else 1 + (kind.__module__ == "_io")
+
+    for file in sorted((one for one in gc.get_objects() if issubclass(type(one), io.IOBase)), key=depth):
+        with suppress(Exception):
+            file.close()
 
 
 def _reap(*_: object) -> None:
@@ -360,6 +415,7 @@ class _GuardOfFork(guard.Guard):
             atexit._run_exitfuncs()
             for stream in (sys.stdout, sys.stderr):
                 stream.flush()
+            _close_files()
             os._exit(0)
         except Exception:  # noqa: BLE001 -- it must not return into the guard's code
             traceback.print_exc()

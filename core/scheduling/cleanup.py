@@ -4,7 +4,7 @@ Libraries clean up with `await`: a rollback, a connection that goes back to its 
 closed gate, an open transaction would block the next owner for as long as this process lives. So the chain of
 coroutines that await each other is inspected, and two kinds of code are told apart:
 
-- *Library code* is in a package that `libraries.py` names, but not in the packages of the gated class. Its path does not matter.
+- *Library code* is in a package that `libraries.py` names, but not in the packages of the gated class.
 - A *release* is a call of library code that only gives something back, as far as its name tells (`_RELEASES`), or an
   `__aexit__` that was given an exception. An `__aexit__` without one is no release, because it commits.
 
@@ -26,11 +26,11 @@ from enum import Enum, auto
 from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType, coroutine
 from typing import Any, NamedTuple
 
+from quorate.core.runtime.libraries import is_library
 from quorate.core.runtime.ports import Clock
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.values.text import safe_repr
 
-from .libraries import LIBRARIES
 from .system_exit import arguments
 
 log = SafeLogger("quorate.process")
@@ -71,12 +71,12 @@ class Program:
         self.closing = False  # code that is being closed runs now, so nothing that it starts may run
 
     def is_library(self, frame: FrameType) -> bool:
-        return (package := _package(frame)) in LIBRARIES and not self._is_own(package)
+        return is_library(package := _package(frame), frame.f_code.co_filename) and not self._is_own(package)
 
     def is_unknown(self, frame: FrameType) -> bool:
         """Whether the code may be that of the program, or that of a library that is not listed."""
         package = _package(frame)
-        return package not in LIBRARIES and package != "quorate" and not self._is_own(package)
+        return not self.is_library(frame) and package != "quorate" and not self._is_own(package)
 
     def _is_own(self, package: str) -> bool:
         return any(base.__module__.partition(".")[0] == package for base in self._kind.__mro__)

@@ -128,7 +128,12 @@ class Worker:
         if error is not None or not frequent or not (next_s <= BUSY_S or self._is_needed(child, location)):
             child.stop()
         if error is not None:
+            self._renew(child)
             raise error
+
+    def _renew(self, failed: Child) -> None:
+        if isinstance(failed, Fork):
+            self._node.lowlevel.templates.renew(failed)
 
     def _is_needed(self, child: Child, location: Location) -> bool:
         """Whether the child of a frequent job has to stay for the next run."""
@@ -245,9 +250,9 @@ class Own:
     function reads differs there, but does not notice changes inside objects. To call objects through the result of
     `quorate.start`, assign that result outside of a `__main__` guard.
 
-    A job whose runs are at most a minute apart is imported once, and each run is a fork of that import. If a run changes
-    the application's globals, or leaves a thread or a process running, the job keeps its process until a run fails. Changes
-    deep in large objects, or in a library's globals, are not noticed. Django's connections are closed after each run. In log records, tracebacks and `extra` values that JSON lacks reach the node as text.
+    A job whose runs are at most a minute apart is imported once, and each run is a fork of that import. If a run may have
+    changed the application's globals, or leaves a thread or a process running, the job keeps its process until a run fails.
+    Django's connections are closed after each run. In log records, tracebacks and `extra` values that JSON lacks reach the node as text.
     """
 
     def __init__(
@@ -269,7 +274,7 @@ class Own:
 
 def be_template() -> None:
     """The side of the template."""
-    serve(main)
+    serve(main, lambda found: Leftovers(_function_of(found)).unseen)
 
 
 def main(parent: ToParent | None = None) -> None:

@@ -90,9 +90,17 @@ def test_a_method_of_the_program_is_no_release_whatever_its_name(play):
 
 
 @pytest.mark.parametrize("left_s", [0.0, 1.0])
-@pytest.mark.parametrize("folder", ["/srv/shop", "/usr/lib/python3/site-packages"])
-@pytest.mark.parametrize(("package", "sent"), [("escrow", []), ("aiomysql", ["reset"])])
-def test_what_goes_on_does_not_depend_on_where_it_is_installed(play, caplog, package, sent, folder, left_s):
+@pytest.mark.parametrize(
+    ("package", "folder", "sent"),
+    [
+        ("escrow", "/srv/shop", []),
+        ("escrow", "/usr/lib/python3/site-packages", []),
+        ("databases", "/srv/shop", []),  # the application's namesakes of libraries
+        ("queue", "/srv/shop", []),
+        ("aiomysql", "/usr/lib/python3/site-packages", ["reset"]),
+    ],
+)
+def test_the_applications_code_stops_wherever_it_is_installed(play, caplog, package, sent, folder, left_s):
     async def main(node, world):
         pool = pool_of(package, folder)()
 
@@ -107,7 +115,7 @@ def test_what_goes_on_does_not_depend_on_where_it_is_installed(play, caplog, pac
         assert pool.sent == sent and tasks[-1].done()
 
     play.one(main)
-    assert ("Pool.release of escrow.pool was interrupted" in caplog.text) == (package == "escrow")
+    assert (f"Pool.release of {package}.pool was interrupted" in caplog.text) == (not sent)
 
 
 @pytest.mark.parametrize("left_s", [0.0, 1.0])

@@ -1,8 +1,10 @@
 """Which changes of a run are noticed. `test_template.py` has threads and processes."""
 
 PROGRAM = """
-import collections, functools, itertools, logging, pathlib, random
-import helper
+import collections, dataclasses, enum, functools, itertools, logging, os, pathlib, random, re, sqlite3, sys
+from random import choice, random as draw
+sys.path.append('team')
+import helper, teamlib
 from helper import remember
 from quorate.core.runtime.leftovers import Leftovers
 
@@ -16,7 +18,22 @@ state = State()
 @functools.cache
 def model(): return object()
 
-def reads(): return log.info("x"), str(path), LIMITS["rows"], helper.twice(2), len(large), random.random()
+database, WORD = sqlite3.connect(":memory:"), re.compile("a")
+Colour, Pair = enum.Enum("Colour", "red"), collections.namedtuple("Pair", "a b")
+@dataclasses.dataclass
+class Row:
+    n: int = 0
+ROW, PAIR = Row(), Pair(1, 2)
+
+def changes_late_item(): large[4000] = 1
+def inserts(): database.execute("create table t(x)")
+def imports_loaded():
+    from helper import remember
+    remember(2)
+def imports_new(): import late
+def calls_team(): teamlib.remember(1)
+def exports(): os.environ["SEEN"] = "1"
+def reads(): return choice([1]), draw(), WORD.match("a"), Colour.red, PAIR.a, ROW.n, Row(1), os.environ.get("A"), log.info("x"), str(path), LIMITS["rows"], helper.twice(2), len(large), random.random()
 def assigns():
     global count
     count += 1
@@ -34,7 +51,8 @@ def caches(): model()
 def defaults(seen=[]): seen.append(1)
 def calls_helper(): remember(1)
 
-for function in (reads, assigns, creates, rotates, nests, grows, counts, rolls, sets_class, sets_instance, caches, defaults, calls_helper):
+for function in (reads, assigns, creates, rotates, nests, grows, counts, rolls, sets_class, sets_instance, caches, defaults, calls_helper,
+                 changes_late_item, inserts, imports_loaded, imports_new, calls_team, exports):
     leftovers = Leftovers(function)
     function()
     print(function.__name__, leftovers.found())
@@ -43,10 +61,11 @@ HELPER = "known = set()\ndef remember(one): known.add(one)\ndef twice(one): retu
 
 
 def test_a_change_of_the_applications_objects_is_noticed_and_a_read_is_not(programs):
-    programs.write(app=PROGRAM, helper=HELPER)
+    (programs.folder / "team").mkdir()
+    programs.write(app=PROGRAM, helper=HELPER, late="", **{"team/teamlib": HELPER})
     program = programs.start("app.py")
     assert program.wait(90) == 0, program.output()
     found = dict(line.partition(" ")[::2] for line in program.output().splitlines())
     assert found.pop("reads") == ""
-    assert len(found) == 12 and all(one.startswith("changes ") for one in found.values()), found
+    assert len(found) == 18 and all(found.values()), found
     assert (found["nests"], found["calls_helper"]) == ("changes nested", "changes known")

@@ -1,5 +1,6 @@
 """A frequent `def` job is forked for each run, and holds no process in between."""
 
+import gzip
 import os
 import re
 import signal
@@ -131,6 +132,62 @@ def test_a_module_that_cannot_be_forked_gets_interpreters_and_the_others_go_on(p
     node.says("because the import of threaded starts the thread 'poller'")
     node.says(r"because the import of opened leaves \S+/out open")
     assert "Traceback" not in node.output()
+
+
+def test_what_a_fork_would_repeat_or_lose_is_as_in_an_interpreter_of_its_own(programs):
+    programs.write(
+        main=MAIN,
+        dice=HEAD
+        + """
+    import random
+    DICE = random.Random()
+    @quorate.every(1.1)
+    def one(): say("drew", DICE.random())
+    @quorate.every(1.1)
+    def two(): say("drew", DICE.random())
+    """,
+        batch=HEAD
+        + """
+    import atexit
+    rows = []
+    atexit.register(lambda: rows and say("flushed"))
+    @quorate.every(1.1)
+    def job(): rows.append(say("batch runs in", os.getpid()))
+    """,
+        writer=HEAD
+        + """
+    import gzip
+    file = None
+    @quorate.every(1.1)
+    def job():
+        global file
+        file = file or gzip.open("out.gz", "wt")
+        file.write("line")
+        say("writer runs in", os.getpid())
+    """,
+    )
+    node = programs.start("main.py", "dice", "batch", "writer")
+    for job in ("batch", "writer"):
+        runs(node, job, 2)
+    until(lambda: node.output().count("drew") >= 4, node.output)
+    node.terminate()
+    assert node.wait(90) == 0
+    drawn = re.findall(r"drew (\S+)", node.output())
+    assert len(set(drawn)) == len(drawn) and "flushed" in node.output()
+    assert gzip.decompress((programs.folder / "out.gz").read_bytes()).startswith(b"lineline")
+
+
+def test_after_a_failed_run_the_module_is_imported_again(programs):
+    job = """
+    STALE = not os.path.exists("rotated")
+    @quorate.every(1.1)
+    def job():
+        open("rotated", "w").close()
+        assert not STALE
+        say("job runs in", os.getpid())
+    """
+    programs.write(main=MAIN, app=HEAD + job)
+    assert runs(programs.start("main.py", "app"), "job", 1)
 
 
 @pytest.mark.parametrize(
