@@ -1,6 +1,7 @@
 """Runs a simulation in steps, for a test without an event loop of its own. Between the steps, nothing is simulated."""
 
 import asyncio
+import logging
 import random
 from asyncio import events
 from collections.abc import Coroutine, Iterator
@@ -17,6 +18,19 @@ from .resting import RestingLoop
 
 R = TypeVar("R")
 
+PROBLEMS_LIMIT = 1000
+_LOGGERS = [logging.getLogger(f"quorate.{name}") for name in ("process", "registry", "supervisor")]
+
+
+class _Heard(logging.Handler):
+    def __init__(self, level: int) -> None:
+        super().__init__(level)
+        self.texts: list[str] = []
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if len(self.texts) < PROBLEMS_LIMIT:
+            self.texts.append(self.format(record))
+
 
 class Steps(LoopThread):
     """Stands in for the thread of a `SyncClient`. A step that is not over after `limit_s` simulated seconds raises `Hang`."""
@@ -24,13 +38,22 @@ class Steps(LoopThread):
     def __init__(self, limit_s: float) -> None:
         self.loop = RestingLoop()
         self.limit_s = limit_s
+        self.problems: list[str] = []  # the warnings and errors that the nodes have logged about objects
         self._program = Program(self.loop)
         self._random: tuple[Any, ...] | None = None  # the state of the module `random` in the simulation
         self._unhandled: list[dict[str, Any]] = []
         self.loop.set_exception_handler(lambda _, context: self._unhandled.append(context))
 
+    @property
+    def has_failed(self) -> bool:
+        """Whether no further step can run."""
+        return self._program.failure is not None
+
     def forked(self) -> bool:
         return False
+
+    async def await_(self, work: Coroutine[Any, Any, R]) -> R:
+        return await work if self.loop.is_running() else self.run(work)
 
     def submit(self, work: Coroutine[Any, Any, R]) -> Future[R]:
         """The work goes on in the next step. A finalizer may call this at any moment."""
@@ -50,7 +73,7 @@ class Steps(LoopThread):
             )
         self.loop.limit_s = self.loop.now + self.limit_s + more_s
         self.loop.wake()
-        with self._entered():
+        with self._entered(), self._listening():
             result = self.loop.run_until_complete(work)
         unhandled, self._unhandled = self._unhandled, []
         if unhandled:
@@ -67,6 +90,19 @@ class Steps(LoopThread):
                 self._program.close()
         finally:
             self.loop.close()
+
+    @contextmanager
+    def _listening(self) -> Iterator[None]:
+        """A step that raises has told the test of its problems."""
+        handler = _Heard(logging.WARNING)
+        for logger in _LOGGERS:
+            logger.addHandler(handler)
+        try:
+            yield
+        finally:
+            for logger in _LOGGERS:
+                logger.removeHandler(handler)
+        self.problems += handler.texts[: PROBLEMS_LIMIT - len(self.problems)]
 
     @contextmanager
     def _entered(self) -> Iterator[None]:

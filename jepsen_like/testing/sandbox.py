@@ -12,7 +12,7 @@ from typing import Any, Self
 from quorate.client import LoopThread, SyncClient
 from quorate.core import ConfigError
 from quorate.jepsen_like.simulation.clock import EPOCH_S
-from quorate.jepsen_like.simulation.errors import Hang
+from quorate.jepsen_like.simulation.errors import Hang, SimulationError
 from quorate.jepsen_like.simulation.pair import CALLER, OWNER, Pair
 from quorate.jepsen_like.simulation.steps import Steps
 from quorate.node import Node
@@ -21,6 +21,7 @@ from .unfinished import unfinished
 
 LIMIT_S = 3600.0  # for a call without a timeout
 SETTLE_S = 600.0
+SHOWN = 5  # problems
 QUIET_S = 0.02  # without an event, after which nothing is on its way
 GRACE_S = 1.0  # at most, to wait for that
 
@@ -55,16 +56,38 @@ class Sandbox(SyncClient):
             raise
         return self
 
-    def __exit__(self, *error: object) -> None:
-        self._opened().end()
+    def __exit__(self, kind: object, *error: object) -> None:
+        steps = self._opened()
+        try:
+            if kind is None and not steps.has_failed:
+                steps.run(self._quiet())
+        finally:
+            steps.end()
+        if kind is None and (problems := self.problems()):
+            raise SimulationError(
+                "the objects had problems that no call has raised. If the test expects them, assert on `box.problems()`.\n"
+                + "\n".join(list(dict.fromkeys(problems))[:SHOWN])
+            )
+
+    def problems(self) -> list[str]:
+        """Return and forget the warnings and errors that no call has raised, such as those of casts, reminders, loops and jobs.
+
+        If any are left at the end of the `with` block, it raises `SimulationError`.
+        """
+        steps = self._opened()
+        problems, steps.problems = steps.problems, []
+        return problems
 
     @property
     def now(self) -> datetime:
         """The time that the objects see."""
         return datetime.fromtimestamp(EPOCH_S + self._offset_s + self._opened().loop.now, UTC)
 
-    def advance(self, seconds: float = 0, *, minutes: float = 0, hours: float = 0, days: float = 0) -> None:
+    def advance(
+        self, seconds: float | timedelta = 0, *, minutes: float = 0, hours: float = 0, days: float = 0
+    ) -> None:
         """Let time pass. Reminders, jobs and sleeps take place at their times, and idle entities stop."""
+        seconds = seconds.total_seconds() if isinstance(seconds, timedelta) else seconds
         seconds = timedelta(days, seconds, minutes=minutes, hours=hours).total_seconds()
         if seconds < 0:
             raise ValueError(f"time cannot go back, so it was not advanced by {seconds:g} s")
@@ -98,14 +121,14 @@ class Sandbox(SyncClient):
         await self._quiet()
 
     async def _advance(self, seconds: float) -> None:
-        await self._opened().loop.rest(seconds)
+        await self._opened().loop.rest(max(0.0, seconds - QUIET_S))
         await self._quiet()
 
     async def _settle(self) -> None:
         loop = self._opened().loop
         began = loop.now
         await self._quiet()
-        while left := list(unfinished(self._pair.node(OWNER))):
+        while left := [what for name in (CALLER, OWNER) for what in unfinished(self._pair.node(name))]:
             if loop.now - began > SETTLE_S:
                 raise Hang(f"not settled after {SETTLE_S:g} simulated seconds: {'; '.join(left[:10])}")
             await self._advance(min(1.0, (loop.now - began) / 4))

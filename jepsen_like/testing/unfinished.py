@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 from quorate.node import Node
+from quorate.registry.records.keys import decode_name
 from quorate.registry.shards.intake import Work, work_of
 from quorate.registry.shards.lifecycle import Stage
 from quorate.registry.shards.shard import Shard
@@ -11,6 +12,8 @@ from quorate.registry.shards.shard import Shard
 def unfinished(node: Node) -> Iterator[str]:
     """Loops, and reminders and jobs for later, do not count."""
     host = node.singletons._host
+    for name in sorted(node.singletons._router.demand.unsent):
+        yield f"messages wait for {decode_name(name)}, which does not start. Does the sandbox export its class?"
     for shard in host.shards.values():
         yield from _of_shard(shard)
     for outbox in host.site.post.failing.values():

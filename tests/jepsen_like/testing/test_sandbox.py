@@ -5,6 +5,7 @@ import cProfile
 import logging
 import pstats
 import random
+import re
 import socket
 import time
 from dataclasses import dataclass, field
@@ -13,7 +14,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 import quorate
-from quorate.jepsen_like import Hang, NotSimulated
+from quorate.jepsen_like import Hang, NotSimulated, SimulationError
 
 MONDAY = datetime(2030, 1, 7, 12, tzinfo=UTC)
 RUNS = []
@@ -186,7 +187,48 @@ def test_settling_names_what_keeps_failing_and_waits_for_its_retry(box, broken, 
     BROKEN.clear()
     box.settle()
 
+    box.problems()
     assert (items(box), items(box, "bob")) == ([], ["cup"])
+
+
+@pytest.mark.parametrize(
+    ("send", "why"),
+    [
+        (lambda cart: cart.cast(Cart.clear), "the shelf is stuck"),
+        (lambda cart: cart.cast(Cart.clear, "too", "many"), "was dropped: .*clear"),
+        (lambda cart: cart.call(Cart.add, "tea", 5), "the shelf is stuck"),
+    ],
+)
+def test_a_failure_that_no_call_raises_fails_the_test_unless_it_is_expected(send, why):
+    def act(expected):
+        with quorate.Sandbox(Cart) as box:
+            send(box.entity(Cart, "ada"))
+            box.advance(10)
+            assert not expected or re.search(why, box.problems()[0])
+
+    BROKEN.add("clear")
+    act(expected=True)
+    with pytest.raises(SimulationError, match=why):
+        act(expected=False)
+
+
+def test_a_failure_that_a_call_raises_is_no_problem(box):
+    BROKEN.add("clear")
+    with pytest.raises(quorate.RemoteError):
+        box.entity(Cart, "ada").call(Cart.clear)
+    box.settle()
+
+    assert box.problems() == []
+
+
+def test_small_advances_add_up(box):
+    items(box)
+    box.advance(timedelta(minutes=10))
+    began = box.now
+    for _ in range(100):
+        box.advance(0.1)
+
+    assert (box.now - began).total_seconds() == pytest.approx(10, abs=0.05)
 
 
 def test_jobs_run_at_their_times():
@@ -220,7 +262,7 @@ def test_only_the_objects_are_simulated(box):
 def test_an_async_test_can_use_it_and_two_share_nothing():
     async def test():
         with quorate.Sandbox(Cart) as one, quorate.Sandbox(Cart) as other:
-            one.entity(Cart, "ada").call(Cart.add, "tea")
+            await one.entity(Cart, "ada").acall(Cart.add, "tea")
             await asyncio.sleep(0)
             return items(one), items(other)
 
