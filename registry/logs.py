@@ -3,6 +3,7 @@
 from collections.abc import Hashable
 
 from quorate.core import ProcessNode, QuorateError, Subject, SubjectLogger, safe_repr
+from quorate.registry.records.troubles import stored_text
 
 LOGGER = "quorate.registry"
 
@@ -16,4 +17,5 @@ def log_about(
 
 def failure_text(error: object) -> str:
     """Why an object does not start, for its log and its callers. The library's own errors end with the cure, so they get more room."""
-    return safe_repr(error, 1000 if isinstance(error, QuorateError) else 200)
+    limit = 1000 if isinstance(error, QuorateError) else 200
+    return stored_text(error, limit) if isinstance(error, BaseException) else safe_repr(error, limit)

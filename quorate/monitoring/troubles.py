@@ -67,7 +67,7 @@ _CURES: dict[str, dict[str, str]] = {  # by the beginning of the brief error
         REFUSED: f"The receiver has refused it, and the sender has no @quorate.on_refused. Remove the cause, {_RETRY_OR_DROP}",
         "PartlyDone": f"The receiver has saved a part of its changes. Read its state, {_RETRY_OR_DROP}",
         "NotCallable": "The receiver lacks this method, or cannot take its arguments. Deploy a class that can, or drop the "
-        "message, in the view Entities or with `quorate outbox`. Later messages to that receiver wait.",
+        "message, in the view Entities or with `quorate outbox`. Its later messages to that receiver wait.",
         "CallTimeout": "The receiver does not answer. Check that a node exports its class, and that it is neither paused nor "
         "stuck. The message is then delivered by itself.",
         "": "Fix the receiver's method, or what it depends on. The message is then delivered by itself. Later messages to that "

@@ -15,13 +15,13 @@ from inspect import signature
 from traceback import walk_tb
 from typing import Any, Protocol
 
-from quorate.core import Clock, DecodeError, Exit, safe_repr
+from quorate.core import Clock, DecodeError, Exit
 from quorate.core.goals import reachable
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.servers.replies import for_the_caller
 from quorate.registry.records.failures import Failures
 from quorate.registry.records.keys import decode_name
-from quorate.registry.records.troubles import REMINDER, REPEATED, Failure, failure_in
+from quorate.registry.records.troubles import REMINDER, REPEATED, Failure, failure_in, stored_text
 from quorate.registry.transactions.messages import Unsaved
 
 from .budget import Budget
@@ -95,7 +95,7 @@ class Due:
                 DELIVERED.set(None)
         except (Exception, SystemExit, Exit) as error:
             on_purpose = isinstance(error, Exit) and not isinstance(error, Unsaved)
-            failed = partial(reminder.postponed, error=safe_repr(error, ERROR_CHARS))
+            failed = partial(reminder.postponed, error=stored_text(error, ERROR_CHARS))
             if not on_purpose and reminder.tries + 1 >= REPEATED:
                 self.deliveries.report(replace(reminder, tries=reminder.tries + 1), error)
             await place.handled(reminder, reminder.following if on_purpose else failed)

@@ -12,7 +12,7 @@ from inspect import signature
 from math import inf
 from typing import NamedTuple, Protocol
 
-from quorate.core import CallerError, Clock, Exit, Pid, QuorateError, current_log, safe_repr, timeout
+from quorate.core import CallerError, Clock, Exit, Pid, QuorateError, current_log, timeout
 from quorate.core.goals import reachable
 from quorate.core.runtime.timers import call_routinely
 from quorate.core.servers.offshoots import PART, Offshoots, end_part
@@ -28,6 +28,7 @@ from quorate.registry.records.job_records import (
     Outcome,
     Run,
 )
+from quorate.registry.records.troubles import stored_text
 from quorate.registry.transactions.journal import running_journal
 
 from .children import ChildFailed
@@ -282,7 +283,7 @@ class JobRunner:
 def _in_words(error: BaseException | None) -> str | None:
     if error is None:
         return None
-    return str(error) if isinstance(error, ChildFailed) else safe_repr(error)
+    return str(error) if isinstance(error, ChildFailed) else stored_text(error)
 
 
 def _pass_on(error: BaseException | None) -> None:

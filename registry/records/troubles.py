@@ -38,6 +38,12 @@ class Failure(NamedTuple):
         return cls(brief[:_BRIEF_CHARS].strip(), text[:ERROR_CHARS])
 
 
+def stored_text(error: BaseException, limit: int = ERROR_CHARS) -> str:
+    """The text of an error for `Failure.stored`. It begins with the type, whatever its `repr` is."""
+    name, text = type(error).__name__, safe_repr(error, limit)
+    return text if text.startswith(f"{name}(") else f"{name}: {text}"
+
+
 def failure_in(kind: type | None, error: BaseException, limit: int = ERROR_CHARS) -> tuple[str, Failure]:
     """The method of a class in which an error was raised, or "", and the error. Its place is the last line in that method's file."""
     frames = [
@@ -45,7 +51,7 @@ def failure_in(kind: type | None, error: BaseException, limit: int = ERROR_CHARS
         for frame, line in walk_tb(error.__traceback__)
         if not str(frame.f_globals.get("__name__")).startswith(_LIBRARY)
     ]
-    failure = Failure(type(error).__name__, safe_repr(error, limit))
+    failure = Failure(type(error).__name__, stored_text(error, limit))
     if not frames:
         return "", failure
     method = next((code for code, _ in frames if hasattr(kind, code.co_name)), frames[0][0])

@@ -30,6 +30,7 @@ from quorate.core.goals import reachable
 from quorate.core.processes.refusals import NO_ENTITY
 from quorate.core.servers.generators import open_streams, retiring
 from quorate.core.servers.start import start_held
+from quorate.core.values.pid import CANCELLED
 from quorate.registry.due.delivery import is_of_a_reminder
 from quorate.registry.errors import ClaimLost
 from quorate.registry.objects.children import Children
@@ -499,6 +500,8 @@ class Activation:
         self.step(Event.EXIT)
         if self.stage is Stage.CRASHED and isinstance(reason, BaseException):
             self.message_failed(reason)
+        elif self.stage is Stage.CRASHED and reason == CANCELLED:
+            self.message_failed(asyncio.CancelledError("a method has let the cancellation of a task escape"))
         elif self.stage is Stage.FAILED and self.is_entity and isinstance(self.error, BaseException):
             self._report(START, self.error)  # the store has the failed starts of singletons
         if self._watch is not None:
@@ -619,11 +622,17 @@ class Activation:
         if not is_of_a_reminder(error):
             self._report(CRASH, error)
 
-    def _report(self, kind: str, error: BaseException) -> None:
+    def missed(self, method: str, error: Exception) -> None:
+        """A cast does not fit the class, and no caller learns of that."""
+        self.shard.site.kernel.limited_log.warning("a cast to %s was dropped: %s", str(self), error)
+        self._report(CRASH, error, method if method in self.shard.kind._quorate_methods else "")
+
+    def _report(self, kind: str, error: BaseException, method: str = "") -> None:
         """Count a failure for operators, unless the loss of the lease explains it."""
         shard, site = self.shard, self.shard.site
         if not isinstance(error, ClaimLost):
-            method, failure = failure_in(shard.kind, error)
+            raised_in, failure = failure_in(shard.kind, error)
+            method = method or raised_in
             site.failures.crashed(
                 kind, (shard.lease.name, self.key), method * (kind == CRASH), failure, site.now()
             )

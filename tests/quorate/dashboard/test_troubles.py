@@ -41,6 +41,11 @@ class Stock(quorate.Durable[Notes], name="Stock"):
     def take(self, item: str) -> None:
         fail_unless_mended(item)
 
+    async def give_up(self) -> None:
+        task = asyncio.create_task(asyncio.Event().wait())
+        task.cancel()
+        await task
+
     def left(self, item: str) -> int:
         return 3
 
@@ -115,7 +120,7 @@ operated = operating(Order, Stock, Cart, Basket, Unborn)
 
 
 async def call(sim, kind, key, method, *args):
-    with suppress(quorate.RemoteError, quorate.DoesNotStart, KeyError):
+    with suppress(quorate.CalleeExited, quorate.RemoteError, quorate.DoesNotStart, KeyError):
         return await sim.start(VIEWER, sim.node(VIEWER).entity(kind, key).call(getattr(kind, method), *args))
 
 
@@ -161,6 +166,17 @@ async def test_a_method_that_keeps_raising_is_listed_until_it_has_been_quiet(sim
     hidden = json.dumps(await listed(Operator(sim, Names(b"key"), states=True), 0))
     assert not any(secret in hidden for secret in ("ada", b"ada".hex(), "secret"))
     assert await listed(operator, 60) == {}
+
+
+@operated
+async def test_casts_that_do_not_fit_and_escaped_cancellations_are_listed(sim, operator):
+    for _ in range(3):
+        sim.node(VIEWER).entity(Stock, "tea").cast(Stock.left, "too", "many")
+        await call(sim, Stock, "cups", "give_up")
+    assert sorted(one["brief"] for one in (await listed(operator)).values()) == [
+        "CancelledError",
+        "NotCallable",
+    ]
 
 
 @operated

@@ -5,7 +5,14 @@ import pytest
 from quorate.core import pack
 from quorate.registry.records.failures import GROUPS_LIMIT, OBJECTS_LIMIT, Failures
 from quorate.registry.records.keys import encode_name, entities_partition
-from quorate.registry.records.troubles import CRASH, REMINDER, Failure, decode_troubles, encode_troubles
+from quorate.registry.records.troubles import (
+    CRASH,
+    REMINDER,
+    Failure,
+    decode_troubles,
+    encode_troubles,
+    stored_text,
+)
 
 ERROR = Failure("OSError", "OSError('no server')")
 
@@ -67,3 +74,11 @@ def test_a_record_of_a_later_release_is_read_as_far_as_possible():
     (one,) = failures.troubles(0, 0)
     assert decode_troubles(encode_troubles([one])) == decode_troubles(pack([[*one, "more"]])) == [one]
     assert decode_troubles(b"\xc1") == decode_troubles(pack([[1]])) == []
+
+
+def test_the_brief_of_an_error_with_a_repr_of_its_own_is_its_type():
+    class Declined(Exception):
+        def __repr__(self):
+            return "card 4242 was declined"
+
+    assert Failure.stored(stored_text(Declined())) == ("Declined", "Declined: card 4242 was declined", "")
