@@ -136,7 +136,7 @@ class Process:
 
     pid, dependents, terminated = None, NoTasks(), False
     _quorate_hands_over, _quorate_checkpoint_version, _quorate_work, _quorate_failure = True, 0, None, None
-    _quorate_reminders = None
+    _quorate_reminders = _quorate_listener = None
 
     @property
     def _quorate_stops_plainly(self) -> bool:
