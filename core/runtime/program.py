@@ -178,5 +178,7 @@ def require_result(function: Any, result: object) -> None:
 
 def end_call() -> None:
     """In a child: release what a call has left behind."""
-    if (database := sys.modules.get("django.db")) is not None and sys.modules["django.conf"].settings.configured:
+    if (database := sys.modules.get("django.db")) is not None and sys.modules[
+        "django.conf"
+    ].settings.configured:
         database.connections.close_all()  # as Django does after a request

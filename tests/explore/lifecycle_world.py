@@ -203,6 +203,11 @@ class Process:
 class Run(Activation):
     __slots__ = ()
 
+    is_entity = property(lambda self: not self.shard.alone)
+
+    def _report(self, *failure: object) -> None:
+        """That is only for operators."""
+
     def _taking(self, steps: Any, *how: object) -> "asyncio.Future[Any]":
         steps.close()
         self.control.taking = True
@@ -227,6 +232,7 @@ class Home(Shard):
     is_open = over = was_durable = _quiescing = _jobs_held = False
     _change = _on_end = _waker = None
     lease = site = kernel = pacer = states = property(lambda self: self)
+    listener = None
 
     def __init__(self, *, alone: bool) -> None:
         self.alone, self.lease_valid, self.is_open, self.over = alone, True, False, False

@@ -86,7 +86,9 @@ def test_the_collector_of_a_free_threaded_build_is_left_alone(
 
 def test_a_client_can_keep_the_setting_of_its_program() -> None:
     assert (
-        not quorate.connect(["a@127.0.0.1:9101"], cookie="a cookie for tests", tune_gc=False)._make()._settings.tune_gc
+        not quorate.connect(["a@127.0.0.1:9101"], cookie="a cookie for tests", tune_gc=False)
+        ._make()
+        ._settings.tune_gc
     )
 
 

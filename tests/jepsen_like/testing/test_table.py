@@ -62,7 +62,7 @@ def trials(function: Any, moves: int = 3) -> Iterator[Trial]:
             await sim.run_for(0.1)
         for number in range(moves):
             await sim.node("n1").singletons.move("poller", sim.full(sim.names[number % 2]))
-            await sim.run_for(1)
+            await sim.run_for(7 if function is in_a_thread else 1)  # a move waits 5 s for a thread
 
     return (
         try_seed(Scenario("table", body, RunSpec(nodes=2, faults="none"), [function]), seed)

@@ -69,3 +69,9 @@ def test_a_change_of_the_applications_objects_is_noticed_and_a_read_is_not(progr
     assert found.pop("reads") == ""
     assert len(found) == 18 and all(found.values()), found
     assert (found["nests"], found["calls_helper"]) == ("changes nested", "changes known")
+
+
+def test_the_end_of_a_call_needs_no_settings_of_django(programs):
+    programs.write(app="import django.db\nfrom quorate.core.runtime.program import end_call\nend_call()")
+    program = programs.start("app.py")
+    assert program.wait(90) == 0, program.output()
