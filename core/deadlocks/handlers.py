@@ -15,7 +15,7 @@ from quorate.core.errors import CallError
 from quorate.core.processes.calls import BY_NUMBER, PendingCall, Request, Ticket, ticket_of
 from quorate.core.processes.kernel import Kernel
 from quorate.core.processes.turns import BY_TURN, TurnWait
-from quorate.core.scheduling.task_driver import TaskDriver
+from quorate.core.scheduling.task_driver import TaskDriver, is_of_the_library, suspended_frames
 from quorate.core.servers.channel import BY_INLET, Inlet
 from quorate.core.servers.reentrancy import ReentrantCall
 from quorate.core.servers.server_cell import ServerCell
@@ -233,12 +233,7 @@ def _method_of(request: Request) -> str:
 
 def _running_method(kind: type, steps: Any) -> str:
     """The outermost method of the user's class in a suspended coroutine. The message of a hook or a reminder does not name it."""
-    while frame := getattr(steps, "cr_frame", None) or getattr(steps, "gi_frame", None):
-        name: str = frame.f_code.co_name
-        is_library = str(frame.f_globals.get("__name__")).startswith(("quorate.core.", "quorate.registry."))
-        if not is_library and hasattr(kind, name):
-            return name
-        steps = getattr(steps, "cr_await", None) or getattr(steps, "gi_yieldfrom", None)
-        if steps is None and is_library:
-            steps = frame.f_locals.get("steps")  # a gate resumes its coroutine without `await`
+    for frame in suspended_frames(steps):
+        if not is_of_the_library(frame) and hasattr(kind, frame.f_code.co_name):
+            return frame.f_code.co_name
     return "a handler"

@@ -15,10 +15,11 @@ Invariants:
 
 import asyncio
 from asyncio import _enter_task, _leave_task, current_task
-from collections.abc import Awaitable, Coroutine, Generator
+from collections.abc import Awaitable, Coroutine, Generator, Iterator
 from contextvars import Context
-from types import GeneratorType, coroutine
+from types import FrameType, GeneratorType, coroutine
 from typing import Any, Protocol, TypeVar, cast
+from weakref import WeakKeyDictionary
 
 from quorate.core.runtime.ports import Clock, Timer
 from quorate.core.runtime.safe_logger import SafeLogger
@@ -309,10 +310,11 @@ class TaskDriver(Coroutine[Any, Any, None]):
             return not self._parked.done()
         return not (self.abandoned or self.task.done() or self.task.cancelling())
 
-    def release(self) -> None:
-        """Let the task end as soon as nothing is in progress."""
+    def release(self) -> bool:
+        """Let the task end as soon as nothing is in progress. Returns whether something is."""
         self._kept = False
         self._unpark()
+        return self._steps is not None and self.task is not _ENDED
 
     def _unpark(self) -> None:
         if self._parked is not None and not self._parked.done():
@@ -460,14 +462,18 @@ class TaskCache:
     """Tasks of servers that are kept for their next messages. There is one cache per node.
 
     Each task is kept for at most `KEPT_S` seconds, busy or not, so a server that stays idle has none.
+    `lingering` has those that were still busy then, until they are freed. So a handler that takes long is found without any work for each message.
     """
 
-    __slots__ = ("_clock", "_scheduler", "_tasks", "_timer")
+    __slots__ = ("_clock", "_scheduler", "_tasks", "_timer", "lingering")
 
     def __init__(self, scheduler: Scheduler, clock: Clock) -> None:
         self._scheduler = scheduler
         self._clock = clock
         self._tasks: dict[object, TaskDriver] = {}
+        self.lingering: WeakKeyDictionary[asyncio.Task[None], Any] = (
+            WeakKeyDictionary()
+        )  # with a watcher's notes
         self._timer: Timer | None = None
 
     def of(self, owner: TaskOwner) -> TaskDriver:
@@ -488,8 +494,8 @@ class TaskCache:
         """Stop keeping the task of a process, if there is one."""
         if self._tasks:
             kept = self._tasks.pop(owner, None)
-            if kept is not None:
-                kept.release()
+            if kept is not None and kept.release():
+                self.lingering[kept.task] = None
 
     def close(self) -> None:
         """Stop keeping tasks."""
@@ -501,7 +507,21 @@ class TaskCache:
         self._timer = None
         tasks, self._tasks = self._tasks, {}
         for kept in tasks.values():
-            kept.release()
+            if kept.release():
+                self.lingering[kept.task] = None
+
+
+def suspended_frames(steps: Any) -> Iterator[FrameType]:
+    """The frames of a suspended coroutine, outermost first."""
+    while frame := getattr(steps, "cr_frame", None) or getattr(steps, "gi_frame", None):
+        yield frame
+        steps = getattr(steps, "cr_await", None) or getattr(steps, "gi_yieldfrom", None)
+        if steps is None and is_of_the_library(frame):
+            steps = frame.f_locals.get("steps")  # a gate resumes its coroutine without `await`
+
+
+def is_of_the_library(frame: FrameType) -> bool:
+    return str(frame.f_globals.get("__name__")).startswith(("quorate.core.", "quorate.registry."))
 
 
 def went_on(steps: Any) -> str:

@@ -17,6 +17,7 @@ from quorate.registry.records.keys import TROUBLES, encode_name, holds_singleton
 from quorate.registry.records.troubles import (
     CANCELLED,
     CRASH,
+    HANG,
     JOB,
     OUTBOX,
     OWNER,
@@ -37,6 +38,7 @@ NAMES_LIMIT = 200  # singletons without an owner that are looked at, and as many
 
 _TITLES = {
     CRASH: "{} keeps raising an error",
+    HANG: "{} hangs",
     START: "{} does not start",
     REMINDER: "the reminder {} keeps failing",
     OUTBOX: "the outbox of {of} does not deliver {method}",
@@ -47,16 +49,20 @@ _TITLES = {
 _RETRY_OR_DROP = "then retry or drop the message, in the view Entities or with `quorate outbox`."
 _CURES: dict[str, dict[str, str]] = {  # by the beginning of the brief error
     CRASH: {
+        "ResultLost": "The method has run, but its result does not reach the caller. Export the result's type on both nodes, "
+        "or return a plain or smaller value.",
         "": "Fix the method; the node's log has the traceback. If the error is meant for the caller, declare it with "
-        "@quorate.raises. `quorate trace` shows the messages that cause it."
+        "@quorate.raises. `quorate trace` shows the messages that cause it.",
+    },
+    HANG: {
+        "": "The object handles no other message meanwhile. Give what the method awaits a timeout, or do long work in a job or "
+        "a pool. If it waits for a save, `quorate health` says why."
     },
     START: {
         "StateUnavailable": "The state store does not answer. `quorate health` says why.",
         "": "Fix __init__, upgrade or take_over, or roll the deploy back; the node's log has the traceback. The state is kept.",
     },
     REMINDER: {
-        "it has not returned": "The method hangs, and the other messages of its object wait. Give what it awaits a timeout. "
-        "The view Processes shows where it is.",
         "cannot call": "Deploy a class that has this method with these arguments, or cancel the reminder in take_over.",
         "its object or its node": "The method ends its object or its node, and is given up after five times. Look for a lack "
         "of memory or for blocking code, then set the reminder again.",

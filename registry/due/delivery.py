@@ -31,7 +31,6 @@ from .timetable import SET_S, Timetable
 LOG_EACH = 60  # of the tries to call a method that is missing, so about once an hour
 UNDER_WAY = 8  # reminders of one owner that are being handled, before further ones wait
 ERROR_CHARS = 200
-HANGS_S = 300.0  # after which a method that has not returned is a trouble
 # For how long a failing reminder stays a trouble after its next time, if nothing more is heard of it; and one that is given up.
 UNHEARD_S, GIVEN_UP_S = 1.5 * MAX_DELAY_S, 3600.0
 
@@ -120,10 +119,7 @@ async def remind(server: Any, delivery: Due) -> None:
         return
 
     async def call() -> None:
-        every_s, patience = (
-            reminder.every_s,
-            kernel.clock.call_later(HANGS_S, delivery.deliveries.hangs, reminder),
-        )
+        every_s = reminder.every_s
         overrun = kernel.clock.call_later(max(every_s, SET_S), overran, every_s) if every_s else None
         try:
             await delivery.place.call(server, reminder.method, args)
@@ -131,7 +127,6 @@ async def remind(server: Any, delivery: Due) -> None:
             if for_the_caller(method, error) is None:  # otherwise it is dropped, as in a cast
                 raise
         finally:
-            patience.cancel()
             if overrun is not None:
                 overrun.cancel()
 
@@ -223,13 +218,6 @@ class Deliveries:
         self._failures.stuck(
             REMINDER, address, reminder.method, reminder.title, failure, reminder.tries, now, now + lasts_s
         )
-
-    def hangs(self, reminder: Reminder) -> None:
-        """Report it for as long as its method runs."""
-        if reminder.runs and self.is_current(reminder) and not self._stopped:
-            error = f"it has not returned within {HANGS_S:g} s"
-            self.report(replace(reminder, tries=reminder.tries + 1, error=error))
-            self._clock.call_later(MAX_DELAY_S, self.hangs, reminder)
 
     def stop(self) -> None:
         self._stopped = True

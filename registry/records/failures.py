@@ -15,7 +15,7 @@ from math import inf
 from .keys import holds_singletons
 from .troubles import EXAMPLES, REPEATED, Failure, Trouble
 
-WINDOW_S = 600.0
+WINDOW_S = 3600.0
 QUIET_S = 60.0  # at least, after the last crash
 GROUPS_LIMIT = OBJECTS_LIMIT = 100
 

@@ -5,16 +5,17 @@ A node stores the troubles that only it knows under `TROUBLES` (`singletons/trou
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from os.path import basename
 from traceback import walk_tb
+from types import FrameType
 from typing import NamedTuple
 
 from quorate.core import DecodeError, pack, safe_repr, unpack
 
 CRASH, START, REMINDER, OUTBOX = "crash", "start", "reminder", "outbox"
-JOB, CANCELLED, OWNER = "job", "cancelled", "owner"
+JOB, CANCELLED, OWNER, HANG = "job", "cancelled", "owner", "hang"
 
 REPEATED = 3  # failures that make a trouble
 EXAMPLES = 3  # objects that a trouble names
@@ -45,19 +46,21 @@ def stored_text(error: BaseException, limit: int = ERROR_CHARS) -> str:
 
 
 def failure_in(kind: type | None, error: BaseException, limit: int = ERROR_CHARS) -> tuple[str, Failure]:
-    """The method of a class in which an error was raised, or "", and the error. Its place is the last line in that method's file."""
-    frames = [
-        (frame.f_code, line)
-        for frame, line in walk_tb(error.__traceback__)
-        if not str(frame.f_globals.get("__name__")).startswith(_LIBRARY)
-    ]
-    failure = Failure(type(error).__name__, stored_text(error, limit))
-    if not frames:
-        return "", failure
-    method = next((code for code, _ in frames if hasattr(kind, code.co_name)), frames[0][0])
-    code, line = next(one for one in reversed(frames) if one[0].co_filename == method.co_filename)
-    where = f"{basename(code.co_filename)}:{line} in {code.co_name}".encode(errors="replace").decode()
-    return method.co_name, failure._replace(where=where)
+    """The method of a class in which an error was raised, or "", and the error."""
+    method, where = place_in(kind, walk_tb(error.__traceback__))
+    failure = Failure(type(error).__name__, stored_text(error, limit), where)
+    return "" if method is None else method.f_code.co_name, failure
+
+
+def place_in(kind: type | None, stack: Iterable[tuple[FrameType, int]]) -> tuple[FrameType | None, str]:
+    """The frame of a class's method among frames with their lines, outermost first; and the last line in that method's file."""
+    own = [one for one in stack if not str(one[0].f_globals.get("__name__")).startswith(_LIBRARY)]
+    if not own:
+        return None, ""
+    method = next((frame for frame, _ in own if hasattr(kind, frame.f_code.co_name)), own[0][0])
+    file = method.f_code.co_filename
+    last, line = next(one for one in reversed(own) if one[0].f_code.co_filename == file)
+    return method, f"{basename(file)}:{line} in {last.f_code.co_name}".encode(errors="replace").decode()
 
 
 class Trouble(NamedTuple):

@@ -125,6 +125,8 @@ class OnceRef(Ref[S_co]):
             raise self._refusal(name, kind, body)
         value, raised = decode_answer(kernel.codec, kind, body)
         if raised is not None:
+            plain: Any = self._ref
+            plain._failed(name, raised)
             raise raised
         return value
 

@@ -32,6 +32,7 @@ from quorate.core import (
     Ref,
     RemoteError,
     Request,
+    ResultLost,
     TooLarge,
     current_sender,
     encode_value,
@@ -51,9 +52,11 @@ from quorate.core.servers.repeats import IDEMPOTENT, repeat
 from quorate.registry.errors import DoesNotStart, SingletonOverloaded
 from quorate.registry.logs import log_about
 from quorate.registry.records.directory import Directory
+from quorate.registry.records.failures import Failures
 from quorate.registry.records.keys import PartitionName, decode_name, holds_singletons, is_partition
 from quorate.registry.records.singleton_records import PATIENT_TRIES, Owner, OwnerRecord
 from quorate.registry.records.statuses import PAUSED, condition
+from quorate.registry.records.troubles import CRASH, failure_in
 
 from .delivery_machine import Bounce, Envelope, Flush, Flushed, Lost
 from .demand import Demand
@@ -188,10 +191,17 @@ class SingletonRef(Ref[S_co]):
         except BaseException as error:
             if heard is not None:
                 heard(None, error)
+            self._failed(name, error)
             raise
         if heard is not None:
             heard(answer, None)
         return answer
+
+    def _failed(self, method: str, error: BaseException) -> None:
+        """The owner's node sees no failure in a result that is lost, so this node reports it."""
+        if type(error) is ResultLost:
+            router, failure = self._proxy.router, failure_in(None, error)[1]
+            router.failures.crashed(CRASH, (self.name, self.key), method, failure, router.clock.monotonic())
 
     def _attempt(
         self, method: object, args: tuple[Any, ...], kwargs: dict[str, Any], left_s: float | None, again: bool
@@ -609,6 +619,7 @@ class Router:
         add_partition: Callable[[bytes], Coroutine[Any, Any, bytes]],
         find_local: FindLocal,
         local_arguments: LocalArguments,
+        failures: Failures,
     ) -> None:
         """`add_partition(name)` has a partition run from now on, or returns the name of the one to use instead."""
         self.node = node
@@ -621,6 +632,7 @@ class Router:
         self.find_local = find_local
         self.after_save: Callable[..., None]  # its owner sets it, because the outbox needs the router
         self.local_arguments = local_arguments
+        self.failures = failures
         self.encoding = partial(Encoding, self.codec)
         self._proxies: dict[bytes, SingletonProxy] = {}
         self.removed: dict[bytes, float] = {}  # removed singletons with a proxy, and when to free it

@@ -102,6 +102,7 @@ class Parts:
             self._appointments.add_partition,
             self.host.find_local,
             LocalArguments(node.kernel, detached),
+            self.host.site.failures,
         )
         self.router.after_save = Entrance(node.kernel, directory, partial(identity_of, store)).after_save
         self.sweeper = Sweeper(self.host.site.stores)

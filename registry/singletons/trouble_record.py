@@ -11,6 +11,7 @@ from quorate.consensus import Delete, Put, StoreError
 from quorate.registry.outbox.rows import Address, Row, describe, is_entity
 from quorate.registry.records.keys import TROUBLES
 from quorate.registry.records.troubles import OUTBOX, REPEATED, Trouble, encode_troubles
+from quorate.registry.shards.hangs import look_for_hangs
 from quorate.registry.shards.site import Site
 
 LOOK_S = 2.0
@@ -33,11 +34,13 @@ class TroubleRecord:
 
     def look(self) -> None:
         site, written = self._site, self._written
-        if not (site.failures.groups or site.post.failing or written is None or written[1]):
+        suspects = site.failures.groups or site.post.failing or site.kernel.task_cache.lingering
+        if not (suspects or written is None or written[1]):
             return
         if self._writing or (now := site.now()) < self._looked_at + LOOK_S:
             return
         self._looked_at, wall, session = now, site.clock.wall(), site.store.session.id
+        look_for_hangs(site, LOOK_S)
         troubles = [*site.failures.troubles(now, wall), *self._of_outboxes(wall)][:TROUBLES_LIMIT]
         if written is not None and not (troubles or written[1]):
             return

@@ -49,6 +49,12 @@ class Stock(quorate.Durable[Notes], name="Stock"):
     def left(self, item: str) -> int:
         return 3
 
+    def supplier(self):
+        return object()
+
+    async def count(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
 
 class Order(quorate.Durable[Notes], name="Order"):
     def note(self, text: str) -> int:
@@ -211,12 +217,40 @@ def test_a_reminder_that_hangs_is_listed_until_it_returns(monkeypatch):
     async def test(sim, operator):
         await call(sim, Cart, "ada", "linger")
         assert await listed(operator) == {}
-        assert (await listed(operator, 10))["the reminder Cart.hang keeps failing"][
-            "brief"
-        ] == "it has not returned within 10 s"
+        (one,) = (await listed(operator, 12)).values()
+        assert (one["title"], one["brief"]) == ("Cart.hang hangs", "it has not returned within 10 s")
         assert await listed(operator, 10) == {}
 
-    monkeypatch.setattr("quorate.registry.due.delivery.HANGS_S", 10.0)
+    monkeypatch.setattr("quorate.registry.shards.hangs.HANGS_S", 10.0)
+    operated(test)()
+
+
+@operated
+async def test_a_method_that_keeps_others_waiting_is_listed_and_a_busy_object_is_not(sim, operator):
+    viewer = sim.node(VIEWER)
+    for _ in range(2):
+        viewer.entity(Stock, "stuck").cast(Stock.count, 75)
+    for _ in range(40):
+        viewer.entity(Stock, "busy").cast(Stock.count, 2)
+    viewer.entity(Stock, "slow").cast(Stock.count, 80)
+    assert await listed(operator, 55) == {}
+    (one,) = (await listed(operator, 14)).values()
+    assert (one["title"], one["objects"], one["names"][0]["name"]) == ("Stock.count hangs", 1, "stuck")
+    assert one["where"].startswith("test_troubles.py:") and one["where"].endswith(" in count")
+    assert await listed(operator, 18) == {}
+
+
+@pytest.mark.parametrize("once", [False, True])
+def test_results_that_cannot_be_sent_are_listed(once):
+    async def test(sim, operator):
+        for key in range(3):
+            ref = sim.node(VIEWER).entity(Stock, key)
+            with pytest.raises(quorate.ResultLost):
+                await sim.start(VIEWER, (ref.once("key") if once else ref).call(Stock.supplier))
+        (one,) = (await listed(operator)).values()
+        assert (one["class"], one["method"], one["brief"]) == ("Stock", "supplier", "ResultLost")
+        assert "Export" in one["cure"]
+
     operated(test)()
 
 

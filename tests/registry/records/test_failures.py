@@ -26,16 +26,17 @@ def cart(number):
     [
         ([0], []),
         ([0, 1], []),
-        ([0, 400, 800, 1200], []),
+        ([0, 1900, 3800, 5700], []),
         ([0, 1, 2], [(2, 62)]),
         ([0, 1, 2, 500], [(2, 62)]),
         ([0, 100, 200, 300], [(200, 700)]),
-        ([0, 290, 580, 870], [(580, 1470)]),
+        ([0, 360, 720, 1080], [(720, 2520)]),
+        ([0, 1700, 3400, 5100], [(3400, 8700)]),
     ],
 )
 def test_crashes_are_a_trouble_while_they_repeat(crashes, spans):
     failures, listed = Failures(lambda _: "Cart"), []
-    for now in range(2000):
+    for now in range(10_000):
         if now in crashes:
             failures.crashed(CRASH, cart(now), "pay", ERROR, now)
         listed += [now] * len(failures.troubles(now, now))

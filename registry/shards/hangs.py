@@ -1,0 +1,59 @@
+"""Finds the objects whose message does not end, and reports them as troubles.
+
+A message costs nothing for this. The candidates are the tasks that outlast their place in the `TaskCache`, and they take turns.
+"""
+
+import asyncio
+from itertools import islice
+from typing import NamedTuple
+
+from quorate.core import Request
+from quorate.core.scheduling.task_driver import TaskDriver, suspended_frames
+from quorate.core.servers.server_cell import ServerCell
+from quorate.registry.records.troubles import HANG, Failure, place_in
+
+from .activation import Activation
+from .site import Site
+
+HANGS_S = 300.0  # after which a message is a trouble
+WAITED_S = 60.0  # the same, if other messages wait for it
+AT_A_LOOK = 200
+UNHEARD_LOOKS = 2.5  # after which a trouble is over, if it was not seen again in its turn
+
+
+class _Seen(NamedTuple):
+    """`work` tells one message from the next."""
+
+    work: object
+    since: float
+
+
+def look_for_hangs(site: Site, look_s: float) -> None:
+    """Call this every `look_s` seconds."""
+    lingering, now = site.kernel.task_cache.lingering, site.now()
+    until = now + look_s * (UNHEARD_LOOKS + len(lingering) // AT_A_LOOK)
+    for task in list(islice(lingering, AT_A_LOOK)):
+        if seen := _look_at(site, task, lingering.pop(task), now, until):
+            lingering[task] = seen
+
+
+def _look_at(
+    site: Site, task: asyncio.Task[None], seen: _Seen | None, now: float, until: float
+) -> _Seen | None:
+    driver = None if task.done() else task.get_coro()
+    if not isinstance(driver, TaskDriver) or not isinstance(cell := driver.process, ServerCell):
+        return None
+    if not isinstance(one := getattr(cell.server, "_quorate_keeper", None), Activation):
+        return None
+    frame, where = place_in(one.shard.kind, ((frame, frame.f_lineno) for frame in suspended_frames(driver)))
+    message = cell.last_message()
+    if seen is None or seen.work is not (frame or message):
+        return _Seen(frame or message, now)
+    limit_s = WAITED_S if cell.mailbox else HANGS_S
+    if now >= seen.since + limit_s:
+        called = message.method.partition("(")[0].strip() if type(message) is Request else ""
+        method = called or (frame.f_code.co_name if frame else "")  # that of a reminder or a hook
+        text = f"it has not returned within {limit_s:g} s"
+        address = one.shard.lease.name, one.key
+        site.failures.stuck(HANG, address, method, "", Failure(text, text, where), 1, now, until)
+    return seen
