@@ -15,7 +15,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[1]
 PLACE = ROOT / "build" / "lowest"
 PYTHON = PLACE / "bin" / "python"
-TOOLS = ("hypothesis", "pytest", "pytest-timeout")
+# Django is no extra, because a project that uses `quorate.django` has it already.
+TOOLS = ("django==5.0", "hypothesis", "pytest", "pytest-timeout")
 TESTS = (
     "tests/quorate/test_command.py",
     "tests/quorate/integrations/test_apscheduler.py",
