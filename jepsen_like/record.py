@@ -102,10 +102,14 @@ class StoryLine:
 
 @dataclass(frozen=True, slots=True)
 class StoryRecord:
-    """The story of one object, without its first `left_out` lines. `reason` says why a failure may involve it, or is ""."""
+    """The story of one object, without its first `left_out` lines. `reason` says why a failure may involve it, or is "".
+
+    It is `relevant` if the failure names its object, or if one of its lines has failed.
+    """
 
     title: str
     reason: str
+    relevant: bool
     left_out: int
     lines: tuple[StoryLine, ...]
 

@@ -394,11 +394,16 @@ function grepping() {
   });
 }
 
-// Filters the stories by a text. A message is shown or hidden with all its lines.
+// Scrolls each unfolded story to its first failure, and filters the stories by a text. A message is shown or hidden with all its lines.
 function seeking() {
   const field = byId('seek');
   const eventful = byId('eventful');
   if (!field) return;
+  const unfolded = new Set(document.querySelectorAll('.story[open]'));
+  for (const box of unfolded) {
+    const [lines, failed] = [box.querySelector('.lines'), box.querySelector('.failed')];
+    if (failed) lines.scrollTop = failed.offsetTop - lines.clientHeight / 2;
+  }
   byId('stories').addEventListener('input', () => {
     const wanted = field.value.toLowerCase();
     for (const box of document.querySelectorAll('.story')) {
@@ -410,7 +415,7 @@ function seeking() {
       for (const row of rows) row.hidden = !(found.has(message(row)) && notable.has(message(row)));
       const shown = new Set(rows.filter((row) => !row.hidden).map(message)).size;
       box.querySelector('output').textContent = wanted || eventful.checked ? `${shown.toLocaleString('en')} found` : '';
-      if (wanted || eventful.checked) box.open = shown > 0;
+      box.open = wanted || eventful.checked ? shown > 0 : unfolded.has(box);
     }
   });
 }

@@ -3,17 +3,15 @@
 from collections.abc import Sequence
 
 from quorate.jepsen_like.record import StoryLine, StoryRecord
-from quorate.registry.stories.story import MESSAGE, OF_LIFE
+from quorate.registry.stories.story import MESSAGE, OF_LIFE, REPEAT
 
 from .text import count, escape
-
-OPEN = 3  # stories that are unfolded
 
 
 def story_section(stories: Sequence[StoryRecord]) -> str:
     if not stories:
         return ""
-    boxes = "".join(_story(one, unfolded=number < OPEN) for number, one in enumerate(stories))
+    boxes = "".join(_story(one, unfolded=one.relevant or not number) for number, one in enumerate(stories))
     return f"""<section id="stories"><div class="bar"><h2>Stories of objects</h2>
 <label class="find"><span>Find</span><input id="seek" type="search" autocomplete="off" spellcheck="false"
 placeholder="text in any message"></label>
@@ -42,6 +40,7 @@ def _line(line: StoryLine) -> str:
         "failed": line.failed,
         "inner": line.inner,
         "first": line.kind == MESSAGE,
+        "repeat": line.kind == REPEAT,
         "life": line.kind in OF_LIFE,
     }
     return (

@@ -13,11 +13,11 @@ from quorate.registry.records.keys import decode_name
 from quorate.registry.stories.story import (
     CAST,
     CRASH,
-    ERROR,
+    ENDS,
     FAILURES,
     LEAVE,
     MESSAGE,
-    RESULT,
+    REPEAT,
     START,
     STOP,
     Line,
@@ -27,8 +27,13 @@ from quorate.registry.stories.story import (
 OBJECTS_LIMIT = 5000
 LINES_LIMIT = 3000  # of each object; the latest are kept
 SHOWN, SHOWN_LINES = 30, 15_000  # in a report
-_DEATHS = {"killed": "is killed", "crashed": "loses its power", "failed": "has failed"}
-_PAUSES = {"paused": "is paused", "resumed": "goes on"}
+_DEATHS = {
+    "killed": "its node is killed",
+    "crashed": "its node loses its power",
+    "failed": "its node has failed",
+}
+_PAUSES = {"paused": "its node is paused", "resumed": "its node goes on"}
+_NAMED = "the failure names it"
 
 
 class Stories:
@@ -70,27 +75,28 @@ class Stories:
             node, kind = self._sim.full(event.node), CRASH if event.kind in _DEATHS else LEAVE
             for story in self._stories.values():
                 if _may_run_on(story, node):
-                    story.add(Line(EPOCH_S + event.at_s, node, 0, kind, f"its node {text}"))
+                    story.add(Line(EPOCH_S + event.at_s, node, 0, kind, text))
 
     def involved(self, problems: Iterable[str], history: History) -> tuple[StoryRecord, ...]:
-        """First the objects that the `problems` name, then those that these deal with, then those that have failed."""
-        text, stories = (
-            "\n".join(problems),
-            {address: one for address, one in self._stories.items() if one.count},
-        )
+        """The stories to show, in the order of their reasons, and then the latest first."""
+        text = "\n".join(problems)
+        stories = {address: one for address, one in self._stories.items() if one.count}
         named = {address for address in stories if _is_named(address, text)}
         partners = {line.other for address in named for line in stories[address].lines}
         lost = _lost_casts(stories)
         last_key = history[len(history) - 1].key if len(history) else None
 
         def why(address: Address) -> tuple[int, str]:
+            lines = stories[address].lines
+            failures = {line.text for line in lines if line.kind in FAILURES}
             reasons = {
-                "the failure names it": address in named,
+                _NAMED: address in named,
+                "a message has never ended": bool(_unended(lines)),
+                "a cast was never handled": any(line in lost for line in lines),
+                "it has had a failure": bool(failures.difference(_DEATHS.values())),
+                "its node has died": bool(failures),
                 "it deals with an object that the failure names": describe(address) in partners,
                 "the last operation has its key": last_key is not None and _is_named(address, last_key),
-                "it has had a failure": any(
-                    line.kind in FAILURES or line in lost for line in stories[address].lines
-                ),
                 "": True,
             }
             return next((rank, reason) for rank, (reason, holds) in enumerate(reasons.items()) if holds)
@@ -105,17 +111,27 @@ class Stories:
     def _record(self, address: Address, reason: str, lost: Collection[Line]) -> StoryRecord:
         assert self._sim is not None
         story, lines = self._stories[address], list[StoryLine]()
-        ended = {line.message for line in story.lines if line.kind in (RESULT, ERROR)}
+        unended = _unended(story.lines)
+        repeats = {line.message for line in story.lines if line.kind == REPEAT}
         for line in story.lines:
-            remark = "never ended" if line.kind == MESSAGE and line.message not in ended else ""
-            remark = "never handled" if line in lost else remark
+            kind, remark, failed = line.kind, "", line.kind in FAILURES
+            if line in lost:
+                remark, failed = "never handled", True
+            elif kind == MESSAGE and line.message in unended:
+                remark, failed = "never ended", True
+            elif kind == MESSAGE and line.message in repeats:
+                kind, remark = REPEAT, "a repeat"
             place = round((line.at - EPOCH_S) * 1e6) * 1000, self._sim.short(line.node), line.message
-            timing, failed = (
-                ", ".join(filter(None, [line.timing, remark])),
-                bool(remark) or line.kind in FAILURES,
-            )
-            lines.append(StoryLine(*place, line.kind, line.words, timing, failed, line.is_inner))
-        return StoryRecord(describe(address), reason, story.count - len(lines), tuple(lines))
+            timing = ", ".join(filter(None, [line.timing, remark]))
+            lines.append(StoryLine(*place, kind, line.words, timing, failed, line.is_inner))
+        relevant = reason == _NAMED or any(line.failed for line in lines)
+        return StoryRecord(describe(address), reason, relevant, story.count - len(lines), tuple(lines))
+
+
+def _unended(lines: Collection[Line]) -> set[int]:
+    """The numbers of the messages that have begun, but not ended."""
+    begun = {line.message for line in lines if line.kind == MESSAGE}
+    return begun - {line.message for line in lines if line.kind in ENDS}
 
 
 def _lost_casts(stories: Mapping[Address, Story]) -> set[Line]:
@@ -166,7 +182,9 @@ def _may_run_on(story: Story, node: str) -> bool:
 
 
 def _is_named(address: Address, text: str) -> bool:
-    """A short name counts only in quotes, or alone, because it could be any word or number."""
+    """A short name counts only in quotes, after its class, or alone, because it could be any word or number."""
     name = str(decode_name(address[1] or address[0]))
-    pattern = rf"(?<!\w){re.escape(name)}(?!\w)" if len(name) > 2 else rf"""['"]{re.escape(name)}['"]"""
-    return name == text or (name in text and re.search(pattern, text) is not None)
+    forms = [name] if len(name) > 2 else [f"'{name}'", f'"{name}"', *[describe(address)] * bool(address[1])]
+    return name == text or any(
+        form in text and re.search(rf"(?<!\w){re.escape(form)}(?!\w)", text) for form in forms
+    )

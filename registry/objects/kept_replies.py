@@ -162,6 +162,8 @@ class KeptReplies:
                     )
                 if kind != BEGUN:
                     reachable("keys: a repeated call gets the kept reply")
+                    if journal.listener is not None:
+                        journal.listener.recognises_repeat()
                     return kind, data[HEAD.size :]
                 reachable("keys: a repeated call finds that it was partly done")
                 if not hasattr(method, "_quorate_idempotent"):

@@ -69,10 +69,12 @@ class Receiver:
         if verdict is Verdict.NEEDS_TICKET:
             return TICKET, self._machine.ticket
         if verdict is Verdict.EARLIER:
-            return DONE, b""
+            return self._repeat((DONE, b""))
         if verdict is Verdict.LAST:
             assert mark is not None
-            if mark.kind != BEGUN or not (attempt.again or hasattr(method, "_quorate_idempotent")):
+            if mark.kind != BEGUN:
+                return self._repeat((mark.kind, mark.body))
+            if not (attempt.again or hasattr(method, "_quorate_idempotent")):
                 return mark.kind, mark.body
         if server is None:
             if not is_entity((journal.owned.name, journal.key)):
@@ -90,6 +92,11 @@ class Receiver:
         finally:
             one.before_write = None
             del self._running[stream]
+
+    def _repeat(self, answer: Answer) -> Answer:
+        if self._journal.listener is not None:
+            self._journal.listener.recognises_repeat()
+        return answer
 
     def _begun(self, one: Transaction, attempt: Attempt) -> None:
         """The method commits midway. If that changes nothing, it can still be repeated."""

@@ -48,6 +48,7 @@ class Turn:
     told: bool
     number: int = 0
     save_s: float | None = None
+    is_repeat: bool = False
     over: bool = False
 
 
@@ -135,7 +136,13 @@ class Narrator:
     def returned(self, turn: Turn | None, value: object) -> None:
         if turn is not None and turn.told and not turn.over:
             failed, words = of_result(turn.method, value)
-            self._add(kinds.ERROR if failed else kinds.RESULT, words, turn, **self._times(turn))
+            kind = kinds.ERROR if failed else kinds.RESULT
+            if turn.is_repeat:
+                kind, words = (
+                    kinds.REPEAT,
+                    words.within("is a repeat, so it does not run again; as before, it "),
+                )
+            self._add(kind, words, turn, **self._times(turn))
         self._end(turn)
 
     def raised(self, turn: Turn | None, error: BaseException) -> None:
@@ -207,6 +214,10 @@ class Narrator:
                 self._add(kinds.SAVE, Words("the save is durable"), turn, took_s=took_s)
 
         return ended
+
+    def recognises_repeat(self) -> None:
+        if (turn := self._turn()) is not None:
+            turn.is_repeat = True
 
     def hands_over(self, state: object) -> None:
         self.tell(kinds.LEAVE, partial(of_value, "hands its state over", state))

@@ -9,12 +9,14 @@ from math import inf
 from typing import NamedTuple
 
 MESSAGE, RESULT, ERROR = "message", "result", "error"  # the beginning of a message, and its two ends
+REPEAT = "repeat"  # the end of a message that has run before, and only gets the same answer
 CALL, ANSWER, FAILED_CALL, CAST = "call", "answer", "failed call", "cast"
 POST, DELIVERED, UNDELIVERED, REMINDER = "post", "delivered", "undelivered", "reminder"
 LOAD, SAVE, UNSAVED = "load", "save", "unsaved"
 START, LEAVE, MOVE, GAP = "start", "leave", "move", "gap"
 STOP, CRASH = "stop", "crash"  # the two ends of an activation
 
+ENDS = (RESULT, ERROR, REPEAT)
 FAILURES = (ERROR, FAILED_CALL, UNDELIVERED, UNSAVED, CRASH)
 OF_LIFE = (START, LEAVE, MOVE, STOP, CRASH)
 
@@ -43,7 +45,7 @@ class Line(NamedTuple):
     @property
     def is_inner(self) -> bool:
         """Whether it is a step within a message."""
-        return bool(self.message) and self.kind not in (MESSAGE, RESULT, ERROR)
+        return bool(self.message) and self.kind != MESSAGE and self.kind not in ENDS
 
     @property
     def timing(self) -> str:

@@ -17,6 +17,9 @@ class ObjectListener(Protocol):
 
     def checkpoints(self, state: object) -> Ended: ...
 
+    def recognises_repeat(self) -> None:
+        """The message in progress has run before, so it only gets the same answer."""
+
     def hands_over(self, state: object) -> None: ...
 
     def interrupted(self) -> None:

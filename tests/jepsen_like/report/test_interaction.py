@@ -91,6 +91,7 @@ def test_the_stories_of_a_failed_test_are_searched_by_message(
     )
     expect(page.locator(".story td b")).to_have_count(0)
     page.fill("#seek", "")
+    expect(page.locator(".story[open] b")).to_have_text(["Purse 'ada'", "Purse 'eve'"])
     page.check("#eventful")
     expect(page.locator(".story tr.first:visible")).to_have_count(2)
 

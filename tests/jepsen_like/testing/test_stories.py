@@ -1,6 +1,9 @@
 """The report of a failed test tells the stories of its objects, and collecting them does not change a run."""
 
+import html
+import re
 from dataclasses import dataclass, replace
+from itertools import combinations
 
 import pytest
 
@@ -33,6 +36,13 @@ class Purse(quorate.Durable[Cents], name="Purse"):
     def tip(self, to: str, cents: int) -> None:
         self.node.entity(Purse, to).cast(Purse.credit, cents)
 
+    def post(self, to: str, cents: int) -> None:
+        self.node.entity(Purse, to).after_save(Purse.credit_slowly, cents)
+
+    async def credit_slowly(self, cents: int) -> None:
+        await quorate.core.sleep(self.node.runtime.clock, 1)
+        self.credit(cents)
+
     def read(self) -> int:
         return self.state.cents
 
@@ -64,7 +74,7 @@ def test_the_report_shows_where_the_money_was_lost():
     record = failed_trial().record
     assert [(one.title, one.reason) for one in record.stories] == [
         ("Purse 'ada'", "the failure names it"),
-        ("Purse 'eve'", "it deals with an object that the failure names"),
+        ("Purse 'eve'", "it has had a failure"),
         ("Purse 'bob'", "it deals with an object that the failure names"),
         ("Purse 'zoe'", ""),
     ]
@@ -77,6 +87,57 @@ def test_the_report_shows_where_the_money_was_lost():
     ]
     assert "saves cents = 88" in render(record) and "<b>frozen" not in render(record)
     assert parse_kept(kept(record)).stories == record.stories
+
+
+def unfolded(record):
+    return re.findall(r'<details class="story" open><summary><b>(.*?)</b>', html.unescape(render(record)))
+
+
+def test_the_relevant_stories_come_first_and_are_unfolded():
+    async def body(sim, node):
+        for key in (7, 8, "bob", "cyd", "dan"):
+            await sim.start("n1", node.entity(Purse, key).call(Purse.read))
+        node.entity(Purse, "hal").cast(Purse.hang)
+        await sim.start("n1", node.entity(Purse, "ada").call(Purse.pay, "bob", 5))
+        with pytest.raises(quorate.RemoteError):
+            await sim.start("n1", node.entity(Purse, "zoe").call(Purse.pay, "eve", 7))
+        raise AssertionError("ada and Purse 7 have 8 cents")
+
+    record = trial_of(body).record
+    relevant = ["Purse 'ada'", "Purse 7", "Purse 'hal'", "Purse 'zoe'", "Purse 'eve'"]
+    assert unfolded(record) == relevant == [one.title for one in record.stories[:5]]
+
+
+def test_the_first_story_is_unfolded_if_none_is_relevant():
+    async def body(sim, node):
+        for key in ("ada", "bob"):
+            await sim.start("n1", node.entity(Purse, key).call(Purse.read))
+        raise KeyError
+
+    assert unfolded(trial_of(body).record) == ["Purse 'bob'"]
+
+
+def trial_with_repeats():
+    async def body(sim, node):
+        for to in ("bob", "cyd", "dan", "eve"):
+            await sim.start("n1", node.entity(Purse, "ada").call(Purse.post, to, 5))
+        await sim.run_for(0.5)
+        for pair in combinations(sim.names, 2):
+            sim.reset(*pair)
+        await sim.run_for(10)
+        raise AssertionError("bob, cyd or dan")
+
+    return trial_of(body)
+
+
+def test_a_message_of_an_outbox_that_is_delivered_again_is_marked_as_a_repeat():
+    stories = trial_with_repeats().record.stories
+    repeats = [[line for line in one.lines if line.kind == "repeat"] for one in stories]
+    assert any(repeats)
+    for begins, ends in filter(None, repeats):
+        assert "credit_slowly(5) from the outbox" in begins.text and begins.timing.endswith("a repeat")
+        assert ends.text.startswith("is a repeat, so it does not run again; as before, it ")
+        assert not (begins.failed or ends.failed)
 
 
 def test_a_message_that_a_death_has_cut_off_is_marked():

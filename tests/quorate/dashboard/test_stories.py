@@ -169,7 +169,7 @@ async def test_each_way_to_a_durable_entity_is_told(sim, _):
             "  saves cents = 15",
             "returns 15",
             "call add(3) with the key N",
-            "returns 15",
+            "is a repeat, so it does not run again; as before, it returns 15",
         ),
         *("call nap(0.2)", "call nap(0.1)", "returns 0.1", "returns 0.2"),
         *("call count(2) as a stream", "returns"),
