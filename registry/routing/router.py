@@ -557,15 +557,25 @@ class SingletonProxy:
         try:
             transport.send(effect.owner.host, self.name, Envelope(transport.pid, effect.owner.fence, message))
         except (EncodeError, TooLarge) as error:
-            log_about(self.router.node, self.term, effect.owner.fence).error(
-                "a message to the singleton %r was not sent to %s: %s",
-                self.term,
-                effect.owner.host.node,
-                error,
-            )
             self.route.withdraw(message.sequence)
             if pending.caller is not None:
-                pending.caller.fail(RemoteError(*exception_parts(error)))
+                pending.caller.fail(self._unsendable(pending.content, error))
+            else:
+                log_about(self.router.node, self.term, effect.owner.fence).error(
+                    "a message to the singleton %r was not sent to %s: %s",
+                    self.term,
+                    effect.owner.host.node,
+                    error,
+                )
+
+    def _unsendable(self, content: object, error: Exception) -> Exception:
+        """The error for a call that could not be sent. It is the same whether or not the call has waited for an owner."""
+        try:
+            pack_content(self.router.codec, content)
+        except (EncodeError, TooLarge) as refusal:  # as from `_accept`
+            return refusal
+        # Only the link has refused it. Programs for 0.3.0 catch this class.
+        return RemoteError(*exception_parts(error)).with_outcome("no")
 
     def _fail(self, effect: Fail) -> None:
         if effect.message.call:

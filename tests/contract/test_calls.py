@@ -172,8 +172,9 @@ async def test_a_call_or_result_that_is_too_large_for_its_link_fails_alone(stage
         assert await stage.call(one, "add", 1, via=THIRD) == [1]
         with pytest.raises(quorate.ResultLost):
             await stage.call(one, "zeros", 200_000, via=THIRD)
-        with pytest.raises(quorate.RemoteError, match="TooLarge"):
+        with pytest.raises(quorate.RemoteError, match="TooLarge") as raised:
             await stage.call(one, "add", bytes(200_000), via=THIRD)
+        assert raised.value.outcome == "no"
         assert await stage.call(one, "add", 2, via=THIRD) == [1, 2]
 
 

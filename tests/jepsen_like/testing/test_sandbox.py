@@ -252,6 +252,22 @@ def test_the_seed_decides_the_random_numbers():
     assert len(set(drawn(1))) == 3
 
 
+@pytest.mark.parametrize("value", [object(), [0] * 600_000], ids=["type", "size"])
+@pytest.mark.parametrize("kind", ["entity", "singleton"])
+def test_the_first_call_with_an_argument_that_cannot_be_sent_fails_like_later_ones(box, kind, value, caplog):
+    cart = box.entity(Cart, "ada") if kind == "entity" else box.singleton(quorate.Name(Cart, "ada"))
+
+    def failure():
+        with pytest.raises((quorate.EncodeError, quorate.TooLarge)) as raised:
+            cart.call(Cart.echo, value)
+        return type(raised.value), str(raised.value), raised.value.outcome
+
+    first = failure()
+    assert cart.call(Cart.echo, 1) == 1
+    assert first == failure()
+    assert not [one for one in caplog.records if one.levelno >= logging.ERROR]
+
+
 def test_only_the_objects_are_simulated(box):
     socket.socket().close()
     assert abs(datetime.now(UTC) - box.now) > timedelta(days=1)
