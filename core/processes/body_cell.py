@@ -41,9 +41,12 @@ class BodyCell(Cell):
 
     def accept(self, message: object) -> None:
         if type(message) is Request:
-            message.fail(
-                NotCallable(f"{self.describe()} is not a GenServer, so it has no methods; nothing happened")
+            error = NotCallable(
+                f"{self.describe()} is not a GenServer, so it has no methods; nothing happened"
             )
+            if message.caller is None:
+                self.kernel.warn_of_dropped_cast(str(self.pid), error)
+            message.fail(error)
         elif self.state == ALIVE:
             if self.mailbox is None:
                 self.mailbox = deque((message,))

@@ -361,6 +361,10 @@ class Kernel:
         else:
             cell.accept(request)
 
+    def warn_of_dropped_cast(self, receiver: str, error: Exception) -> None:
+        """A cast does not fit its receiver, and no caller learns of that."""
+        self.limited_log.warning("a cast to %s was dropped: %.1000s", receiver, error)
+
     def _ask_node(self, to: Target, request: Request) -> None:
         """Handle a request without a receiving process. It may be for a service of the node itself."""
         service = self.services.get(request.method) if to in (self.pid, node_itself(self.name)) else None

@@ -59,13 +59,11 @@ class CallRejected(Exception):
 
 
 def no_such_method(cell: Cell, server: ServerCallbacks, request: Request) -> CallRejected:
-    """The rejection of a call whose method the server does not have. A generator that was cast is logged."""
+    """The rejection of a call whose method the server does not have."""
     methods, name = server._quorate_methods, request.method.removesuffix(STREAM)
     shown, member = f"{cell.label}.{name}", inspect.getattr_static(type(server), name, None)
     if name + STREAM in methods:
         text = f"{shown} is a generator, so read it with `async for item in ref.stream({shown})`"
-        if request.caller is None:
-            cell.kernel.limited_log.warning("a cast was dropped: %s", text)
     elif name in methods:
         text = f"{shown} is not an async generator, so use `await ref.call({shown})`"
     elif inspect.isasyncgenfunction(member) and hasattr(server, "_quorate_machine"):

@@ -14,7 +14,7 @@ from inspect import isawaitable
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
-from quorate.core.errors import CalleeExited, CallError
+from quorate.core.errors import CalleeExited, CallError, NotCallable
 from quorate.core.processes.calls import Request, no_process
 from quorate.core.processes.cell import NOTHING, Cell, Gate
 from quorate.core.processes.crash_report import crash, report_late
@@ -454,7 +454,12 @@ class ServerCell(Cell):
         if outcome.crashed:
             self._crash(item, error)
         elif type(item) is Request and item.caller is None and outcome.answer is not None:
-            log.debug("%s: a cast of %s failed: %s", self.describe(), item.method, safe_repr(outcome.answer))
+            if isinstance(outcome.answer, NotCallable):
+                self.kernel.warn_of_dropped_cast(self.describe(), outcome.answer)
+            else:
+                log.debug(
+                    "%s: a cast of %s failed: %s", self.describe(), item.method, safe_repr(outcome.answer)
+                )
         if type(item) is Request and outcome.answer is None:
             self._reply_after_exit(item, partial(item.reply, outcome.reply))
         elif outcome.answer is not None:

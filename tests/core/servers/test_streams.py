@@ -393,7 +393,7 @@ def test_first_mistakes_say_what_to_use(anywhere: Play, caplog: pytest.LogCaptur
         ref.cast(Source.count, 1)
         with pytest.raises(RemoteError, match="before the first yield"):
             _ = [item async for item in ref.stream(Source.fail, 1, "late")]
-        assert "a cast was dropped: Source.count is a generator" in caplog.text
+        assert caplog.text.count("was dropped: Source.count is a generator") == 1
 
     anywhere.two(main)
 
