@@ -15,7 +15,7 @@ from quorate.jepsen_like.record import RunRecord
 from quorate.jepsen_like.report import render
 from quorate.jepsen_like.runs.campaign import quiet, run_one
 from quorate.jepsen_like.runs.results import Keep
-from tests.jepsen_like.testing.test_stories import failed_trial
+from tests.jepsen_like.testing.test_stories import failed_trial, trial_with_repeats
 from tests.planted.bugs import BUGS
 from tests.planted.campaign import spec_of
 
@@ -94,6 +94,20 @@ def test_the_stories_of_a_failed_test_are_searched_by_message(
     expect(page.locator(".story[open] b")).to_have_text(["Purse 'ada'", "Purse 'eve'"])
     page.check("#eventful")
     expect(page.locator(".story tr.first:visible")).to_have_count(2)
+
+
+@pytest.fixture(scope="module")
+def with_repeats() -> RunRecord:
+    return trial_with_repeats().record
+
+
+def test_a_repeat_does_not_look_like_a_second_run(with_repeats: RunRecord, opened: Open) -> None:
+    page = opened(with_repeats)
+    repeats = page.locator(".story tr.repeat:visible")
+    expect(repeats.first).to_contain_text("a repeat")
+    expect(repeats.first.locator(".words")).to_have_css("font-style", "italic")
+    if folder := os.environ.get("ALL_SCREENSHOTS"):
+        page.locator("#stories").screenshot(path=f"{folder}/report-repeats.png")
 
 
 def test_keys_and_the_pointer_zoom_and_filters_narrow(opened: Open) -> None:

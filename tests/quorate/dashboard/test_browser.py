@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 from playwright.async_api import Page, ViewportSize, async_playwright, expect
 
-from quorate import Node, RemoteError
+from quorate import Node, RemoteError, only_one
 from quorate.consensus import Timing
 from quorate.dashboard.playground import COUNTERS, keep_busy, playground
 from quorate.dashboard.query import KEYS, VIEWS
@@ -29,7 +29,7 @@ from tests import servers
 from tests.jepsen_like.report.test_browser import BROWSER
 from tests.quorate.node_in_thread import free_port
 
-from .test_troubles import Order, Stock, orphan
+from .test_troubles import Order, Stock
 
 SCREENSHOTS = os.environ.get("SCREENSHOTS")
 ALL_SCREENSHOTS = os.environ.get("ALL_SCREENSHOTS")
@@ -327,13 +327,18 @@ def test_jobs_are_steered_and_entities_are_found_shown_and_deleted(store: str) -
 def test_what_keeps_failing_is_listed_and_leads_to_the_story_of_its_object(
     tmp_path: Path, states: bool
 ) -> None:
+    started = asyncio.Event()
+
+    @only_one("mail/poller")
+    async def orphan(own: object) -> None:
+        started.set()
+        await asyncio.Event().wait()
+
     async def main() -> None:
         async with AsyncExitStack() as stack, async_playwright() as playwright:
             url, timing = f"sqlite://{tmp_path}/quorate.db", Timing(session_ttl_s=60.0, request_s=30.0)
-            async with Node("old@127.0.0.1", store=url, timing=timing, exports=[orphan]) as old:
-                while not old.singletons.status():
-                    await old.ready()
-                    await asyncio.sleep(0.05)
+            async with Node("old@127.0.0.1", store=url, timing=timing, exports=[orphan]):
+                await started.wait()
             name = f"shop@127.0.0.1:{await free_port()}"
             node = await stack.enter_async_context(
                 Node(name, store=url, timing=timing, exports=[Order, Stock])

@@ -363,6 +363,18 @@ def test_a_follower_takes_each_line_once_and_says_how_many_it_has_missed():
     assert texts == [["1", "2"], [], ["3"], ["is busy, so 5 lines are left out", "9"], []]
 
 
+async def until_watched(node):
+    asked, stories = asyncio.Event(), node.singletons.stories
+    read = stories.read
+
+    def reading(*args):
+        asked.set()
+        return read(*args)
+
+    stories.read = reading
+    await asked.wait()
+
+
 def test_the_command_follows_an_entity_when_the_node_that_it_asks_stops(url, capsys):  # noqa: F811 -- a fixture
     async def main():
         a, b = [f"{letter}@127.0.0.1:{await free_port()}" for letter in "ab"]
@@ -382,8 +394,7 @@ def test_the_command_follows_an_entity_when_the_node_that_it_asks_stops(url, cap
                     await trace.stdout.readuntil(b"runs with the fence")
                 async with running(url, b, exports=[Wallet]) as second:
                     await first.entity(Wallet, 7).within(60).call(Wallet.echo, HOSTILE)
-                    while not second.singletons.stories.watched:  # noqa: ASYNC110 -- no event tells it
-                        await asyncio.sleep(0.05)
+                    await until_watched(second)
                     await first.entity(Wallet, 7).within(60).call(Wallet.add, 1)
                     printed = [await trace.stdout.readuntil(b"returns 6") for trace in traces]
                     await first.drain()
