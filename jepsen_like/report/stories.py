@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from quorate.jepsen_like.record import StoryLine, StoryRecord
-from quorate.registry.stories.story import MESSAGE, OF_LIFE, REPEAT
+from quorate.registry.stories.story import MESSAGE, NOT_RUN, OF_LIFE
 
 from .text import count, escape
 
@@ -40,7 +40,7 @@ def _line(line: StoryLine) -> str:
         "failed": line.failed,
         "inner": line.inner,
         "first": line.kind == MESSAGE,
-        "repeat": line.kind == REPEAT,
+        "unrun": line.kind in NOT_RUN,
         "life": line.kind in OF_LIFE,
     }
     return (

@@ -17,6 +17,7 @@ from quorate.registry.stories.story import (
     FAILURES,
     LEAVE,
     MESSAGE,
+    NOT_RUN,
     REPEAT,
     START,
     STOP,
@@ -112,15 +113,16 @@ class Stories:
         assert self._sim is not None
         story, lines = self._stories[address], list[StoryLine]()
         unended = _unended(story.lines)
-        repeats = {line.message for line in story.lines if line.kind == REPEAT}
+        not_run = {line.message: line.kind for line in story.lines if line.kind in NOT_RUN}
         for line in story.lines:
             kind, remark, failed = line.kind, "", line.kind in FAILURES
             if line in lost:
                 remark, failed = "never handled", True
             elif kind == MESSAGE and line.message in unended:
                 remark, failed = "never ended", True
-            elif kind == MESSAGE and line.message in repeats:
-                kind, remark = REPEAT, "a repeat"
+            elif kind == MESSAGE and line.message in not_run:
+                kind = not_run[line.message]
+                remark = "a repeat" * (kind == REPEAT)
             place = round((line.at - EPOCH_S) * 1e6) * 1000, self._sim.short(line.node), line.message
             timing = ", ".join(filter(None, [line.timing, remark]))
             lines.append(StoryLine(*place, kind, line.words, timing, failed, line.is_inner))

@@ -22,6 +22,7 @@ from quorate.registry.transactions.parts import Changes, Parts
 from . import story as kinds
 from .story import FAILURES, OF_LIFE, Line, Story
 from .wording import (
+    NEEDS_TICKET,
     Words,
     of_answer,
     of_changes,
@@ -142,6 +143,8 @@ class Narrator:
                     kinds.REPEAT,
                     words.within("is a repeat, so it does not run again; as before, it "),
                 )
+            elif words.text == NEEDS_TICKET:
+                kind = kinds.EARLY
             self._add(kind, words, turn, **self._times(turn))
         self._end(turn)
 

@@ -9,14 +9,15 @@ from math import inf
 from typing import NamedTuple
 
 MESSAGE, RESULT, ERROR = "message", "result", "error"  # the beginning of a message, and its two ends
-REPEAT = "repeat"  # the end of a message that has run before, and only gets the same answer
+REPEAT, EARLY = "repeat", "early"  # the ends of one that does not run: it has run before, or needs a ticket
 CALL, ANSWER, FAILED_CALL, CAST = "call", "answer", "failed call", "cast"
 POST, DELIVERED, UNDELIVERED, REMINDER = "post", "delivered", "undelivered", "reminder"
 LOAD, SAVE, UNSAVED = "load", "save", "unsaved"
 START, LEAVE, MOVE, GAP = "start", "leave", "move", "gap"
 STOP, CRASH = "stop", "crash"  # the two ends of an activation
 
-ENDS = (RESULT, ERROR, REPEAT)
+NOT_RUN = (REPEAT, EARLY)
+ENDS = (RESULT, ERROR, *NOT_RUN)
 FAILURES = (ERROR, FAILED_CALL, UNDELIVERED, UNSAVED, CRASH)
 OF_LIFE = (START, LEAVE, MOVE, STOP, CRASH)
 

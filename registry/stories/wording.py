@@ -29,6 +29,7 @@ LAST_ITEMS = 3
 DECODED_BYTES = 4096
 LOOKED_AT = 100  # parts of a save
 HIDDEN = "…"
+NEEDS_TICKET = "has not run yet: the sender first gets a ticket"
 
 _OWN = {
     DELETE: "deletion",
@@ -46,7 +47,7 @@ _HOOKS: dict[type, str] = {
 _ANSWERS = {
     protocol.DONE: "is done",
     protocol.UNMARKED: "is done",
-    protocol.TICKET: "has not run yet: the sender first gets a ticket",
+    protocol.TICKET: NEEDS_TICKET,
     protocol.BEGUN: "is not run again, because it is partly done",
 }
 

@@ -103,8 +103,7 @@ def with_repeats() -> RunRecord:
 
 def test_a_repeat_does_not_look_like_a_second_run(with_repeats: RunRecord, opened: Open) -> None:
     page = opened(with_repeats)
-    repeats = page.locator(".story tr.repeat:visible")
-    expect(repeats.first).to_contain_text("a repeat")
+    repeats = page.locator(".story tr:visible", has_text="from the outbox").filter(has_text="a repeat")
     expect(repeats.first.locator(".words")).to_have_css("font-style", "italic")
     if folder := os.environ.get("ALL_SCREENSHOTS"):
         page.locator("#stories").screenshot(path=f"{folder}/report-repeats.png")

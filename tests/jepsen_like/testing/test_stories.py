@@ -134,6 +134,7 @@ def test_a_message_of_an_outbox_that_is_delivered_again_is_marked_as_a_repeat():
     stories = trial_with_repeats().record.stories
     repeats = [[line for line in one.lines if line.kind == "repeat"] for one in stories]
     assert any(repeats)
+    assert [sum(line.kind == "message" for line in one.lines) for one in stories[:3]] == [1, 1, 1]
     for begins, ends in filter(None, repeats):
         assert "credit_slowly(5) from the outbox" in begins.text and begins.timing.endswith("a repeat")
         assert ends.text.startswith("is a repeat, so it does not run again; as before, it ")
