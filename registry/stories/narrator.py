@@ -22,6 +22,7 @@ from quorate.registry.transactions.parts import Changes, Parts
 from . import story as kinds
 from .story import FAILURES, OF_LIFE, Line, Story
 from .wording import (
+    NEEDS_TICKET,
     Words,
     of_answer,
     of_changes,
@@ -48,6 +49,7 @@ class Turn:
     told: bool
     number: int = 0
     save_s: float | None = None
+    is_repeat: bool = False
     over: bool = False
 
 
@@ -135,7 +137,15 @@ class Narrator:
     def returned(self, turn: Turn | None, value: object) -> None:
         if turn is not None and turn.told and not turn.over:
             failed, words = of_result(turn.method, value)
-            self._add(kinds.ERROR if failed else kinds.RESULT, words, turn, **self._times(turn))
+            kind = kinds.ERROR if failed else kinds.RESULT
+            if turn.is_repeat:
+                kind, words = (
+                    kinds.REPEAT,
+                    words.within("is a repeat, so it does not run again; as before, it "),
+                )
+            elif words.text == NEEDS_TICKET:
+                kind = kinds.EARLY
+            self._add(kind, words, turn, **self._times(turn))
         self._end(turn)
 
     def raised(self, turn: Turn | None, error: BaseException) -> None:
@@ -207,6 +217,10 @@ class Narrator:
                 self._add(kinds.SAVE, Words("the save is durable"), turn, took_s=took_s)
 
         return ended
+
+    def recognises_repeat(self) -> None:
+        if (turn := self._turn()) is not None:
+            turn.is_repeat = True
 
     def hands_over(self, state: object) -> None:
         self.tell(kinds.LEAVE, partial(of_value, "hands its state over", state))
