@@ -623,8 +623,8 @@ class Activation:
             self._report(CRASH, error)
 
     def missed(self, method: str, error: Exception) -> None:
-        """A cast does not fit the class, and no caller learns of that."""
-        self.shard.site.kernel.limited_log.warning("a cast to %s was dropped: %s", str(self), error)
+        """A cast does not fit the class."""
+        self.shard.site.kernel.warn_of_dropped_cast(str(self), error)
         self._report(CRASH, error, method if method in self.shard.kind._quorate_methods else "")
 
     def _report(self, kind: str, error: BaseException, method: str = "") -> None:

@@ -134,7 +134,10 @@ class Inbox:
             content = unpack_content(self.site.codec, envelope.message.body)
         except DecodeError as error:
             text = f"{decode_name(self._name)!r} did not handle the message, because it cannot be decoded: {error}"
-            routed.fail(NotCallable(text))
+            refusal = NotCallable(text)
+            if not envelope.message.call:
+                self.site.kernel.warn_of_dropped_cast(repr(decode_name(self._name)), refusal)
+            routed.fail(refusal)
             return
         if not isinstance(content, Call):
             content = Call(MESSAGE, (content.message,), {}, ())

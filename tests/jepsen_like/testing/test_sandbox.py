@@ -268,6 +268,25 @@ def test_the_first_call_with_an_argument_that_cannot_be_sent_fails_like_later_on
     assert not [one for one in caplog.records if one.levelno >= logging.ERROR]
 
 
+@dataclass
+class Coupon:
+    code: str
+
+    def __post_init__(self):
+        if "coupon" in BROKEN:
+            raise ValueError("the coupon has expired")
+
+
+def test_a_cast_that_its_receiver_cannot_decode_is_a_problem():
+    coupon = Coupon("tea")
+    BROKEN.add("coupon")
+    with quorate.Sandbox(Cart, Coupon) as box:
+        box.entity(Cart, "ada").cast(Cart.echo, coupon)
+        box.settle()
+        (problem,) = box.problems()
+        assert "was dropped" in problem and "cannot be decoded" in problem
+
+
 def test_only_the_objects_are_simulated(box):
     socket.socket().close()
     assert abs(datetime.now(UTC) - box.now) > timedelta(days=1)
