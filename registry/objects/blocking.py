@@ -124,6 +124,9 @@ class Worker:
         except BaseException:
             child.stop()
             serving.add_done_callback(self._stopped)
+            # A stale import may be what has made a run time out. The run of a held job is cancelled by a move or a stop.
+            if (work := server._quorate_work) is not None and not work.held:
+                self._renew(child)
             raise
         if error is not None or not frequent or not (next_s <= BUSY_S or self._is_needed(child, location)):
             child.stop()

@@ -177,14 +177,18 @@ def test_what_a_fork_would_repeat_or_lose_is_as_in_an_interpreter_of_its_own(pro
     assert gzip.decompress((programs.folder / "out.gz").read_bytes()).startswith(b"lineline")
 
 
-def test_after_a_failed_run_the_module_is_imported_again(programs):
-    job = """
+@pytest.mark.parametrize(("failure", "timeout_s"), [("raise PermissionError", 60), ("wait()", 2)])
+def test_after_a_failed_run_the_module_is_imported_again(programs, failure, timeout_s):
+    job = f"""
     STALE = not os.path.exists("rotated")
-    @quorate.every(1.1)
+    @quorate.every(1.1, timeout_s={timeout_s})
     def job():
         open("rotated", "w").close()
-        assert not STALE
+        if STALE:
+            {failure}
         say("job runs in", os.getpid())
+    @quorate.every(1.1)
+    def other(): ...  # it keeps the template
     """
     programs.write(main=MAIN, app=HEAD + job)
     assert runs(programs.start("main.py", "app"), "job", 1)
