@@ -135,6 +135,7 @@ class BackgroundNode(SyncClient):
         self._owns_when_serving = False
         self._isolates = False  # whether Django's tests get private nodes
         self._isolated = False  # whether they have begun
+        self._had_test_environment = False
         if hasattr(os, "register_at_fork"):
             os.register_at_fork(after_in_child=self._reset_lock)
         _before_exit(self._exit)
@@ -231,6 +232,7 @@ class BackgroundNode(SyncClient):
         from .private_nodes import TESTS
 
         self._isolated = True
+        self._had_test_environment = launchers.has_test_environment()
         self._discard()
         TESTS.include(self._discard)
 
@@ -270,9 +272,21 @@ class BackgroundNode(SyncClient):
             self._isolate()
         return self._isolated
 
+    def _require_tests(self) -> None:
+        """Refuse a call that follows the tests, because its changes would be lost.
+
+        The real store is no way out: a script's call looks like the clean-up of an unknown runner, or like a thread of a test.
+        """
+        if self._had_test_environment and not launchers.runs_django_tests():
+            raise RuntimeError(
+                "Django's test environment was torn down, so nothing was sent. A process that has used the private store of "
+                "tests never returns to the project's store. Make this call in a new shell or process"
+            )
+
     def _here(self) -> NodeThread:
         with self._lock:
-            self._is_isolated()
+            if self._is_isolated() and not self._stopped:
+                self._require_tests()
             if os.getpid() not in self._threads:
                 if self._stopped:
                     raise RuntimeError("this node is stopped, so nothing was sent")
@@ -323,7 +337,7 @@ class BackgroundNode(SyncClient):
             signal.getsignal(signal.SIGTERM), _Termination
         )  # servers have their own handler
         has_crashed = hasattr(sys, "last_value")
-        if self._waited or not self.owns or not is_script or has_crashed:
+        if self._waited or self._isolated or not self.owns or not is_script or has_crashed:
             return
         thread = self._here()
         if thread.opened.is_set() and thread.node.runtime.clock.monotonic() - thread.started_at > BRIEF_S:
@@ -442,7 +456,8 @@ def start(
     Under gevent or eventlet, owning and calling raise `ConfigError`.
 
     In the tests of a Django project, each test gets a private store in memory, and no loops or jobs run. That does not apply
-    if a test module or `conftest.py` calls this function itself.
+    if a test module or `conftest.py` calls this function itself. If a script has used a private store, its calls raise
+    `RuntimeError` after `teardown_test_environment()`.
 
     Prefer `flask run --debug` to `app.run(debug=True)`, whose reloader would keep running old jobs. A spawned child of
     `multiprocessing` can call a class of the main script only if the class has a `name=`.

@@ -1,5 +1,6 @@
 """The tests of a Django project have private stores."""
 
+import re
 import shutil
 
 import pytest
@@ -130,6 +131,50 @@ def test_no_test_sees_entities_from_before_it_or_starts_a_runner(tmp_path):
         tmp_path, {"shop/tests.py": tests, "shop/jobs.py": JOBS}, "DATABASES['default']['NAME'] = ':memory:'"
     )
     assert "not in setUpTestData" in output_of("python manage.py test", tmp_path)
+
+
+AFTERWARDS = """
+import atexit
+from django.test.runner import DiscoverRunner
+from django.test.utils import setup_test_environment, teardown_test_environment
+from shop.entities import Visits
+from shop.urls import cluster
+
+def add(when):
+    try:
+        print(when, cluster.entity(Visits, "late").within(60).call(Visits.add))
+    except RuntimeError as error:
+        print(when, error)
+
+class Runner(DiscoverRunner):
+    def teardown_test_environment(self):
+        super().teardown_test_environment()
+        add("in the runner:")
+
+atexit.register(add, "at exit:")
+for _ in range(2):
+    setup_test_environment()
+    add("set up:")
+    teardown_test_environment()
+    add("torn down:")
+Runner().run_tests(["shop"])
+add("after the runner:")
+"""
+
+
+@pytest.mark.parametrize("set_up", ["application", "start"])
+def test_calls_are_refused_once_a_script_has_torn_the_test_environment_down(tmp_path, set_up):
+    files = {"script.py": SET_UP + AFTERWARDS}
+    if set_up == "start":
+        write(tmp_path, files | WITH_START, "INSTALLED_APPS.remove('quorate.django')")
+    else:
+        write(tmp_path, files)
+    output = output_of("python script.py", tmp_path)
+    assert re.findall(r"^([a-z ]+): \d$", output, re.MULTILINE) == ["set up", "set up", "in the runner"]
+    refused = re.findall(r"^([a-z ]+): .*nothing was sent.*new shell", output, re.MULTILINE)
+    assert refused == ["torn down", "torn down", "after the runner"]
+    assert "at exit: this node is stopped" in output and "Traceback" not in output
+    assert set_up == "start" or not list(tmp_path.glob("*.quorate*"))
 
 
 def test_the_example_passes_its_test(tmp_path):
