@@ -51,7 +51,13 @@ def entities(
     access: Access = ACCESS,
     json: Json = False,
     export: Annotated[
-        bool, typer.Option("--export", help="Print each entity of CLASS with its state, as JSON Lines.")
+        bool,
+        typer.Option(
+            "--export",
+            help="Print each entity of CLASS with its state and its reminders, as JSON Lines. This leaves out the arguments "
+            "of reminders, outboxes, and the kept replies of `once`. To keep everything, use `quorate backup`, and back up a "
+            "separate state store too.",
+        ),
     ] = False,
 ) -> None:
     """Count the entities of each class, list or export those of one, or show or delete an entity.

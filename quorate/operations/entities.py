@@ -27,6 +27,7 @@ class EntityOperations:
     def __init__(self, node: ProcessNode, singletons: Callable[[], Singletons]) -> None:
         self._clock = node.runtime.clock
         self._singletons = singletons
+        self._known: list[str] = []  # the classes, as they were last read
         self._counts: list[dict[str, Any]] | None = None
         self._counted_at = self._due = -inf
         node.admin.add("entity_classes", self._classes)
@@ -78,13 +79,21 @@ class EntityOperations:
 
     async def identity(self, name: object) -> str:
         """The identity of the class that an operator has named. Raises `NotASingleton`."""
-        kinds = await self._kinds()
-        for given in (str(name), str(name).replace(":", ".")):
-            if (kind := await self._singletons().confirmed_identity(given)) in kinds:
-                return kind
+        # An export asks for each entity, and `_kinds` reads the records of all partitions.
+        if (kind := await self._among(self._known, name)) is not None:
+            return kind
+        self._known = kinds = await self._kinds()
+        if (kind := await self._among(kinds, name)) is not None:
+            return kind
         raise NotASingleton(
             f"the cluster knows no class {name!r:.200}; it knows {', '.join(map(repr, kinds[:50])) or 'none'}"
         )
+
+    async def _among(self, kinds: list[str], name: object) -> str | None:
+        for given in (str(name), str(name).replace(":", ".")):
+            if (kind := await self._singletons().confirmed_identity(given)) in kinds:
+                return kind
+        return None
 
     async def _keys(self, args: Any) -> object:
         """The cursor `after` is the number of a partition, and the last key that was listed of it."""

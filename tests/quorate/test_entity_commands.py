@@ -13,6 +13,7 @@ import quorate
 from quorate.cli import main as command
 from quorate.cli.failures import DONE, FAILED, UNREACHABLE, USAGE
 from quorate.consensus import Timing
+from quorate.registry.entities.coverage import partitions_by_class
 from tests.support import run
 
 from .node_in_thread import free_port
@@ -111,6 +112,23 @@ def test_an_export_has_each_state_once_and_says_when_one_is_cut(url, typed, monk
         monkeypatch.setattr("quorate.cli.entities.STATE_BYTES", 1)
         assert "are cut" in await typed("shop.Chat", "--export", code=UNREACHABLE)
         assert "needs a CLASS" in await typed("--export", code=USAGE)
+
+    run(main())
+
+
+def test_an_export_does_not_read_all_partitions_for_each_entity(url, typed, monkeypatch):
+    reads = []
+
+    def counted(site):
+        reads.append(site)
+        return partitions_by_class(site)
+
+    async def main():
+        async with running(url, exports=[Chat], topology="none") as node:
+            await fill(node)
+        monkeypatch.setattr("quorate.operations.entities.partitions_by_class", counted)
+        assert len((await typed("shop.Chat", "--export")).splitlines()) == len(KEYS)
+        assert len(reads) == 1
 
     run(main())
 
