@@ -97,7 +97,9 @@ class Location(NamedTuple):
 
     def load(self) -> object:
         """In the child: return what has the function's name. Raises whatever an import raises."""
-        root = root_of(self.module, self.file)
+        root = self.file
+        for _ in range(self.module.count(".") + 1 + (os.path.basename(root) == "__init__.py")):
+            root = os.path.dirname(root)
         if self.module not in MAIN and root not in sys.path:  # Celery has it there only while it imports
             sys.path.append(root)
         if self.django:
@@ -147,13 +149,6 @@ class Location(NamedTuple):
         return 0 < self.running <= last or 0 < self.started <= reached
 
 
-def root_of(module: str, file: str) -> str:
-    """The entry of `sys.path` under which a module has this file."""
-    for _ in range(module.count(".") + 1 + (os.path.basename(file) == "__init__.py")):
-        file = os.path.dirname(file)
-    return file
-
-
 def _only_defines(statement: ast.stmt) -> bool:
     if isinstance(statement, _ASSIGNMENTS):
         return not any(isinstance(one, ast.Call) for one in ast.walk(statement))
@@ -178,7 +173,6 @@ def require_result(function: Any, result: object) -> None:
 
 def end_call() -> None:
     """In a child: release what a call has left behind."""
-    if (database := sys.modules.get("django.db")) is not None and sys.modules[
-        "django.conf"
-    ].settings.configured:
+    database = sys.modules.get("django.db")
+    if database is not None and sys.modules["django.conf"].settings.configured:
         database.connections.close_all()  # as Django does after a request
