@@ -108,13 +108,33 @@ def atomic():
     return [*found, works()]
 def savepoint(): return [do(one) for one in ("BEGIN", "SAVEPOINT s", "nonsense", "ROLLBACK TO s", "COMMIT")]
 def raw(): return [do("BEGIN"), drop(), works(), works(), do("COMMIT")]
+def half():
+    with connection.cursor() as cursor:
+        cursor.execute("BEGIN")
+        with suppress(Error):
+            cursor.execute("SELECT pg_terminate_backend(pg_backend_pid())")
+    return [works(), do("COMMIT"), works()]
+def retried(): return [do("BEGIN"), drop(), works(), do("ROLLBACK TO s"), works(), do("rollback"), works()]
+def manual():
+    transaction.set_autocommit(False)
+    found = [drop(), works(), works()]
+    transaction.rollback()
+    found += [works(), transaction.get_autocommit(), drop(), works(), works()]
+    try:
+        transaction.commit()
+    except Error:
+        found.append("refused")
+    transaction.set_autocommit(True)
+    return [*found, works()]
+def left_manual(): return [transaction.set_autocommit(False), drop(), works()]
+def restored(): return [works(), transaction.get_autocommit()]
 
 class Teller(quorate.Singleton[None]):
     async def tell(self, name):
         return await sync_to_async(globals()[name])()
 
 with quorate.start(exports=[Teller], store="memory", preset="wan") as cluster:
-    for name in ("drop", "begins", "midway", "atomic", "savepoint", "raw", "begins"):
+    for name in ("drop", "begins", "midway", "atomic", "savepoint", "raw", "begins", "half", "retried", "manual", "left_manual", "restored"):
         print(name, cluster.entity(Teller, 1).within(60).call(Teller.tell, name))
     print("others", midway())
 """
@@ -168,6 +188,11 @@ def test_a_connection_is_replaced_when_a_message_begins_or_after_an_error_but_no
         "savepoint [True, True, False, True, True]",
         "raw [True, None, False, False, False]",
         "begins [True]",
+        "half [False, False, True]",
+        "retried [True, None, False, False, False, True, True]",
+        "manual [None, False, False, True, False, None, False, False, 'refused', True]",
+        "left_manual [None, None, False]",
+        "restored [True, True]",
         "others [True, None, False, False]",
     ]
     assert "was dropped, so a new one is opened" in output
