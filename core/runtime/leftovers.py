@@ -2,6 +2,8 @@
 
 It compares all objects that the function can reach, and runs none of their code. It follows functions, classes and modules unless
 they belong to a library (`libraries.py`). Whatever it cannot compare counts as changed.
+A library may call further code of the application, such as the receiver of a signal. So the values in all the application's modules are
+compared too, as far as that is possible.
 """
 
 import gc
@@ -10,12 +12,13 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from contextvars import ContextVar
 from dis import opmap
 from itertools import chain, zip_longest
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any
 
-from .libraries import is_library
+from .libraries import is_installed, is_library
 
 OBJECTS = 20_000  # that are compared
 MODULES = 100  # of libraries. A run that imports more should not do so again
@@ -28,7 +31,7 @@ _ATOMS = frozenset({type(None), bool, int, float, complex, str, bytes, range, ob
 _CLEAR = frozenset(
     """object tuple list dict set frozenset deque OrderedDict defaultdict SimpleNamespace mappingproxy cell method partial property
     staticmethod classmethod _lru_cache_wrapper member_descriptor getset_descriptor method_descriptor wrapper_descriptor _tuplegetter
-    GenericAlias UnionType Generic ContextVar int float str bytes""".split()  # noqa: SIM905 -- shorter
+    GenericAlias UnionType Generic int float str bytes""".split()  # noqa: SIM905 -- shorter
 )
 _HEAP_TYPE, _IMMUTABLE_TYPE = 1 << 9, 1 << 8
 
@@ -43,6 +46,14 @@ class Leftovers:
         self._modules = set(sys.modules)
         self._surroundings = _surroundings()
         self.unseen = ""
+        package = function.__module__.partition(".")[0]
+        self._application = {
+            name: scope
+            for name, module in list(sys.modules.items())
+            if (file := (scope := getattr(module, "__dict__", {})).get("__file__"))
+            and (name.partition(".")[0] == package or not is_installed(file))
+            and _is_followed(name)
+        }
         self._before = self._reached()
         self._found = ""
 
@@ -78,6 +89,22 @@ class Leftovers:
             if type(value) not in _ATOMS and id(value) not in seen:
                 seen.add(id(value))
                 reached.extend(self._parts(name, value))
+        return reached + self._other_values(seen)
+
+    def _other_values(self, seen: set[int]) -> list[Reached]:
+        """The application's globals and what they contain, the nearest first. The job may never touch them, so none is `unseen`."""
+        reached = [one for scope in self._application.values() for one in scope.items() if one[0][:2] != "__"]
+        unseen, limit = self.unseen, len(reached) + OBJECTS
+        for name, value in reached:
+            if len(reached) > limit:
+                break
+            kind = type(value)
+            if kind in _ATOMS or kind is FunctionType or issubclass(kind, ModuleType) or id(value) in seen:
+                continue
+            if not issubclass(kind, type) or vars(value).get("__module__") in self._application:
+                seen.add(id(value))
+                reached.extend(self._parts(name, value))
+        self.unseen = unseen
         return reached
 
     def _parts(self, name: str, value: Any) -> Iterator[Reached]:
@@ -96,6 +123,10 @@ class Leftovers:
                 parts = _own(vars(value))
         elif kind is BuiltinFunctionType:
             parts = [value.__self__]
+        elif kind is threading.local:
+            parts = [vars(value)]
+        elif kind is ContextVar:
+            parts = [value.get(None)]
         elif kind is dict:  # the garbage collector omits its keys
             parts = [len(value), *chain.from_iterable(value.items())]
         elif str(kind.__module__).partition(".")[0] not in _STEADY and not _is_shared(value):

@@ -29,10 +29,14 @@ _LISTED = frozenset(f"{_DATABASES} {_CACHES_AND_QUEUES} {_NETWORK} {_PLUMBING} {
 _STANDARD = os.path.dirname(os.__file__)
 
 
+def is_installed(file: str) -> bool:
+    return "site-packages" in file or "dist-packages" in file
+
+
 def is_library(module: str, file: str | None) -> bool:
     """Whether the module with this name and file belongs to a library."""
     package = module.partition(".")[0]
-    installed = file is not None and ("site-packages" in file or "dist-packages" in file)
+    installed = file is not None and is_installed(file)
     if package in sys.stdlib_module_names:
         return file is None or (file.startswith((_STANDARD, "<frozen")) and not installed)
     return package in _LISTED and (installed or file is None)

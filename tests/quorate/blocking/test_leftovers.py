@@ -1,11 +1,12 @@
 """Which changes of a run are noticed. `test_template.py` has threads and processes."""
 
 PROGRAM = """
-import collections, dataclasses, enum, functools, itertools, logging, os, pathlib, random, re, sqlite3, sys
+import collections, contextvars, threading, dataclasses, enum, functools, itertools, logging, os, pathlib, random, re, sqlite3, sys
 from random import choice, random as draw
 sys.path.append('team')
 import helper, teamlib
 from helper import remember
+from django.dispatch import Signal
 from quorate.core.runtime.leftovers import Leftovers
 
 log, path, LIMITS = logging.getLogger("app"), pathlib.Path("a") / "b", {"rows": [1000, 2.5]}
@@ -50,12 +51,21 @@ def sets_instance(): state.bump()
 def caches(): model()
 def defaults(seen=[]): seen.append(1)
 def calls_helper(): remember(1)
+local, variable, sold, batch = threading.local(), contextvars.ContextVar("variable"), Signal(), []
+def collect(**_): batch.append(1)
+sold.connect(collect)
+def sets_local(): local.runs = 1
+def sets_variable(): variable.set(1)
+def signals(): sold.send(None)
 
-for function in (reads, assigns, creates, rotates, nests, grows, counts, rolls, sets_class, sets_instance, caches, defaults, calls_helper,
-                 changes_late_item, inserts, imports_loaded, imports_new, calls_team, exports):
+def tell(function):
     leftovers = Leftovers(function)
     function()
     print(function.__name__, leftovers.found())
+
+for function in (reads, assigns, creates, rotates, nests, grows, counts, rolls, sets_class, sets_instance, caches, defaults, calls_helper,
+                 changes_late_item, inserts, imports_loaded, imports_new, calls_team, exports, sets_local, sets_variable, signals):
+    tell(function)
 """
 HELPER = "known = set()\ndef remember(one): known.add(one)\ndef twice(one): return 2 * one"
 
@@ -67,8 +77,9 @@ def test_a_change_of_the_applications_objects_is_noticed_and_a_read_is_not(progr
     assert program.wait(90) == 0, program.output()
     found = dict(line.partition(" ")[::2] for line in program.output().splitlines())
     assert found.pop("reads") == ""
-    assert len(found) == 18 and all(found.values()), found
+    assert len(found) == 21 and all(found.values()), found
     assert (found["nests"], found["calls_helper"]) == ("changes nested", "changes known")
+    assert found["signals"] == "changes batch"
 
 
 def test_the_end_of_a_call_needs_no_settings_of_django(programs):
