@@ -5,11 +5,12 @@ A message costs nothing for this. The candidates are the tasks that outlast thei
 
 import asyncio
 from itertools import islice
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from quorate.core import Request
 from quorate.core.scheduling.task_driver import TaskDriver, suspended_frames
 from quorate.core.servers.server_cell import ServerCell
+from quorate.registry.due.waker import WAKE
 from quorate.registry.records.troubles import HANG, Failure, place_in
 
 from .activation import Activation
@@ -45,15 +46,31 @@ def _look_at(
         return None
     if not isinstance(one := getattr(cell.server, "_quorate_keeper", None), Activation):
         return None
-    frame, where = place_in(one.shard.kind, ((frame, frame.f_lineno) for frame in suspended_frames(driver)))
-    message = cell.last_message()
+    holder, message = _holder(cell), cell.last_message()
+    stack = ((frame, frame.f_lineno) for frame in suspended_frames(holder or driver))
+    frame, where = place_in(one.shard.kind, stack)
     if seen is None or seen.work is not (frame or message):
         return _Seen(frame or message, now)
-    limit_s = WAITED_S if cell.mailbox else HANGS_S
+    others_wait = holder is not None or not all(map(_is_wake, islice(cell.mailbox or (), AT_A_LOOK)))
+    limit_s = WAITED_S if others_wait else HANGS_S
     if now >= seen.since + limit_s:
-        called = message.method.partition("(")[0].strip() if type(message) is Request else ""
+        called = message.method.partition("(")[0].strip() if type(message) is Request and not holder else ""
         method = called or (frame.f_code.co_name if frame else "")  # that of a reminder or a hook
         text = f"it has not returned within {limit_s:g} s"
         address = one.shard.lease.name, one.key
         site.failures.stuck(HANG, address, method, "", Failure(text, text, where), 1, now, until)
     return seen
+
+
+def _holder(cell: ServerCell) -> object:
+    """If the message only waits for a transaction: the coroutine that is in that."""
+    if cell.refuser() is None:
+        return None
+    server: Any = cell.server
+    task = server._quorate_journal.machine.turns[0].task
+    return task.get_coro() if isinstance(task, asyncio.Task) else None
+
+
+def _is_wake(message: object) -> bool:
+    """The library sends it while a reminder is due, so also while that runs."""
+    return type(message) is Request and message.method == WAKE

@@ -76,6 +76,17 @@ class Order(quorate.Durable[Notes], name="Order"):
     def mail(self, text: str) -> None:
         fail_unless_mended(text)
 
+    def plan(self) -> None:
+        self.set_reminder(self.pack, after_s=1)
+
+    async def pack(self) -> None:
+        await asyncio.sleep(80)
+
+    @quorate.reentrant
+    async def hold(self) -> None:
+        async with quorate.transaction():
+            await asyncio.sleep(75)
+
     @quorate.raises(KeyError)
     def refuse(self) -> None:
         raise KeyError
@@ -233,9 +244,15 @@ async def test_a_method_that_keeps_others_waiting_is_listed_and_a_busy_object_is
     for _ in range(40):
         viewer.entity(Stock, "busy").cast(Stock.count, 2)
     viewer.entity(Stock, "slow").cast(Stock.count, 80)
+    viewer.entity(Order, "slow").cast(Order.plan)
+    viewer.entity(Order, "held").cast(Order.hold)
+    await sim.run_for(1)
+    viewer.entity(Order, "held").cast(Order.note, "waits")
     assert await listed(operator, 55) == {}
-    (one,) = (await listed(operator, 14)).values()
-    assert (one["title"], one["objects"], one["names"][0]["name"]) == ("Stock.count hangs", 1, "stuck")
+    found = await listed(operator, 14)
+    assert sorted(found) == ["Order.hold hangs", "Stock.count hangs"]
+    one = found["Stock.count hangs"]
+    assert (one["objects"], one["names"][0]["name"]) == (1, "stuck")
     assert one["where"].startswith("test_troubles.py:") and one["where"].endswith(" in count")
     assert await listed(operator, 18) == {}
 
