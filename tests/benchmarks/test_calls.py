@@ -3,11 +3,14 @@
 import asyncio
 from itertools import count
 
+import pytest
+
 import quorate
 from benchmarks.calls import GROWTH, LIMITS, calls_by_file, counts, uncounted_timers
 from quorate.core.runtime.real import RealClock
 
 
+@pytest.mark.long
 def test_no_count_of_function_calls_grows_by_more_than_a_tenth():
     found = {title: sum(files.values()) for title, files in quorate.run(counts()).items()}
 

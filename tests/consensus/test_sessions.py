@@ -371,6 +371,7 @@ class World:
             assert self.holder.lasts_s(INFO.id, self.clock(0)) < 1e-6, f"may act after its end at {self.time}"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("block", range(4))
 def test_no_holder_is_valid_after_its_end_was_proposed(block: int) -> None:
     ended = confirmed = 0

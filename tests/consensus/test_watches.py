@@ -178,6 +178,7 @@ def test_a_watch_hears_of_a_deletion_that_has_no_revision_because_writes_were_lo
     assert [one.now for one in heard] == [None, new]
 
 
+@pytest.mark.long
 @given(st.lists(strategies.commands(st.integers(0, 2)), max_size=30), st.integers(0, 30))
 @settings(max_examples=100, deadline=None)
 def test_the_difference_leads_from_one_state_to_the_other_in_order_of_revisions(

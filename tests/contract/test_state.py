@@ -235,10 +235,10 @@ def case(*values, quick):
 
 
 QUICK = {  # by moment: the events that `make test` runs. `make long` runs the others
-    at_rest: (move, pause, full_restart, idle, renamed_class),
-    in_a_message: (move, sigterm, kill, cut, short_pause, crash, pause_and_resume),
-    in_a_message_that_outlasts_all_patience: (move, sigterm, pause_and_resume),
-    in_a_save: (move, kill, pause, cut, full_restart, idle, crash),
+    at_rest: (move, full_restart, idle, renamed_class),
+    in_a_message: (sigterm, kill, short_pause, crash),
+    in_a_message_that_outlasts_all_patience: (move, pause_and_resume),
+    in_a_save: (kill, pause, cut),
 }
 
 

@@ -49,6 +49,7 @@ def filtered(caplog: pytest.LogCaptureFixture) -> Iterator[pytest.LogCaptureFixt
     caplog.handler.removeFilter(added)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", [Talker, Partitioned, None])
 def test_records_in_and_about_a_singleton_or_entity_have_all_fields(
     filtered: pytest.LogCaptureFixture, kind: type[Talker] | None

@@ -24,6 +24,7 @@ def test_pages_mark_programs() -> None:
     assert PROGRAMS
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("part", PROGRAMS)
 def test_a_program_prints_what_its_page_says(part: str, tmp_path: Path) -> None:
     found = re.match(r"```python\n(.*?)```\n\n```text\n(.*?)```", part, re.DOTALL)

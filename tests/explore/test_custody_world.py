@@ -53,6 +53,7 @@ EDITS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("world", SMALL, ids=str)
 def test_no_save_is_lost_and_a_parked_state_counts_once(world: Parking) -> None:
     result = explore(world)

@@ -47,6 +47,7 @@ EDITS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("world", SMALL, ids=str)
 def test_a_message_begins_once_and_in_order_at_the_owner(world: Messages) -> None:
     result = explore(world)

@@ -14,6 +14,7 @@ FAILOVER = Eras(ticks=2, faults=1, changes=1, signs=(0, 0), deaf="a")
 SLOW_READS = Eras(ticks=2, faults=1, slow_reads=True, deaf="a")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("world", SMALL)
 def test_a_name_has_one_owner_and_rising_fences(world: Eras) -> None:
     result = explore(world)

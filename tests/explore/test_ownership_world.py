@@ -12,6 +12,7 @@ MOVE = Owners(("move to b",), faults=1)
 MACHINE, TRANSACTIONS = "registry/singletons/ownership_machine.py", "registry/singletons/transactions.py"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("world", SMALL)
 def test_only_the_owner_acts_and_the_singleton_settles(world: Owners) -> None:
     result = explore(world)

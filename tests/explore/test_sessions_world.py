@@ -13,6 +13,7 @@ PLAIN = Sessions(ticks=2, keepalives=1, faults=0)
 FAULTY = Sessions(ticks=3, keepalives=1, faults=1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("world", SMALL)
 def test_no_holder_acts_under_an_ended_session(world: Sessions) -> None:
     result = explore(world)

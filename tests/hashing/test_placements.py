@@ -30,6 +30,7 @@ every_placement = pytest.mark.parametrize("make", ALL)
 node_lists = st.lists(st.sampled_from(NODES), min_size=1, unique=True)
 
 
+@pytest.mark.long
 @every_placement
 @given(nodes=node_lists, key=st.sampled_from(KEYS), count=st.integers(0, 10))
 @settings(max_examples=40, deadline=None)
@@ -88,6 +89,7 @@ def test_rendezvous_moves_keys_only_to_or_from_the_node_that_changes(
         assert node == (move.target if heavier else move.source)
 
 
+@pytest.mark.long
 @given(node_lists)
 @settings(max_examples=50, deadline=None)
 def test_the_keys_of_a_node_that_leaves_go_to_their_second_owner(nodes: list[str]) -> None:

@@ -48,6 +48,7 @@ def test_the_points_of_a_node_are_hashes_of_its_name_and_a_number(node: str) -> 
 weights = st.dictionaries(st.sampled_from("abcdef"), st.sampled_from([0.0, 0.5, 1.0, 3.0]), max_size=6)
 
 
+@pytest.mark.long
 @given(weights, weights)
 def test_a_ring_made_from_another_is_the_same_as_a_new_one(
     before: dict[str, float], after: dict[str, float]

@@ -10,6 +10,7 @@ from quorate.jepsen_like.goals import collecting
 from quorate.jepsen_like.marks import all_marks, marks_in
 
 
+@pytest.mark.long
 def test_each_mark_of_the_library_has_a_literal_name_of_its_own() -> None:
     assert all(".py:" in place for place in all_marks().values())
 

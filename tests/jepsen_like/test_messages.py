@@ -1,9 +1,12 @@
 """The messages workload reports no problem if there is none."""
 
+import pytest
+
 from quorate.jepsen_like.nemesis import Fault
 from quorate.jepsen_like.runs.runner import RunSpec, run
 
 
+@pytest.mark.long
 def test_what_a_node_sent_to_a_peer_that_it_never_reached_may_be_missing() -> None:
     """n2 is cut off when n1 restarts, sends on its old link to n1, and is killed before it notices."""
     plan = (

@@ -644,6 +644,7 @@ def test_every_planted_bug_is_looked_at() -> None:
     assert set(RIGHT) == set(BUGS)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", BUGS)
 def test_a_planted_bug_makes_wrong_what_is_right_without_it(name: str) -> None:
     right = RIGHT[name]

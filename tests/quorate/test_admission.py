@@ -136,6 +136,7 @@ def test_a_mistaken_first_node_stores_nothing_and_yields(recorded, empty):
     play("sql", scene)
 
 
+@pytest.mark.long
 @stores
 def test_states_change_after_a_stop_of_all_nodes(store):
     async def scene(sim, client):

@@ -97,6 +97,7 @@ def test_a_server_replies_with_the_old_names():
         run(main())
 
 
+@pytest.mark.long
 def test_an_import_warns_once_and_a_star_brings_the_old_names_in_silence():
     program = (
         "from quorate import *\nfrom quorate.core import *\nfrom quorate.jepsen_like import *\n"
@@ -530,6 +531,7 @@ def test_tls_is_given_as_contexts(tmp_path):
         run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("complains", "outcome"), [(False, "valid"), (True, "invalid")])
 def test_an_old_workload_runs_and_is_judged(monkeypatch, complains, outcome):
     class Writes(jepsen_like.Workload):

@@ -114,6 +114,7 @@ def test_a_cycle_that_has_survived_collections_is_freed_with_what_it_holds() -> 
         collector.restore()
 
 
+@pytest.mark.long
 def test_many_old_objects_are_examined_only_when_there_are_many_more(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.core.runtime.collector.RECENT_LIMIT", 0)
     collector = Collector()
@@ -140,6 +141,7 @@ def test_many_old_objects_are_examined_only_when_there_are_many_more(monkeypatch
     assert gc.get_freeze_count() == 0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("processes", "records"), [(300_000, 0), (0, 2_000_000)])
 def test_growth_that_processes_and_records_explain_is_no_reason_to_examine_everything(
     monkeypatch: pytest.MonkeyPatch, processes: int, records: int

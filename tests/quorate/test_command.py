@@ -375,6 +375,7 @@ def test_help_names_every_command_once_in_its_group(arguments, capsys) -> None:
     assert max(map(len, shown.splitlines())) <= 80
 
 
+@pytest.mark.long
 def test_each_command_has_its_own_help(capsys) -> None:
     waiting = [([name], command) for name, command in typer.main.get_command(app).commands.items()]
     for words, command in waiting:
@@ -391,6 +392,7 @@ def test_the_version_is_that_of_the_package(capsys: pytest.CaptureFixture[str]) 
 # -- as a process ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_a_reader_that_has_enough_is_no_error_to_talk_about(address: str) -> None:
     command = subprocess.Popen(
         [sys.executable, "-m", "quorate", "names", "--node", address],
@@ -404,6 +406,7 @@ def test_a_reader_that_has_enough_is_no_error_to_talk_about(address: str) -> Non
     assert command.wait(20) == FAILED
 
 
+@pytest.mark.long
 def test_a_terminal_of_80_columns_is_not_overflown(address: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("COLUMNS", raising=False)
     ours, theirs = os.openpty()

@@ -54,6 +54,7 @@ async def is_refused(node):
     return not node.health().ready
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("where", "runs"), [(STAGING, True), (STAGING, False), (WHERE, True)])
 def test_a_copy_never_writes_the_states_of_the_original(where, runs):
     async def scene(sim, states):
@@ -114,6 +115,7 @@ def test_a_restart_or_failover_needs_no_operator(survives, lost_s):
     play(scene)
 
 
+@pytest.mark.long
 def test_a_copy_leaves_the_runners_of_the_original_alone():
     async def scene(sim, states):
         work = sim.start("n1", sim.node("n1").pool(POOL).run(render))

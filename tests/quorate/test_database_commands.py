@@ -114,6 +114,7 @@ async def steer(url, typed):
         await until(lambda: other.singletons.pid_of("counter"))
 
 
+@pytest.mark.long
 def test_nodes_without_ports_are_steered_through_the_store(url, typed, monkeypatch):
     monkeypatch.setenv("QUORATE_STORE", url)
     run(steer(url, typed))
@@ -166,6 +167,7 @@ def test_a_node_is_asked_with_the_cookie_in_the_store(url, typed):
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("more", [{"topology": "none"}, {"cookie": "one that the operator lacks"}])
 def test_a_node_that_cannot_be_asked_is_not_called_down(url, more):
     async def main():

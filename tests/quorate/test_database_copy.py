@@ -109,6 +109,7 @@ def test_an_interrupted_copy_is_not_used_and_can_be_repeated(step, tmp_path, mon
     assert run(incremented(None, store=new, timing=TIMING))[0] == 2
 
 
+@pytest.mark.long
 def test_a_backup_of_a_running_cluster_founds_another(tmp_path, capsysbinary):
     old, new, file = f"sqlite://{tmp_path}/old.db", f"sqlite://{tmp_path}/new.db", tmp_path / "backup"
     values = [bytes([number]) * 600_000 for number in range(5)]  # several reads, and several parts

@@ -26,6 +26,7 @@ def identified(one, *names):
     return one
 
 
+@pytest.mark.long
 @stores
 def test_a_worker_on_a_copy_of_the_states_is_refused_and_leaves_no_trace(store):
     async def scene(sim, client):
@@ -42,6 +43,7 @@ def test_a_worker_on_a_copy_of_the_states_is_refused_and_leaves_no_trace(store):
     play(store, scene)
 
 
+@pytest.mark.long
 @stores
 def test_after_a_move_the_old_states_are_refused_also_on_the_first_node(store):
     async def scene(sim, client):

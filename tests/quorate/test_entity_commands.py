@@ -62,6 +62,7 @@ async def fill(node):
     await asyncio.gather(*(node.entity(Chat, key).within(60).call(Chat.say, HOSTILE) for key in KEYS))
 
 
+@pytest.mark.long
 def test_a_node_without_the_class_counts_lists_shows_and_deletes(url, typed, tmp_path, monkeypatch):
     async def main():
         a, b = [f"{letter}@127.0.0.1:{await free_port()}" for letter in "ab"]
@@ -93,6 +94,7 @@ def test_a_node_without_the_class_counts_lists_shows_and_deletes(url, typed, tmp
     run(main())
 
 
+@pytest.mark.long
 def test_an_export_has_each_state_once_and_says_when_one_is_cut(url, typed, monkeypatch):
     monkeypatch.setattr("quorate.cli.entities.PAGE_KEYS", 4)
 

@@ -120,6 +120,7 @@ def test_an_example_says_what_is_wrong_with_its_arguments(program: str) -> None:
     assert "'zebra'" in complaint
 
 
+@pytest.mark.long
 def test_the_pool_fetches_all_pages_although_its_workers_crash() -> None:
     ran = subprocess.run(
         [sys.executable, "-W", "error", str(EXAMPLES / "pool.py"), str(free_base_port())],
@@ -135,6 +136,7 @@ def test_the_pool_fetches_all_pages_although_its_workers_crash() -> None:
     assert all("restarting (" in line for line in told)
 
 
+@pytest.mark.long
 def test_the_connection_comes_back_and_keeps_who_asks_waiting() -> None:
     ran = subprocess.run(
         [sys.executable, "-W", "error", "-X", "dev", str(EXAMPLES / "connection.py"), str(free_base_port())],
@@ -258,6 +260,7 @@ def test_the_chat_is_short() -> None:
     assert len(CHAT.read_text().splitlines()) <= 141, "half of what it took without groups"
 
 
+@pytest.mark.long
 def test_users_of_the_chat_talk_in_rooms(chats: ExitStack) -> None:
     chat = Chat("a", chat_ports(), chats)
     ada, bob = chat.user("ada"), chat.user("bob")
@@ -284,6 +287,7 @@ def test_users_of_the_chat_talk_in_rooms(chats: ExitStack) -> None:
     assert bob.next() == "* open: #tea"
 
 
+@pytest.mark.long
 def test_however_a_connection_of_the_chat_ends_the_others_hear_of_it_and_go_on(chats: ExitStack) -> None:
     chat = Chat("a", chat_ports(), chats)
     closes, breaks, crashes, bob, carl = map(chat.user, ("ada", "eve", "max", "bob", "carl"))
@@ -299,6 +303,7 @@ def test_however_a_connection_of_the_chat_ends_the_others_hear_of_it_and_go_on(c
         assert carl.sees("bob: ") == f"bob: on without {nick}"
 
 
+@pytest.mark.long
 def test_users_of_both_nodes_of_the_chat_are_in_the_same_rooms_until_one_node_dies(chats: ExitStack) -> None:
     base = chat_ports()
     node_a, node_b = Chat("a", base, chats), Chat("b", base, chats)
@@ -318,6 +323,7 @@ def test_users_of_both_nodes_of_the_chat_are_in_the_same_rooms_until_one_node_di
     assert bob.next() == "* here: bob"
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("children_take_sigint")
 def test_ctrl_c_ends_the_chat_and_lets_its_users_go(chats: ExitStack) -> None:
     chat = Chat("a", chat_ports(), chats)
@@ -328,6 +334,7 @@ def test_ctrl_c_ends_the_chat_and_lets_its_users_go(chats: ExitStack) -> None:
     assert (out, complaints(errors), chat.program.returncode) == ("ended\n", [], 0)
 
 
+@pytest.mark.long
 def test_the_chat_says_which_port_is_in_use_and_what_to_do() -> None:
     base = chat_ports()
     for taken in (base, base + DOOR):

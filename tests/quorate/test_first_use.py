@@ -40,6 +40,7 @@ def test_help_loads_neither_the_library_nor_the_parser():
     assert not loaded & {"asyncio", "typer", "rich"}
 
 
+@pytest.mark.long
 def test_a_name_of_core_loads_only_core():
     loaded = fresh("from quorate import GenServer")
     assert {name.split(".")[1] for name in ours(loaded) - {"quorate"}} == {"aliases", "core"}
@@ -54,6 +55,7 @@ def test_each_name_is_what_type_checkers_take_it_for():
         assert getattr(quorate, name) is getattr(importlib.import_module(home, "quorate"), name), name
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "program",
     [
@@ -68,6 +70,7 @@ def test_old_names_and_submodules_are_there_however_they_are_reached(program):
     assert "quorate.core" in fresh(program)
 
 
+@pytest.mark.long
 def test_a_pickle_opens_in_a_program_that_has_imported_nothing():
     program = (
         "import pickle, sys; config, kind = pickle.load(sys.stdin.buffer)\n"
@@ -77,6 +80,7 @@ def test_a_pickle_opens_in_a_program_that_has_imported_nothing():
     assert "quorate.registry" in fresh(program, pickle.dumps((quorate.LinkConfig(), quorate.Durable)))
 
 
+@pytest.mark.long
 def test_threads_use_their_first_names_concurrently():
     loaded = fresh(
         "import quorate, sys; from concurrent.futures import ThreadPoolExecutor\n"

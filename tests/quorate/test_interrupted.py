@@ -45,6 +45,7 @@ class Counter(quorate.Singleton[int]):
         await self.checkpoint(self.count)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", ["move", "cut", "pause"])
 @pytest.mark.parametrize("ends", ["a call", "a name", "a task"])
 def test_what_ends_with_its_ownership_does_not_cost_its_state(fault: str, ends: str) -> None:

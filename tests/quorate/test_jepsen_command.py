@@ -144,6 +144,7 @@ def test_json_is_one_document(bad: str, capsys: pytest.CaptureFixture[str]) -> N
     }
 
 
+@pytest.mark.long
 def test_a_long_window_shows_its_end(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Fifty appends, all needed for the proof: the get returns all of them except the last."""
     appended = "".join(
@@ -161,6 +162,7 @@ def test_a_long_window_shows_its_end(tmp_path: Path, capsys: pytest.CaptureFixtu
     assert "<- fits nowhere" in out
 
 
+@pytest.mark.long
 def test_a_terminal_of_80_columns_is_not_overflown(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("COLUMNS", raising=False)
     value = " ".join(f"word{n}" for n in range(40))
@@ -267,6 +269,7 @@ def test_without_a_command_it_shows_what_there_is(capsys: pytest.CaptureFixture[
     assert all(len(line) <= 80 for line in capsys.readouterr().out.splitlines())
 
 
+@pytest.mark.long
 def test_other_commands_do_not_load_the_checkers() -> None:
     script = "import sys, quorate.cli.app; sys.exit(any('linear' in name for name in sys.modules))"
     assert subprocess.run([sys.executable, "-c", script], check=False).returncode == 0

@@ -51,6 +51,7 @@ def shown(capsys: pytest.CaptureFixture[str]) -> str:
 # -- verdicts ----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_seeds_that_are_valid_are_summed_up(capsys: pytest.CaptureFixture[str]) -> None:
     assert main([*CALM, "--seeds", "1..3", "--jobs", "1"]) == VALID
     text = shown(capsys)
@@ -59,6 +60,7 @@ def test_seeds_that_are_valid_are_summed_up(capsys: pytest.CaptureFixture[str]) 
     assert text.endswith("valid: 3 seeds: 3 valid, 0 invalid, 0 unknown")
 
 
+@pytest.mark.long
 def test_faults_are_counted_by_kind_with_those_that_bit(capsys: pytest.CaptureFixture[str]) -> None:
     main([*SHAKEN, "--seeds", "1,2", "--jobs", "1", "--json"])
     counted = json.loads(capsys.readouterr().out)["faults"]
@@ -69,6 +71,7 @@ def test_faults_are_counted_by_kind_with_those_that_bit(capsys: pytest.CaptureFi
         assert f"{kind} {count['injected']} {count['proven']}" in text
 
 
+@pytest.mark.long
 def test_a_failure_shows_the_seed_the_problem_the_window_and_how_to_repeat_it(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
@@ -92,6 +95,7 @@ def test_what_cannot_be_said_is_unknown(capsys: pytest.CaptureFixture[str]) -> N
     assert text.endswith("unknown: 1 seed: 0 valid, 0 invalid, 1 unknown")
 
 
+@pytest.mark.long
 def test_the_worst_seed_decides(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     outcomes: dict[int, tuple[list[str], list[str]]] = {1: ([], []), 2: (["bad"], []), 3: ([], ["well"])}
 
@@ -107,6 +111,7 @@ def test_the_worst_seed_decides(capsys: pytest.CaptureFixture[str], monkeypatch:
     assert shown(capsys).endswith("invalid: 2 seeds: 1 valid, 1 invalid, 0 unknown")
 
 
+@pytest.mark.long
 def test_of_many_failures_the_later_ones_are_a_line_each(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -119,6 +124,7 @@ def test_of_many_failures_the_later_ones_are_a_line_each(
 # -- JSON output -------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_json_is_one_document(capsys: pytest.CaptureFixture[str]) -> None:
     arguments = [*CALM, "--workload", "forbidding", "--seeds", "1,2", "--jobs", "1", "--json"]
     assert main(arguments) == INVALID
@@ -139,6 +145,7 @@ def test_hashes_are_the_same_in_any_number_of_processes(capsys: pytest.CaptureFi
     assert len({line.split()[1] for line in told[0].splitlines()}) == 2
 
 
+@pytest.mark.long
 def test_the_trace_is_written_a_line_per_event(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     for name in ("a", "b"):
         main([*CALM, "--seeds", "4", "--trace", str(tmp_path / "traces" / name)])
@@ -147,12 +154,14 @@ def test_the_trace_is_written_a_line_per_event(capsys: pytest.CaptureFixture[str
     assert first == second and len(first.splitlines()) > 100
 
 
+@pytest.mark.long
 def test_junit_has_a_testcase_for_each_seed(tmp_path: Path) -> None:
     main([*CALM, "--workload", "forbidding", "--seeds", "1,2", "--jobs", "1", "--junit", "out/junit.xml"])
     suite = ElementTree.parse(tmp_path / "out/junit.xml").getroot()[0]
     assert (suite.get("tests"), suite.get("failures")) == ("2", "2")
 
 
+@pytest.mark.long
 def test_a_report_is_a_directory_with_pages_results_and_histories_that_can_be_checked(
     capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
@@ -172,6 +181,7 @@ def test_a_report_is_a_directory_with_pages_results_and_histories_that_can_be_ch
     assert main(["jepsen", "check", "out/history-2.jsonl", "--model", "registry"]) == VALID
 
 
+@pytest.mark.long
 def test_of_many_seeds_only_those_that_fail_have_a_page(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
@@ -206,6 +216,7 @@ def test_what_fails_is_made_smaller_saved_and_repeated(
     assert "--plan forbidding-seed-2-small.json" in (tmp_path / "out/forbidding-seed-2.html").read_text()
 
 
+@pytest.mark.long
 def test_what_was_made_smaller_has_its_report_beside_the_others(tmp_path: Path) -> None:
     arguments = [*CALM, "--workload", "forbidding", "--seeds", "1", "--shrink", "--report", "out"]
     assert main(arguments) == INVALID

@@ -151,6 +151,7 @@ def test_a_run_that_raises_or_times_out_waits_for_its_next_time(body: Body, resu
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("shared", [False, True], ids=["alone", "partitioned"])
 def test_a_run_that_ends_its_singleton_is_given_up(shared: bool, caplog: pytest.LogCaptureFixture) -> None:
     runs: list[float] = []
@@ -179,6 +180,7 @@ def test_a_run_that_ends_its_singleton_is_given_up(shared: bool, caplog: pytest.
     assert "Attempt 3 of 5 follows in 10 s" in caplog.text and "given up after 5 attempts" in caplog.text
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("harm", ["kill", "pause"])
 def test_a_run_that_ends_or_blocks_its_node_is_repeated_with_back_off(harm: str) -> None:
     runs: list[float] = []
@@ -205,6 +207,7 @@ def test_a_run_that_ends_or_blocks_its_node_is_repeated_with_back_off(harm: str)
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("repeat", [True, False])
 def test_an_orderly_stop_costs_no_attempt(repeat: bool) -> None:
     runs: list[float] = []
@@ -255,6 +258,7 @@ def test_a_long_run_is_logged_and_late_and_what_passes_meanwhile_is_skipped(
     assert caplog.text.count("takes longer than its period of 10 s") == 1
 
 
+@pytest.mark.long
 def test_a_frequent_job_is_only_sampled_but_can_be_seen_and_paused() -> None:
     runs: list[float] = []
 

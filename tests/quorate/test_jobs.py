@@ -51,6 +51,7 @@ def test_a_job_runs_at_most_once_or_at_least_once_under_faults(seed: int) -> Non
     assert len(sent["fails"]) > 20
 
 
+@pytest.mark.long
 def test_a_job_runs_once_for_each_time_while_its_singleton_moves() -> None:
     sent: list[float] = []
 
@@ -73,6 +74,7 @@ def test_a_job_runs_once_for_each_time_while_its_singleton_moves() -> None:
     assert max(after - before for before, after in itertools.pairwise(sent)) < 0.021
 
 
+@pytest.mark.long
 def test_a_decorated_function_runs_on_one_node_and_moves_when_that_dies() -> None:
     turns: list[tuple[str, int]] = []
 

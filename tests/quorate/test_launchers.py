@@ -87,6 +87,7 @@ def gunicorn(app: str, port: int) -> str:
     return f"python -m gunicorn {app} --workers 2 --bind 127.0.0.1:{port}"
 
 
+@pytest.mark.long
 def test_a_script_hands_over_at_its_end_while_thread_pools_still_work(tmp_path: Path) -> None:
     (tmp_path / "app.py").write_text(APP + "place.call(Place.process_id)")
     with running("python -W error app.py", tmp_path) as script:
@@ -94,6 +95,7 @@ def test_a_script_hands_over_at_its_end_while_thread_pools_still_work(tmp_path: 
         assert "handed over" in script.output() and "Traceback" not in script.output()
 
 
+@pytest.mark.long
 def test_sigterm_hands_over_and_then_ends_the_process(tmp_path: Path) -> None:
     (tmp_path / "app.py").write_text(APP + "say('runs', place.call(Place.process_id)); cluster.wait()")
     with running("python app.py", tmp_path) as script:

@@ -75,17 +75,20 @@ def ended(program: str, *signals: int, cwd: Path, arguments: tuple[str, ...] = (
             running.kill()
 
 
+@pytest.mark.long
 def test_sigterm_lets_main_clean_up_and_ends_the_program_with_0(tmp_path: Path) -> None:
     program = RUNS.replace("CLEANS_UP_S", "0.01") + "quorate.run(main())"
     assert ended(program, signal.SIGTERM, cwd=tmp_path) == ("started\ncleans up\nclean\n", "", 0)
 
 
+@pytest.mark.long
 def test_a_second_sigterm_ends_the_program_immediately(tmp_path: Path) -> None:
     program = RUNS.replace("CLEANS_UP_S", "60") + "quorate.run(main())"
     expected = ("started\ncleans up\n", "", -signal.SIGTERM)
     assert ended(program, signal.SIGTERM, signal.SIGTERM, cwd=tmp_path) == expected
 
 
+@pytest.mark.long
 def test_the_programs_own_handler_of_sigterm_stays(tmp_path: Path) -> None:
     own = "signal.signal(signal.SIGTERM, lambda *_: print('mine', flush=True) or exit(7))\n"
     program = RUNS.replace("CLEANS_UP_S", "0") + own + "quorate.run(main())"
@@ -93,6 +96,7 @@ def test_the_programs_own_handler_of_sigterm_stays(tmp_path: Path) -> None:
     assert (told.splitlines()[:2], code) == (["started", "mine"], 7)
 
 
+@pytest.mark.long
 def test_in_another_thread_sigterm_has_its_usual_effect(tmp_path: Path) -> None:
     program = (
         RUNS + "thread = threading.Thread(target=lambda: quorate.run(main()))\nthread.start()\nthread.join()"

@@ -60,6 +60,7 @@ def test_a_link_is_shown_as_relayed_and_as_cut_once_no_node_can_relay_it():
     simulate(main)
 
 
+@pytest.mark.long
 def test_the_leader_shows_a_follower_that_falls_behind_and_each_node_its_readiness() -> None:
     async def main() -> None:
         async with Simulation() as sim:
@@ -249,6 +250,7 @@ def test_an_invalid_address_for_metrics_is_one_line(
     assert "metrics" in line
 
 
+@pytest.mark.long
 def test_the_command_serves_metrics_and_says_when_their_port_is_in_use(tmp_path: Path) -> None:
     at = f"127.0.0.1:{asyncio.run(free_port())}"
     with serving("--name", "a@127.0.0.1", "--metrics", at, cwd=tmp_path) as first:

@@ -43,6 +43,7 @@ async def leader_of(nodes: Sequence[quorate.Node]) -> str:
         await asyncio.sleep(0.01)
 
 
+@pytest.mark.long
 def test_a_cluster_of_one_grows_to_three_voters_and_more_nodes(tmp_path: Path) -> None:
     async def main() -> None:
         a, *others = await names("a", "b", "c", "d")
@@ -85,6 +86,7 @@ def test_another_preset_is_noticed(tmp_path: Path, caplog: pytest.LogCaptureFixt
     run(main())
 
 
+@pytest.mark.long
 def test_nodes_of_two_clusters_do_not_link(tmp_path: Path) -> None:
     async def main() -> None:
         a, b = await names("a", "b")

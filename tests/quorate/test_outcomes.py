@@ -100,6 +100,7 @@ class Slow(quorate.Durable):
         raise quorate.OutcomeUnknown("no reply")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_calls_of_an_object_on_another_node_say_what_has_happened(kind):
     async def main():

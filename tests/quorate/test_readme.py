@@ -29,6 +29,7 @@ def block(language: str, after: str, text: str = SINGLETONS) -> str:
     return found.group(1)
 
 
+@pytest.mark.long
 def test_the_example_of_a_singleton_prints_what_its_page_says(tmp_path: pathlib.Path) -> None:
     example = block("python", "## An example")
     assert example.count("\n") <= 40

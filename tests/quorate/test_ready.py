@@ -84,6 +84,7 @@ def test_a_node_that_is_not_ready_says_that_a_majority_or_its_admission_is_missi
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_node_without_a_disk_says_which_voters_know_no_leader() -> None:
     async def main() -> None:
         async with Simulation(seed=1, nodes=4, members=1) as sim:
@@ -185,6 +186,7 @@ def test_a_node_that_fails_while_it_gets_ready_says_why() -> None:
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_node_without_a_majority_says_so_and_when_that_is_over(caplog: pytest.LogCaptureFixture) -> None:
     def told() -> list[str]:
         found = [r.getMessage() for r in caplog.records if "names and singletons" in r.getMessage()]

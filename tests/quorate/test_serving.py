@@ -93,6 +93,7 @@ def cookie(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("QUORATE_COOKIE", COOKIE)
 
 
+@pytest.mark.long
 def test_a_node_alone_answers_and_ends_with_0_at_sigterm(
     names: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -104,6 +105,7 @@ def test_a_node_alone_answers_and_ends_with_0_at_sigterm(
         assert node.events() == ["started", "leader", "session_opened", "draining", "drained", "stopped"]
 
 
+@pytest.mark.long
 def test_a_node_listens_where_it_is_told_and_ctrl_c_ends_it_with_130_and_without_a_traceback(
     names: list[str], tmp_path: Path
 ) -> None:
@@ -155,6 +157,7 @@ named = Kiosk()
 """
 
 
+@pytest.mark.long
 def test_applications_run_while_the_node_does(
     names: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -169,6 +172,7 @@ def test_applications_run_while_the_node_does(
         assert [(tmp_path / till).read_text() for till in tills] == ["shutdown"] * 2
 
 
+@pytest.mark.long
 def test_an_application_that_cannot_run_keeps_the_node_from_starting(
     names: list[str], tmp_path: Path
 ) -> None:
@@ -181,6 +185,7 @@ def test_an_application_that_cannot_run_keeps_the_node_from_starting(
     assert complaint in log[0] and log[1].startswith("Traceback") and 'shop.py", line' in err
 
 
+@pytest.mark.long
 def test_a_port_in_use_is_one_line(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
@@ -349,6 +354,7 @@ def test_restore_says_what_is_wrong_with_a_file(
     assert not (tmp_path / "new").exists()
 
 
+@pytest.mark.long
 @pytest.mark.skipif(sys.platform != "linux", reason="systemd runs only on Linux")
 def test_systemd_is_told_when_the_node_is_up_and_that_it_lives(
     names: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch

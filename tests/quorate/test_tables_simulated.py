@@ -76,6 +76,7 @@ def test_a_cluster_at_rest_does_not_use_the_tables():
     play(scene)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("lost_s", "balance"), [(0, 111), (2, 101)])
 def test_the_states_outlast_a_failover_as_far_as_the_log_does(lost_s, balance):
     async def scene(sim):

@@ -28,6 +28,7 @@ from .node_in_thread import COOKIE, free_port
 NEW = "the new cookie of the tests"
 
 
+@pytest.mark.long
 def test_members_clients_commands_and_watchdogs_reach_a_node_under_tls(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

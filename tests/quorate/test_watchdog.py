@@ -219,6 +219,7 @@ def test_voters_testify_for_each_other_and_give_up_without_a_majority(tmp_path: 
         assert f"{names[1]} has died, but no voter has confirmed" in alone
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_watchdog_is_replaced_a_few_times_and_ends_with_its_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture

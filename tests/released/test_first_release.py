@@ -70,6 +70,7 @@ async def check_parked(node, *, with_last_entries):
         assert await (await singleton(node, Merging, key)).call(Merging.reconciled) == merged, key
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("order", list(permutations(NODES)), ids="-".join)
 def test_any_two_nodes_have_all_that_was_committed_and_the_third_can_come_later(first, order):
     found, fences = directories(first / "cluster"), facts(first)["fences"]
@@ -103,6 +104,7 @@ def test_names_last_until_their_session_ends(first):
     simulate(main)
 
 
+@pytest.mark.long
 def test_parked_states_reach_reconcile_once(first, caplog):
     found = directories(first / "cluster")
 
@@ -118,6 +120,7 @@ def test_parked_states_reach_reconcile_once(first, caplog):
     assert f"{kept} is kept" in caplog.text and "'without reconcile' continues without it" in caplog.text
 
 
+@pytest.mark.long
 def test_a_parked_state_that_is_damaged_or_refused_stays_in_its_file(first, caplog, monkeypatch):
     found = directories(first / "cluster")
     parked = sorted(path for path in found["n3"] if path.endswith(".parked"))
@@ -244,6 +247,7 @@ async def content(disk):
     return found.machine.snapshot(), found.term, found.voters
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["kill", "power", "out of order"])
 @pytest.mark.parametrize("directory", ["cluster/n1", "young/n1", "young/n2"])
 def test_the_conversion_can_be_interrupted_at_every_operation_and_then_again(first, directory, how):

@@ -70,6 +70,7 @@ def check_cluster(folder, written, *, parked):
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_cluster_has_every_kind_of_record(second):
     check_cluster(second / "cluster", facts(second), parked=True)
 
@@ -117,6 +118,7 @@ def test_restore_brings_the_parked_states_of_all_directories(second, tmp_path, c
     check_cluster(tmp_path / "restored", facts(second), parked=True)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", ["n1", "n3"])
 def test_restore_brings_them_to_a_node_with_an_old_name(second, tmp_path, name):
     sources = (second / "cluster" / one for one in NODES)

@@ -17,6 +17,7 @@ from .support import check_checkpoints, facts, restore, state_of
 from .test_second_release import check_cluster, check_durable
 
 
+@pytest.mark.long
 def test_a_cluster_has_every_kind_of_record(third):
     check_cluster(third / "cluster", facts(third), parked=True)
 

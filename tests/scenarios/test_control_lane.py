@@ -104,6 +104,7 @@ async def catch_up(sim: Simulation, name: str, leader: str, within_s: float) -> 
 LATE = pytest.mark.parametrize("role", ["follower", "member"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("snapshot_after_bytes", [None, 200 * KIB], ids=["entries", "snapshot"])
 @LATE
 def test_a_node_catches_up_over_a_thin_link_with_at_most_a_mebibyte_on_its_way(
@@ -126,6 +127,7 @@ def test_a_node_catches_up_over_a_thin_link_with_at_most_a_mebibyte_on_its_way(
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("writers", ["leader", "follower", "members"])
 def test_large_writes_over_thin_links_do_not_hold_up_keepalives(lane: Lane, writers: str) -> None:
     async def main() -> None:
@@ -149,6 +151,7 @@ def test_large_writes_over_thin_links_do_not_hold_up_keepalives(lane: Lane, writ
     simulate(main)
 
 
+@pytest.mark.long
 @LATE
 def test_a_node_catches_up_although_a_rate_cap_drops_large_frames(lane: Lane, role: str) -> None:
     async def main() -> None:
@@ -166,6 +169,7 @@ def test_a_node_catches_up_although_a_rate_cap_drops_large_frames(lane: Lane, ro
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("store", ["raft", "pysyncobj"])
 def test_all_nodes_complete_their_writes_although_a_rate_cap_drops_large_frames(
     lane: Lane, store: str

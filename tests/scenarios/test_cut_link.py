@@ -38,6 +38,7 @@ def via(sim, here, there):
     return name and sim.short(name)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("store", "one_way"), [("raft", False), ("sql", True)])
 def test_calls_streams_entities_and_topics_work_across_a_cut_link(store, one_way):
     async def main():
@@ -104,6 +105,7 @@ def test_the_return_to_the_direct_way_loses_nothing_and_fires_no_monitor(seed):
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("rule", ["the ends may not link", "no other may link with the callee", "too old"])
 def test_a_relay_obeys_the_topology_and_old_nodes_are_not_asked(rule, monkeypatch):
     forbidden = {"the ends may not link": {"a", "b"}, "no other may link with the callee": {"c", "b"}}.get(
@@ -178,6 +180,7 @@ def test_the_only_node_that_reaches_both_is_found_among_thirty(bridge):
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("knows_the_cluster", [True, False])
 def test_voters_that_start_without_a_link_between_them_elect_a_leader_through_a_member(knows_the_cluster):
     async def main():

@@ -261,6 +261,7 @@ async def test_a_deadlock_ends_while_its_objects_wait_to_move(cluster, kind):
     await cluster.one_was_refused(2)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("on", ["n1", "n2"])
 @pytest.mark.parametrize("kind", ["entity", "plain"])
 @in_cluster
@@ -304,6 +305,7 @@ async def test_a_task_is_part_of_a_deadlock_only_once_its_handler_awaits_it(clus
     await cluster.one_was_refused(4, within_s=2.8)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["entity", "plain"])
 @in_cluster
 async def test_a_reentrant_method_or_a_call_that_has_timed_out_closes_no_cycle(cluster, kind):
@@ -377,6 +379,7 @@ async def test_crossing_transfers_keep_their_sum(cluster):
     assert await balances(wallets) == [1010, 990]
 
 
+@pytest.mark.long
 @in_cluster
 async def test_crossing_reminders_all_deliver(cluster):
     wallets = [cluster.node.entity(Wallet, key) for key in "ab"]

@@ -8,6 +8,7 @@ from quorate.consensus import Put, Timing
 from quorate.jepsen_like import Simulation, simulate
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("round_trip", "seed"), [(1.0, 1), (1.2, 2), (1.6, 3), (2.2, 4)])
 def test_a_round_trip_beyond_the_election_timeout_does_not_change_the_leader(
     round_trip: float, seed: int

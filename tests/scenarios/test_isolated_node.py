@@ -230,6 +230,7 @@ async def test_a_caller_that_runs_nothing_is_served_by_the_node_that_it_reaches(
     assert await sim.call("n2", "n3") == "n3" and sim.isolated() == ["n3"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("nodes", [2, 4])
 def test_if_no_node_reaches_another_one_of_them_keeps_taking_objects(nodes):
     @simulated(nodes)

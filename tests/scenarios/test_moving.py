@@ -83,6 +83,7 @@ async def stopped_cluster(sim):
         sim.kill(name)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("snapshot_after_bytes", [None, 2000])
 @pytest.mark.parametrize("lost", ["x", "y", "z"])
 def test_no_write_is_lost_although_one_directory_is_behind_and_one_is_lost(lost, snapshot_after_bytes):
@@ -114,6 +115,7 @@ def test_no_write_is_lost_although_one_directory_is_behind_and_one_is_lost(lost,
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("count", [1, 3])
 def test_a_singleton_begins_with_the_state_that_was_parked_under_an_old_name(count):
     old, new = OLD[:count], NEW[:count]
@@ -138,6 +140,7 @@ def test_a_singleton_begins_with_the_state_that_was_parked_under_an_old_name(cou
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_pin_follows_its_node():
     async def pin(node, name):
         await node.singletons.move(NOTES, name)
@@ -156,6 +159,7 @@ def test_a_pin_follows_its_node():
     simulate(main)
 
 
+@pytest.mark.long
 def test_the_option_has_no_effect_later_even_if_an_old_name_votes_again():
     async def main():
         async with world() as sim:
@@ -180,6 +184,7 @@ def test_the_option_has_no_effect_later_even_if_an_old_name_votes_again():
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_voter_that_moves_while_the_others_run_at_their_old_addresses_does_not_disturb_them():
     async def main():
         async with world() as sim:
@@ -201,6 +206,7 @@ def test_a_voter_that_moves_while_the_others_run_at_their_old_addresses_does_not
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("step", ["begin_move", "rename", "end_move"])
 def test_a_move_that_is_interrupted_continues_at_the_next_start(step, monkeypatch):
     async def fails(*arguments):

@@ -85,6 +85,7 @@ async def register(sim: Simulation, short: str, name: str, timeout_s: float | No
     return await node.registry.register(name, await node.start(Owner), timeout_s=timeout_s)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [1, 2])
 def test_after_overlapping_partitions_all_nodes_agree_on_all_names(seed: int) -> None:
     """n3 sees both sides, which do not see each other: names of `global` stayed inconsistent for ever after the heal.
@@ -142,6 +143,7 @@ def test_after_overlapping_partitions_all_nodes_agree_on_all_names(seed: int) ->
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [1, 2])
 def test_no_registration_hangs_after_links_came_and_went_many_times(seed: int) -> None:
     """Nodes that lost and found each other again and again: `global:register_name` blocked for ever.
@@ -225,6 +227,7 @@ def one_acts_at_a_time() -> bool:
     return fences == sorted(fences)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
 def test_a_singleton_on_an_isolated_node_acts_once_during_the_partition_and_after_it(seed: int) -> None:
     """After a partition was healed both instances of a process kept running.
@@ -255,6 +258,7 @@ def test_a_singleton_on_an_isolated_node_acts_once_during_the_partition_and_afte
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(4))
 def test_a_singleton_whose_node_is_paused_past_its_lease_does_not_act_when_it_wakes(seed: int) -> None:
     """A process that had slept through the loss of its role went on as if it still had it.
@@ -288,6 +292,7 @@ class Named(GenServer):
         await self._registry.register(self._name, self.pid)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("trouble", ["cut", "pause"])
 def test_a_node_without_a_majority_for_a_while_keeps_its_supervisors_and_gets_its_names_back(
     trouble: str,

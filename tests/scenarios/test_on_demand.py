@@ -46,6 +46,7 @@ class Count(Singleton[int]):
         return self.pid.node
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(1, 5))
 def test_without_faults_nothing_is_lost_while_idle_links_come_and_go(seed: int) -> None:
     async def main() -> None:
@@ -84,6 +85,7 @@ def test_without_faults_nothing_is_lost_while_idle_links_come_and_go(seed: int) 
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_node_without_the_log_is_linked_with_one_replica_and_finds_another_when_that_dies() -> None:
     async def main() -> None:
         async with Simulation(nodes=6, members=3, links=LINKS) as sim:
@@ -103,6 +105,7 @@ def test_a_node_without_the_log_is_linked_with_one_replica_and_finds_another_whe
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("victim", "heir"), [("n4", "n5"), ("n4", "n2"), ("n2", "n5")])
 def test_a_singleton_of_a_dead_node_starts_elsewhere_when_the_session_has_ended(
     victim: str, heir: str
@@ -142,6 +145,7 @@ class Discovering(Simulation):
         )
 
 
+@pytest.mark.long
 def test_nodes_that_find_each_other_before_the_voters_start_join_them_and_part() -> None:
     async def main() -> None:
         async with Discovering(nodes=6, members=3, links=LINKS, start=False) as sim:

@@ -104,6 +104,7 @@ def test_the_excess_is_refused_without_an_effect_and_the_rest_is_served(kind, wh
     in_cluster(scenario)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["pid", "entity"])
 def test_late_replies_show_an_overload_and_then_nothing_is_kept(kind):
     async def scenario(sim):
@@ -149,6 +150,7 @@ def test_impatient_calls_take_no_time_from_a_patient_batch():
     in_cluster(scenario)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["pid", "name", "entity"])
 def test_the_method_that_ends_the_backlog_of_another_is_not_refused(kind):
     async def scenario(sim):

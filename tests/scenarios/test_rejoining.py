@@ -68,6 +68,7 @@ async def comes_back_empty(sim, name, *apart_from):
 # A second cluster
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("founded_by", ["this version", "an earlier version"])
 def test_a_second_cluster_ends_with_the_fault_and_its_nodes_join_the_first(founded_by, monkeypatch):
     async def main():
@@ -153,6 +154,7 @@ def test_a_learner_keeps_its_log_if_the_founder_starts_on_the_directory_of_an_ol
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_new_beginning_does_not_yield_to_a_remainder_without_a_leader():
     async def main():
         async with Simulation(seed=1, nodes=3, exports=[Tally], start=False) as sim:
@@ -263,6 +265,7 @@ def damage(sim, name):
     return path, disk.content(path)
 
 
+@pytest.mark.long
 def test_a_voter_with_a_damaged_log_heals_itself_and_keeps_its_parked_states():
     async def main():
         async with Simulation(seed=1, nodes=3, exports=[Tally]) as sim:
@@ -283,6 +286,7 @@ def test_a_voter_with_a_damaged_log_heals_itself_and_keeps_its_parked_states():
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_healed_node_knows_the_groups_of_the_others():
     class Idle(quorate.GenServer):
         pass
@@ -307,6 +311,7 @@ def test_a_healed_node_knows_the_groups_of_the_others():
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("other", ["down", "damaged too"])
 def test_without_an_intact_majority_a_damaged_log_is_left_as_it_is(other):
     async def main():
@@ -328,6 +333,7 @@ def test_without_an_intact_majority_a_damaged_log_is_left_as_it_is(other):
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_healed_node_does_not_help_to_elect_a_leader_that_lacks_its_write():
     async def main():
         async with Simulation(seed=1, nodes=3, exports=[Tally]) as sim:
@@ -359,6 +365,7 @@ class Account(quorate.Durable):
         return self.state["balance"]
 
 
+@pytest.mark.long
 def test_a_healed_node_serves_the_states_on_the_voters():
     async def deposit(sim, at):
         async def work():

@@ -78,6 +78,7 @@ async def caller_of(sim, kind, streams):
     )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("method", ["work", "items"])
 @pytest.mark.parametrize("kind", ["singleton", "entity", "name", "pool"])
 def test_only_an_idempotent_call_is_repeated_and_only_five_times(kind, method):

@@ -26,6 +26,7 @@ async def voters_at(sim: Simulation, name: str) -> list[str]:
     return [sim.short(voter) for voter in store.status().voters]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("voters", "seed"), [(3, 1), (3, 2), (1, 3)])
 def test_all_machines_are_replaced_one_after_another_without_a_pause(voters: int, seed: int) -> None:
     async def main() -> None:
@@ -40,6 +41,7 @@ def test_all_machines_are_replaced_one_after_another_without_a_pause(voters: int
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_rolling_restart_leaves_three_running_voters_at_each_step() -> None:
     async def main() -> None:
         async with Simulation(seed=1, nodes=4, spares=1, start=False) as sim:
@@ -53,6 +55,7 @@ def test_a_rolling_restart_leaves_three_running_voters_at_each_step() -> None:
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("apart_s", [0.0, 0.3, 0.6, 5.0])
 def test_the_cluster_comes_back_after_all_nodes_were_drained(apart_s: float) -> None:
     async def main() -> None:

@@ -234,6 +234,7 @@ def test_singletons_keep_their_states_if_the_target_dies_among_their_moves() -> 
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_handler_that_outlasts_the_handoff_never_runs_beside_the_next_owner() -> None:
     """akka.net#6973: when the handoff timed out, a second instance was started."""
 
@@ -286,6 +287,7 @@ def test_the_death_of_a_node_restarts_only_its_own_singletons() -> None:
     simulate(main)
 
 
+@pytest.mark.long
 def test_all_singletons_answer_after_each_of_several_partitions() -> None:
     """horde#186: a process was gone everywhere after a partition had healed."""
 
@@ -303,6 +305,7 @@ def test_all_singletons_answer_after_each_of_several_partitions() -> None:
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_rebalance_ends_although_the_new_node_dies_in_it_and_starts_again() -> None:
     """akka#29034: rebalancing waited for ever for a node that had crashed."""
 
@@ -326,6 +329,7 @@ def test_a_rebalance_ends_although_the_new_node_dies_in_it_and_starts_again() ->
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_rolling_deploy_in_place_moves_nothing_back_before_its_end() -> None:
     """akka#27367: shards were rebalanced to nodes that were about to be stopped."""
 
@@ -347,6 +351,7 @@ def test_a_rolling_deploy_in_place_moves_nothing_back_before_its_end() -> None:
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("victim", ["n2", "n3"], ids=["source", "target"])
 @pytest.mark.parametrize("fault", ["reset", "pause", "isolate"])
 def test_a_fault_at_any_moment_of_a_move_costs_no_state(fault: str, victim: str) -> None:

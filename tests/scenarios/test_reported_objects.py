@@ -36,6 +36,7 @@ async def owner_and_other(sim: Simulation, cls: type[Durable], key: str) -> tupl
 # Jobs and reminders
 
 
+@pytest.mark.long
 def test_a_job_goes_on_with_its_next_time_after_a_long_pause_and_a_failover() -> None:
     """kubernetes#45825: a job that had been suspended for long never ran again."""
     runs: list[float] = []
@@ -66,6 +67,7 @@ def test_a_job_goes_on_with_its_next_time_after_a_long_pause_and_a_failover() ->
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("trouble", ["none", "raise", "kill"])
 @pytest.mark.parametrize("periodic", [False, True])
 def test_a_reminder_that_replaces_or_cancels_itself_has_each_effect(periodic: bool, trouble: str) -> None:
@@ -215,6 +217,7 @@ class Room(Durable):
         return len(self.state["lines"])
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("sweep", [False, True])
 def test_deleted_entities_and_their_reminders_stay_deleted(sweep: bool) -> None:
     """service-fabric#388: the reminders of deleted actors went on. With `sweep`, an `each` is in progress."""
@@ -309,6 +312,7 @@ class Chat(Durable):
                 yield number
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("trouble", "error"), [("raises", KeyError), ("hangs", TimeoutError), ("goes on", TimeoutError)]
 )

@@ -191,6 +191,7 @@ async def test_no_group_outlives_its_last_member(sim: Simulation) -> None:
     assert await sim.start("n1", groups.names()) == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("restart", "wait"), [("permanent", True), ("transient", False)])
 @simulated()
 async def test_four_conflicts_at_once_cost_a_supervisor_no_restart(

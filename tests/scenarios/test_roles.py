@@ -134,6 +134,7 @@ async def test_a_name_has_one_owner_until_its_process_exits(sim: Simulation, a: 
     assert (await sim.node(b).registry.register("tally", second)).fence > claim.fence
 
 
+@pytest.mark.long
 @on_each_pair
 async def test_a_node_that_is_cut_off_gives_a_name_up_before_another_gets_it(
     sim: Simulation, a: str, b: str
@@ -150,6 +151,7 @@ async def test_a_node_that_is_cut_off_gives_a_name_up_before_another_gets_it(
     await sim.node(a).ready()
 
 
+@pytest.mark.long
 @on_each_pair
 async def test_a_watch_sees_every_write_in_order_while_a_voter_dies(sim: Simulation, a: str, b: str) -> None:
     seen: list[Event] = []
@@ -162,6 +164,7 @@ async def test_a_watch_sees_every_write_in_order_while_a_voter_dies(sim: Simulat
     assert [event.now and event.now.key for event in seen] == [b"k/%d" % number for number in range(20)]
 
 
+@pytest.mark.long
 @on_each_pair
 async def test_a_singleton_moves_with_its_state_and_loses_no_message(sim: Simulation, a: str, b: str) -> None:
     ref = await count_on(sim, a, "n3")
@@ -173,6 +176,7 @@ async def test_a_singleton_moves_with_its_state_and_loses_no_message(sim: Simula
     assert (await ref.call(Count.add, 0), await ref.call(Count.where)) == (200, sim.full(b))
 
 
+@pytest.mark.long
 @on_each_pair
 async def test_a_singleton_of_a_node_that_stops_keeps_its_state(sim: Simulation, a: str, b: str) -> None:
     ref = await count_on(sim, a, b)
@@ -181,6 +185,7 @@ async def test_a_singleton_of_a_node_that_stops_keeps_its_state(sim: Simulation,
     assert await ref.call(Count.add, 0) == 7
 
 
+@pytest.mark.long
 @on_each_pair
 async def test_a_singleton_of_a_node_that_dies_goes_on_from_its_checkpoint(
     sim: Simulation, a: str, b: str
@@ -194,6 +199,7 @@ async def test_a_singleton_of_a_node_that_dies_goes_on_from_its_checkpoint(
     assert await ref.call(Count.add, 0) == 7
 
 
+@pytest.mark.long
 @on_each_pair
 async def test_a_singleton_that_is_cut_off_stops_first_and_is_reconciled(
     sim: Simulation, a: str, b: str
@@ -209,6 +215,7 @@ async def test_a_singleton_that_is_cut_off_stops_first_and_is_reconciled(
     assert Count.ticks == sorted(Count.ticks) and len(set(Count.ticks)) > 1
 
 
+@pytest.mark.long
 @on_each_pair
 async def test_entities_survive_the_stop_of_their_node(sim: Simulation, a: str, b: str) -> None:
     carts = [sim.node(b).entity(Cart, key).within(60) for key in range(30)]

@@ -3,6 +3,8 @@
 import asyncio
 from itertools import permutations
 
+import pytest
+
 from quorate import Timing
 from quorate.consensus import Put
 from quorate.jepsen_like import Simulation, simulate
@@ -14,6 +16,7 @@ def leader_of(sim: Simulation) -> str:
     return leader
 
 
+@pytest.mark.long
 def test_a_leader_whose_entries_fill_slow_links_stays_and_completes_every_write() -> None:
     async def main() -> None:
         async with Simulation(seed=1, nodes=3, timing=Timing(session_ttl_s=15.0)) as sim:

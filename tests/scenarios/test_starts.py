@@ -29,6 +29,7 @@ class Counter(Singleton[int]):
 COUNTER = Name(Counter, "counter")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("case", ["clock", "clock and disk", "volume"])
 def test_calls_arrive_also_when_the_clock_or_the_disk_was_another_one_at_the_last_start(
     case: Literal["clock", "clock and disk", "volume"],

@@ -65,6 +65,7 @@ async def place(sim: Simulation, first: str, then: str) -> None:
     await sim.run_for(0.5)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("heir", ["voter", "member"])
 @pytest.mark.parametrize("victim", ["follower", "member", "leader"])
 def test_the_singleton_of_a_killed_node_answers_elsewhere_within_moments(victim: str, heir: str) -> None:
@@ -118,6 +119,7 @@ def test_a_new_owner_waits_for_the_state_of_a_paused_node_that_it_has_no_link_wi
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("turns", range(3))
 def test_a_dial_that_is_reset_does_not_prove_that_a_node_is_dead(turns: int) -> None:
     async def main() -> None:
@@ -199,6 +201,7 @@ def test_a_watchdog_needs_voters(store: str) -> None:
         Node("a@127.0.0.1:9101", cookie=COOKIE, store=store, watchdog=True)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_a_campaign_can_have_watchdogs() -> None:
     spec = RunSpec("singletons", nodes=3, seed=1, faults="kill-one", time_s=8.0, watchdog=True)

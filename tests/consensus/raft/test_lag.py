@@ -119,6 +119,7 @@ def test_a_leader_that_reads_late_is_replaced_also_while_large_entries_are_in_fl
     assert leader != "a"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("rate", [1.0, 0.995])
 def test_a_leader_stays_while_its_heartbeats_wait_behind_its_own_entries(rate: float) -> None:
     """At the lower rate, the clocks of the followers lose more than `LAG_LIMIT` election timeouts."""

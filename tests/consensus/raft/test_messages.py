@@ -117,6 +117,7 @@ plain = st.recursive(
 )
 
 
+@pytest.mark.long
 @given(plain)
 def test_decoding_raises_nothing_but_value_errors(values: object) -> None:
     try:
@@ -126,6 +127,7 @@ def test_decoding_raises_nothing_but_value_errors(values: object) -> None:
     assert decode(encode(message)) == message
 
 
+@pytest.mark.long
 @given(st.sampled_from(EXAMPLES), st.lists(st.tuples(st.integers(0, 9), plain), max_size=3))
 def test_a_damaged_message_is_refused_or_a_proper_one(
     message: Message, damage: list[tuple[int, Any]]

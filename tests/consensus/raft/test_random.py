@@ -37,6 +37,7 @@ def test_no_list_of_actions_breaks_an_invariant(size: int, seed: int, schedule: 
     recover(cluster)
 
 
+@pytest.mark.long
 def test_schedules_reach_what_they_are_for() -> None:
     """A search that hardly ever commits, reads or elects would find nothing."""
     clusters = [run(size, seed, 800) for seed in range(100, 120) for size in (3, 5)]

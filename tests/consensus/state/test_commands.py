@@ -43,6 +43,7 @@ def request(*then: Put | Delete | Get, if_: tuple[Compare, ...] = ()) -> Request
     return Request(1, 1, 1, pack_txn(if_, then))
 
 
+@pytest.mark.long
 @given(strategies.commands())
 def test_what_was_encoded_is_decoded(command: Command) -> None:
     assert decode(encode(command)) == command
@@ -101,11 +102,13 @@ terms = st.recursive(
 )
 
 
+@pytest.mark.long
 @given(st.integers(0, 6), st.lists(terms, max_size=6))
 def test_any_msgpack_is_decoded_or_refused_with_a_value_error(kind: int, rest: list[object]) -> None:
     refused(pack([kind, *rest]))
 
 
+@pytest.mark.long
 @given(strategies.commands(), st.data())
 @settings(max_examples=300)
 def test_a_damaged_command_is_refused_or_is_another_command(command: Command, data: st.DataObject) -> None:

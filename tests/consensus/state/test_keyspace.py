@@ -47,6 +47,7 @@ def test_a_range_is_what_a_sorted_dictionary_gives(script: list[tuple[str, bytes
 few_keys = st.sampled_from([b"", *(b"%d" % number for number in range(12))])
 
 
+@pytest.mark.long
 @given(
     st.lists(st.tuples(st.sampled_from(["put", "put", "remove", "freeze", "read"]), few_keys), min_size=30)
 )

@@ -369,6 +369,7 @@ def test_the_limits_of_a_session_are_those_of_the_entry_that_opened_it_also_afte
         assert machine.applied_index == index + 7
 
 
+@pytest.mark.long
 def test_opening_a_session_costs_the_same_however_many_there_are(monkeypatch: pytest.MonkeyPatch) -> None:
     """Linear in the number of sessions, this took minutes."""
     monkeypatch.setattr(machine_module, "HOLDER_SESSIONS_LIMIT", machine_module.ALL_SESSIONS_LIMIT)
@@ -432,6 +433,7 @@ def test_an_unknown_command_is_refused_and_the_next_one_is_done() -> None:
     assert d.apply(put(1, 1)).status is Status.DONE
 
 
+@pytest.mark.long
 @given(st.lists(st.one_of(st.binary(max_size=30), strategies.commands().map(encode)), max_size=12), st.data())
 @settings(max_examples=100)
 def test_no_bytes_make_the_machine_raise_or_unfit_for_a_snapshot(
@@ -525,6 +527,7 @@ def compare_with_the_model(script: Iterable[Command]) -> Counter[str]:
     return happened
 
 
+@pytest.mark.long
 @given(scripts)
 @settings(max_examples=60)
 def test_the_machine_does_what_the_naive_model_does(script: list[Command]) -> None:
@@ -542,6 +545,7 @@ def test_the_machine_does_what_the_naive_model_does_in_long_scripts(monkeypatch:
     assert often >= {"SESSION_LOST", "SESSION_LOST replayed", "swept"}
 
 
+@pytest.mark.long
 @given(scripts, st.integers(0, 40))
 @settings(max_examples=60)
 def test_a_restored_machine_goes_on_exactly_as_the_one_it_was_taken_from(

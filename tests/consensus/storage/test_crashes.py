@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+import pytest
 from hypothesis import event, example, given, settings
 from hypothesis import strategies as st
 
@@ -138,6 +139,7 @@ async def interrupted_open(replica: Replica, count: int) -> None:
     await asyncio.gather(opening, return_exceptions=True)
 
 
+@pytest.mark.long
 @settings(max_examples=250)
 @given(LIVES, SEGMENT_BYTES, st.integers(0, 1 << 30))
 @example([Received(1, matching=False), Turns(5), Sync(), Restart("failed sync")], 200, 0)
@@ -159,6 +161,7 @@ def test_what_was_synced_is_recovered_and_the_rest_is_a_prefix_of_what_was_writt
     run(main())
 
 
+@pytest.mark.long
 @settings(max_examples=250)
 @given(LIVES, SEGMENT_BYTES, st.integers(0, 1 << 30), st.data())
 def test_a_flipped_bit_is_detected_or_does_no_harm(
@@ -191,6 +194,7 @@ def test_a_flipped_bit_is_detected_or_does_no_harm(
     run(main())
 
 
+@pytest.mark.long
 @settings(max_examples=250)
 @given(LIVES, SEGMENT_BYTES, st.integers(0, 1 << 30), st.data())
 def test_a_file_that_was_cut_off_or_lost_is_noticed_or_does_no_harm(

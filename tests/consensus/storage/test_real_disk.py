@@ -144,6 +144,7 @@ asyncio.run(main())
 """
 
 
+@pytest.mark.long
 def test_a_second_process_is_refused_and_a_killed_one_leaves_all_that_it_acknowledged(tmp_path: Path) -> None:
     async def refused() -> None:
         with pytest.raises(DataDirInUse, match=f"held by process {writer.pid}"):

@@ -76,6 +76,7 @@ def test_a_hard_state_comes_back(term: int, vote: str | None) -> None:
     assert unpack_hard_state(term, memoryview(pack_hard_state(state))) == state
 
 
+@pytest.mark.long
 @given(
     st.integers(1, 1 << 60),
     st.lists(st.tuples(st.integers(0, 9), st.lists(st.binary(), min_size=1)), min_size=1),

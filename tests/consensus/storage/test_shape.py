@@ -10,6 +10,7 @@ from quorate.consensus.storage.shape import LogShape, require_successor
 RUNS = st.lists(st.tuples(st.integers(0, 2), st.integers(1, 4)), min_size=1, max_size=3)
 
 
+@pytest.mark.long
 @given(st.lists(st.tuples(st.integers(0, 6), RUNS)))
 def test_it_knows_every_term_as_a_list_would(steps: list[tuple[int, list[tuple[int, int]]]]) -> None:
     shape = LogShape(10, 1)

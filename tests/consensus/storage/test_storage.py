@@ -108,6 +108,7 @@ def test_a_received_snapshot_that_the_log_contains_leaves_what_follows_it() -> N
     run(main())
 
 
+@pytest.mark.long
 def test_at_every_crash_point_a_received_snapshot_is_there_with_its_log_or_not_at_all() -> None:
     async def main(moment: int, log: list[Entry], out_of_order: bool) -> str:
         disk = SimDisk()

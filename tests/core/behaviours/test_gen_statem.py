@@ -467,6 +467,7 @@ class Scripted(GenStatem[int]):
         return asyncio.sleep(0) if self.handled % 3 == 1 else None
 
 
+@pytest.mark.long
 @settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(programs(takes=0))
 def test_a_machine_as_a_process_does_what_the_manual_of_gen_statem_says(program: Program) -> None:

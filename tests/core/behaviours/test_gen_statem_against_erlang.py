@@ -265,6 +265,7 @@ def has_lost_a_timeout(their: Log) -> bool:
     return any(entry[0] == "astray" for entry in their)
 
 
+@pytest.mark.long
 def test_a_machine_does_what_it_does_on_gen_statem_of_erlang(tmp_path: Path) -> None:
     if (why := missing()) is not None:
         pytest.skip(why)

@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 
 from quorate.core.behaviours.statem_machine import (
@@ -113,6 +114,7 @@ def timeouts(actions: tuple[Action, ...], number: int, first: int) -> list[Start
     return made
 
 
+@pytest.mark.long
 @settings(max_examples=250, deadline=None)
 @given(programs(takes=2))
 def test_a_machine_does_what_the_manual_of_gen_statem_says(program: Program) -> None:

@@ -1,5 +1,6 @@
 """The search for deadlocks, on generated graphs of waiting handlers."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -54,6 +55,7 @@ def is_stuck(waits, call):
     return not call.begun and waits[call] in reached
 
 
+@pytest.mark.long
 @given(graphs)
 def test_searches_end_every_deadlock_and_fail_only_calls_that_are_still_stuck(waits):
     while cycles := list(cycles_of(waits)):

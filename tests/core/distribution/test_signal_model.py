@@ -35,6 +35,7 @@ def quiet() -> Iterator[None]:
     log.disabled = False
 
 
+@pytest.mark.long
 @LOOPS
 def test_on_one_node_each_step_has_the_outcome_that_the_rules_say(loop: str) -> None:
     with Theatre(loop, one_node) as theatre:
@@ -47,6 +48,7 @@ def test_on_one_node_each_step_has_the_outcome_that_the_rules_say(loop: str) -> 
         check()
 
 
+@pytest.mark.long
 @LOOPS
 def test_on_one_node_what_happens_at_once_is_explained_by_an_order_of_signals(loop: str) -> None:
     with Theatre(loop, one_node) as theatre:
@@ -59,6 +61,7 @@ def test_on_one_node_what_happens_at_once_is_explained_by_an_order_of_signals(lo
         check()
 
 
+@pytest.mark.long
 def test_across_nodes_each_step_has_the_outcome_that_the_rules_say() -> None:
     with Theatre("simulation", cluster) as theatre:
 
@@ -99,6 +102,7 @@ def test_across_links_that_are_lost_and_made_again_what_happens_is_explained_by_
         check()
 
 
+@pytest.mark.long
 def test_what_two_processes_on_two_nodes_send_each_other_arrives_in_the_order_sent() -> None:
     with Theatre("asyncio", in_memory) as theatre:
         deeds = ("send", "exit", "send", "exit", "link", "monitor", "receive")

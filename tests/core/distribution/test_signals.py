@@ -48,6 +48,7 @@ def decoded(frame: bytes) -> list[list[Any] | None]:
     return [signals.fields_of(signal) for signal in signals.decode(CODEC, frame)]
 
 
+@pytest.mark.long
 @given(st.lists(any_signal, min_size=1, max_size=3))
 def test_signals_come_back_as_they_were(some: list[list[Any]]) -> None:
     batch = b"\xdc" + len(some).to_bytes(2) + b"".join(map(pack, some))

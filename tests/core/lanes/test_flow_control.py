@@ -390,6 +390,7 @@ def test_a_link_takes_all_that_has_waited_for_it_although_its_peer_has_a_lower_l
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("pieces", "limit_s"), [(1, 35), (64, 60)], ids=["fragments", "batches"])
 def test_confirmations_that_wait_behind_the_signals_of_the_peer_are_no_stall(
     monkeypatch: pytest.MonkeyPatch, pieces: int, limit_s: float
@@ -414,6 +415,7 @@ def test_confirmations_that_wait_behind_the_signals_of_the_peer_are_no_stall(
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("reset", [True, False], ids=["lost", "silent"])
 def test_a_sender_goes_on_if_the_peer_never_says_whether_it_needs_the_link(
     monkeypatch: pytest.MonkeyPatch, reset: bool

@@ -84,6 +84,7 @@ sends = st.tuples(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=100)
 @given(st.lists(sends | st.integers(1, 6), max_size=50))
 def test_all_signals_arrive_and_those_of_a_pair_in_order(

@@ -8,6 +8,7 @@ break while messages are in transit.
 import random
 from dataclasses import dataclass, field
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -195,6 +196,7 @@ def settle(world: World) -> None:
     assert world.nodes[0].linked == world.nodes[1].linked, [node.events for node in world.nodes]
 
 
+@pytest.mark.long
 @settings(max_examples=300)
 @given(st.integers(0, 2**32), st.floats(0.02, 0.6))
 def test_without_faults_dials_that_cross_make_one_link_that_never_flaps(seed: int, eagerness: float) -> None:
@@ -209,6 +211,7 @@ def test_without_faults_dials_that_cross_make_one_link_that_never_flaps(seed: in
         assert [kind for kind, _ in node.events] == ["up"], [node.events for node in world.nodes]
 
 
+@pytest.mark.long
 @settings(max_examples=300)
 @given(st.integers(0, 2**32), st.floats(0.02, 0.5), st.floats(0.0, 0.2))
 def test_with_faults_both_sides_agree_in_the_end_and_are_told_in_order(

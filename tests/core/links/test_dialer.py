@@ -202,6 +202,7 @@ def test_a_peer_to_be_left_alone_is_not_linked_by_an_address_that_did_not_say_wh
     run_on("asyncio", main())
 
 
+@pytest.mark.long
 def test_a_peer_that_starts_a_little_later_is_no_warning_and_one_that_stays_away_is_one(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

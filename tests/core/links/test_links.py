@@ -205,6 +205,7 @@ def test_nothing_is_sent_to_a_peer_that_is_closing_the_link() -> None:
     run_on("asyncio", main())
 
 
+@pytest.mark.long
 def test_busy_links_do_not_lengthen_the_slices_of_each_other() -> None:
     async def main() -> None:
         b, *others = names_of("bacd")

@@ -45,6 +45,7 @@ class Void(RealNetwork):
         raise AssertionError("nothing ever answers")
 
 
+@pytest.mark.long
 def test_few_nodes_that_only_a_peer_has_named_are_dialled_at_the_same_time() -> None:
     async def main() -> None:
         a, b = names_of("ab")
@@ -80,6 +81,7 @@ def test_few_nodes_that_only_a_peer_has_named_are_dialled_at_the_same_time() -> 
     run_on("asyncio", main())
 
 
+@pytest.mark.long
 def test_invented_names_leave_room_for_a_node_that_signals_wait_for() -> None:
     async def main() -> None:
         a, b, c = names_of("abc")

@@ -70,6 +70,7 @@ def via(one, other):
     return one.links.stats()[other.name].via
 
 
+@pytest.mark.long
 @both_loops
 @pytest.mark.parametrize(("secured", "drops"), [(False, True), (True, False)])
 def test_messages_keep_their_order_through_a_relay_and_on_the_way_back(

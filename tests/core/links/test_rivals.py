@@ -55,6 +55,7 @@ async def agree(left: Knot, right: Knot, mark: bytes) -> None:
             assert other.recorder.received_by[knot.name, channel][-1] == mark
 
 
+@pytest.mark.long
 @both_loops
 @pytest.mark.parametrize("jitter_s", [0.0, 0.003])
 def test_of_dials_that_cross_one_link_survives_and_nobody_sees_it_flap(loop: str, jitter_s: float) -> None:
@@ -85,6 +86,7 @@ def test_of_dials_that_cross_one_link_survives_and_nobody_sees_it_flap(loop: str
     run_on(loop, main())
 
 
+@pytest.mark.long
 @both_loops
 @pytest.mark.parametrize("faulty", [False, True])
 def test_a_stop_at_any_moment_of_a_dial_ends_everything(loop: str, faulty: bool) -> None:
@@ -106,6 +108,7 @@ def test_a_stop_at_any_moment_of_a_dial_ends_everything(loop: str, faulty: bool)
     run_on(loop, main())
 
 
+@pytest.mark.long
 @both_loops
 def test_links_that_are_reset_again_and_again_come_back_as_one_and_are_told_in_order(loop: str) -> None:
     async def main() -> None:

@@ -83,6 +83,7 @@ def test_links_and_clients_work_under_mutual_tls(loop: str, tls: TLS) -> None:
     run_on(loop, main())
 
 
+@pytest.mark.long
 @both_loops
 def test_a_cut_under_tls_heals_like_any_other(loop: str, tls: TLS) -> None:
     async def main() -> None:

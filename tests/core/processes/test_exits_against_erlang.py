@@ -66,6 +66,7 @@ async def ours(node: ProcessNode) -> list[str]:
     return lines
 
 
+@pytest.mark.long
 def test_the_first_exit_signal_that_is_not_trapped_decides_the_reason_as_in_erlang(
     play: Play, tmp_path: Path
 ) -> None:

@@ -101,6 +101,7 @@ CALLEES = {  # each serves 100 calls a second; its keys, and its longest normal 
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("callee", CALLEES)
 def test_most_of_the_capacity_is_served_and_calls_are_normal_soon_after(callee, nodes):
@@ -118,6 +119,7 @@ def test_a_backlog_of_late_calls_is_worked_off_although_it_does_not_grow():
     assert all(call.served for call in calls if call.at > 20)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("hot", [1, 20])
 def test_overloaded_callees_cause_no_refusal_for_others(hot):
     world = World(mailboxes(0.05)).offer(60 * hot, 0, 10, range(hot)).offer(400, 0, 10, range(hot, 10**9))

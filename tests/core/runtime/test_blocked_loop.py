@@ -301,6 +301,7 @@ def held_for(seconds: float) -> int:
     return size
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("loop", LOOPS)
 def test_who_lets_no_other_thread_run_is_reported_too(loop: str, caplog: pytest.LogCaptureFixture) -> None:
     class Adder(GenServer):
@@ -361,6 +362,7 @@ def test_who_begins_long_after_a_look_is_not_said_to_have_begun_before(loop: str
     run_on(loop, main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("loop", LOOPS)
 def test_what_another_thread_held_is_not_put_down_to_who_has_the_loop_next(loop: str) -> None:
     size = held_for(0.15)

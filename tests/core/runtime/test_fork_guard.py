@@ -49,6 +49,7 @@ async def main():
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("runner", "handler", "place", "code"),
     [

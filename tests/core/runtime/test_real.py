@@ -643,6 +643,7 @@ run(main(sys.argv[1], sys.argv[2]))
 """
 
 
+@pytest.mark.long
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="this system has no fork")
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
 def test_a_forked_child_keeps_neither_the_port_nor_the_connections_nor_the_lock(

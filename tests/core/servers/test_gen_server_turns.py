@@ -117,6 +117,7 @@ def test_a_continuation_that_raises_ends_the_server_and_one_without_its_hook_too
     play.one(main)
 
 
+@pytest.mark.long
 def test_a_continuation_is_done_though_the_server_is_held_but_not_while_its_gate_is_closed(
     play: Play,
 ) -> None:

@@ -298,6 +298,7 @@ def test_other_messages_wait_for_a_stream_unless_it_is_reentrant(anywhere: Play)
     anywhere.two(main)
 
 
+@pytest.mark.long
 def test_the_timeout_limits_each_wait_of_either_side() -> None:
     async def main(a: ProcessNode, b: ProcessNode, sim: Simulation) -> None:
         ref, server = await sim.start("n2", source(a, b))
@@ -322,6 +323,7 @@ def test_the_timeout_limits_each_wait_of_either_side() -> None:
     simulated(main)
 
 
+@pytest.mark.long
 def test_an_idempotent_stream_goes_on_without_gap_or_repeat() -> None:
     async def main(a: ProcessNode, b: ProcessNode, sim: Simulation) -> None:
         n = 4 * WINDOW_ITEMS

@@ -378,6 +378,7 @@ def test_a_child_that_can_be_restarted_at_the_second_try_runs(play: Play) -> Non
     play.one(main)
 
 
+@pytest.mark.long
 def test_two_hundred_crashes_in_a_second_are_too_many_and_the_node_lives(play: Play) -> None:
     async def main(node: ProcessNode, world: World) -> None:
         crashes: list[int] = []

@@ -308,6 +308,7 @@ def outcome(play: Any, *args: Any) -> type[BaseException] | None:
     return None
 
 
+@pytest.mark.long
 @settings(max_examples=400, deadline=None)
 @given(
     strategy=st.sampled_from(["one_for_one", "one_for_all", "rest_for_one"]),

@@ -6,6 +6,7 @@ import asyncio
 from collections import Counter
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -129,6 +130,7 @@ class Tree:
         assert sorted(expected) == sorted(self.node.processes())
 
 
+@pytest.mark.long
 @settings(max_examples=150, deadline=None)
 @given(
     strategy=st.sampled_from(["one_for_one", "one_for_all", "rest_for_one"]),

@@ -115,6 +115,7 @@ def same(one: Any, other: Any) -> bool:
     return True
 
 
+@pytest.mark.long
 @given(values)
 def test_a_value_comes_back_equal_and_of_the_same_types(value: Any) -> None:
     assert same(CODEC.decode(CODEC.encode(value)), value)
@@ -257,6 +258,7 @@ def test_what_is_too_large_is_refused_with_its_size() -> None:
         small.decode(CODEC.encode("x" * 101))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "value",
     [
@@ -304,6 +306,7 @@ def nested(levels: int, inner: object) -> object:
     return inner
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("value", "why"),
     [
@@ -488,6 +491,7 @@ def test_bytes_from_elsewhere_give_a_value_or_a_decode_error(data: bytes) -> Non
             decode(data)
 
 
+@pytest.mark.long
 @given(values, st.data())
 def test_spoiled_bytes_give_a_value_or_a_decode_error(value: Any, data: st.DataObject) -> None:
     good = bytearray(CODEC.encode(value))
@@ -543,6 +547,7 @@ def test_raw_packing_keeps_bytes_and_gives_lists_or_tuples() -> None:
 # -- canonical --------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 @given(st.dictionaries(hashable, hashable, max_size=6), st.randoms())
 def test_canonical_bytes_do_not_depend_on_the_order_of_dicts_and_sets(
     value: dict[Any, Any], random: Any

@@ -17,6 +17,7 @@ print(Exports().known_as(Till))
 """
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", [["shop/till.py"], ["-m", "shop.till"]])
 def test_a_class_has_one_name_whether_its_module_is_imported_or_run(tmp_path: Path, how: list[str]) -> None:
     (tmp_path / "shop").mkdir()

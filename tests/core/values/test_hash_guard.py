@@ -61,6 +61,7 @@ def numbers(shape: str, amount: int) -> list[int]:
     return [index * int(shape) for index in range(amount)]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "shape",
     ["1", "-1", "1000", "4096", str(2**22), str(2**29), str(2**42), "random 20", "random 32", "random 63"],

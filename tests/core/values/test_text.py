@@ -25,6 +25,7 @@ class Upload:
     data: Any
 
 
+@pytest.mark.long
 @given(values)
 def test_it_is_the_beginning_of_the_repr(value: object) -> None:
     assert safe_repr(value, 40) == (repr(value) if len(repr(value)) <= 40 else repr(value)[:39] + "…")

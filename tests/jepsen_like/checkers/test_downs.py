@@ -223,6 +223,7 @@ def test_any_run_of_a_truthful_cluster_is_valid(run: Run) -> None:
     assert verdict.valid, verdict
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("lie", ["lose", "twice", "false", "astray", "early"])
 @given(run=runs)
 def test_one_wrong_down_in_such_a_run_is_caught(lie: str, run: Run) -> None:

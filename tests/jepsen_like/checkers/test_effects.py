@@ -179,6 +179,7 @@ def test_any_run_of_a_truthful_store_is_valid(run: Run) -> None:
     assert check_effects(run.history, in_order=True).outcome == expected
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("lie", ["drop", "repeat", "invent", "misplace", "fail"])
 @given(run=runs)
 def test_one_lie_in_such_a_run_is_caught_by_lists_and_by_notes(lie: str, run: Run) -> None:

@@ -136,6 +136,7 @@ def write(value: object) -> str:
     return str(value)
 
 
+@pytest.mark.long
 @given(TREES)
 def test_what_is_written_is_read_again(tree: object) -> None:
     assert values(write(tree)) == [tree]

@@ -23,6 +23,7 @@ def cut_at(deeds: list[Deed], entry: int) -> list[Deed]:
     ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS)
 @settings(max_examples=200)
 @given(data=TAPES, rules=st.sampled_from(RULES))

@@ -49,6 +49,7 @@ def test_what_a_real_object_answered_is_accepted(kind: str, rules: Rules, data: 
     assert judged(kind, entries, rules).verdict.outcome in ("valid", "unknown"), entries
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("rules", RULES)
 @pytest.mark.parametrize("kind", KINDS)
 @settings(max_examples=400)

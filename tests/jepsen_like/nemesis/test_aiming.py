@@ -69,6 +69,7 @@ def test_aimed_faults_are_of_the_kinds_that_were_asked_for() -> None:
     assert {fault.moment.mark for plan in plans for fault in plan if fault.moment} == {"", "shop: sold"}
 
 
+@pytest.mark.long
 def test_scenes_wait_for_marks_that_exist() -> None:
     marks = {step.mark for scene in (*SCENES, LAGGING_LEADER, LOST_RELAY) for step in scene if step.mark}
     assert {ELECTED, *marks} <= set(all_marks())
@@ -126,6 +127,7 @@ def test_a_fault_strikes_after_its_mark_and_counts_each_name_once(peer: bool, hi
     on_a_cluster(body, nodes=3)
 
 
+@pytest.mark.long
 def test_a_run_counts_its_marks_and_replays_a_fault_that_is_aimed_at_one() -> None:
     plan = (
         Fault(0.5, "kill-leader", 0.3, ("n1",)),

@@ -18,6 +18,7 @@ def faults(draw: st.DrawFn) -> Fault:
     return Fault(draw(seconds), kind.name, draw(seconds), nodes, amount, every_s)
 
 
+@pytest.mark.long
 @given(st.lists(faults(), max_size=8))
 def test_a_plan_reads_back_as_it_was_written(plan: list[Fault]) -> None:
     assert parse_plan(dump_plan(plan)) == tuple(plan)

@@ -148,6 +148,7 @@ def test_a_cut_that_nobody_could_notice_is_no_fault() -> None:
     on_a_cluster(body, nodes=3)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["partition-leader", "kill-leader", "crash-leader", "pause-leader"])
 def test_faults_of_the_leader_hit_whoever_leads_at_that_time(kind: str) -> None:
     async def body(sim: Simulation) -> None:
@@ -442,6 +443,7 @@ def test_a_node_whose_disk_rots_while_it_is_cut_off_is_lost() -> None:
     on_a_cluster(body, nodes=3)
 
 
+@pytest.mark.long
 def test_no_disk_rots_on_a_node_that_others_are_to_dial_in_vain() -> None:
     async def body(sim: Simulation) -> None:
         nemesis = Nemesis(
@@ -542,6 +544,7 @@ def test_a_directory_is_lost_only_when_the_last_one_has_been_filled_again() -> N
     on_a_cluster(body, nodes=3)
 
 
+@pytest.mark.long
 def test_a_demotion_follows_a_promotion() -> None:
     async def body(sim: Simulation) -> None:
         nemesis = Nemesis(sim, [Fault(0.0, "voter-demoted", 3.0, ("n2",))])
@@ -565,6 +568,7 @@ def test_no_directory_is_lost_while_two_nodes_vote(monkeypatch: pytest.MonkeyPat
     on_a_cluster(body, nodes=4, spares=1)
 
 
+@pytest.mark.long
 def test_a_directory_that_comes_back_is_used_again() -> None:
     def directory(sim: Simulation) -> bytes:
         store = sim.node("n2").store
@@ -587,6 +591,7 @@ def test_a_directory_that_comes_back_is_used_again() -> None:
     on_a_cluster(body, nodes=3)
 
 
+@pytest.mark.long
 def test_two_nodes_that_do_not_reach_each_other_have_sessions_all_the_same() -> None:
     """One may lose its session before it has noticed that the link is dead, but it gets a new one."""
 

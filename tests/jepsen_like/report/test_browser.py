@@ -48,6 +48,7 @@ def told(dom: str, name: str) -> str | None:
     return None if found is None else html.unescape(found[1])
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.skipif(
     BROWSER is None, reason="no Chromium or Chrome is installed: the page's script cannot be run"

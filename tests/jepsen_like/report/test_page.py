@@ -51,6 +51,7 @@ def test_every_entry_of_the_history_is_in_the_data_once(record: RunRecord, text:
     assert entries(text) == list(range(len(record.history)))
 
 
+@pytest.mark.long
 @given(st.lists(st.tuples(st.integers(0, 3), st.sampled_from(["ok", "fail", "info", "note"])), max_size=30))
 def test_every_entry_of_any_history_is_in_the_data_once(steps: list[tuple[int, str]]) -> None:
     history = History()
@@ -132,6 +133,7 @@ def test_the_policy_of_the_page_lets_only_its_own_script_and_style_in(text: str)
         assert rules[rule] == f"'sha256-{digest}'"
 
 
+@pytest.mark.long
 def test_no_text_of_a_run_becomes_markup() -> None:
     hostile = hostile_record()
     page, tame = read(render(hostile)), read(render(tamed(hostile)))
@@ -179,6 +181,7 @@ def tamed(record: RunRecord) -> RunRecord:
     )
 
 
+@pytest.mark.long
 def test_a_page_of_hostile_texts_can_be_stored_and_keeps_them_readable() -> None:
     text = render(hostile_record())
     assert read(text.encode("utf-8").decode("utf-8")).data["keys"] == [

@@ -31,6 +31,7 @@ def test_each_character_of_markup_is_escaped() -> None:
     )
 
 
+@pytest.mark.long
 @given(
     st.recursive(
         ANY_TEXT | st.integers() | st.none(), lambda inner: st.lists(inner) | st.dictionaries(ANY_TEXT, inner)

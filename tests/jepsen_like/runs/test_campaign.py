@@ -85,6 +85,7 @@ def test_what_cannot_be_run_is_refused_before_anything_is(change: dict[str, obje
 # -- one run -----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_what_is_kept_of_a_run_depends_on_how_it_ended() -> None:
     (valid,), (bad,) = specs("registry", 1), specs("forbidding", 1)
     nothing, failing, everything = Keep("none"), Keep("failing", "failing"), Keep("all", "all", trace=True)
@@ -104,6 +105,7 @@ def test_a_history_that_is_kept_is_that_of_the_run() -> None:
     assert history[window.culprit].f == "register" and history[window.culprit].key == "name/1"
 
 
+@pytest.mark.long
 def test_a_run_says_how_it_is_repeated() -> None:
     (spec,) = specs("registry", 4)
     assert run_one(spec).summary.command == spec.command()
@@ -139,6 +141,7 @@ def test_log_records_are_left_out_and_come_back(caplog: pytest.LogCaptureFixture
 # -- many, here and in children ----------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_runs_in_children_are_the_same_as_here() -> None:
     several = [replace(SPEC, seed=seed, faults="all", time_s=2.0) for seed in (1, 2, 3)]
     here = {result.spec.seed: result.summary for result in run_campaign(several)}
@@ -167,6 +170,7 @@ def test_a_run_that_takes_too_long_is_ended_and_unknown() -> None:
     assert "not finished after 0.2 s of real time" in result.summary.reason
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("modules", [("no_such_module",), ()])
 def test_children_that_cannot_do_it_are_an_error_that_says_why(modules: tuple[str, ...]) -> None:
     with pytest.raises(WorkerError, match=r"no_such_module|unknown workload 'deadly'"):

@@ -27,6 +27,7 @@ def planned(spec: RunSpec) -> list[set[str]]:
     return [{fault.kind for fault in each.plan or ()} for each in specs]
 
 
+@pytest.mark.long
 def test_plans_have_all_faults_of_the_database_and_some_lose_the_end_of_the_log() -> None:
     plans = planned(SPEC)
     kinds = set().union(*plans)
@@ -35,6 +36,7 @@ def test_plans_have_all_faults_of_the_database_and_some_lose_the_end_of_the_log(
     assert 10 < sum(not plan.isdisjoint(LOSSY) for plan in plans) < 100
 
 
+@pytest.mark.long
 def test_a_workload_that_excuses_no_loss_gets_one_only_by_its_name() -> None:
     spec = replace(SPEC, workload="memory")
     assert set().union(*planned(spec)).isdisjoint(LOSSY)
@@ -50,6 +52,7 @@ def test_options_that_do_not_fit_the_store_are_refused() -> None:
         replace(SPEC, spares=1)
 
 
+@pytest.mark.long
 def test_each_fault_of_the_database_leaves_evidence() -> None:
     plan = tuple(
         Fault(1.0 + number, kind, 0.5, () if SIM_KINDS[kind].takes == "none" else ("n2",), 0.5)
@@ -60,6 +63,7 @@ def test_each_fault_of_the_database_leaves_evidence() -> None:
     assert tuple(fault.kind for fault in record.faults if fault.evidence) == OF_THE_DATABASE
 
 
+@pytest.mark.long
 def test_a_saved_run_repeats() -> None:
     spec = replace(SPEC, faults="database")
     assert "--store sql" in spec.command()

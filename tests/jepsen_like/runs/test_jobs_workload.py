@@ -10,6 +10,7 @@ from quorate.registry.objects.schedule import Schedule
 from quorate.registry.records.job_records import JobRecord, Run
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("remembered", "problem"),

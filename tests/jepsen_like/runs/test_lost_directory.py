@@ -1,5 +1,7 @@
 """When a voter comes back with an empty directory, the writes that it had acknowledged are not lost."""
 
+import pytest
+
 from quorate.jepsen_like.nemesis import Fault
 from quorate.jepsen_like.runs.runner import RunSpec, run
 
@@ -10,6 +12,7 @@ PLAN = (
 )
 
 
+@pytest.mark.long
 def test_a_voter_with_an_empty_directory_does_not_help_to_elect_one_that_misses_writes() -> None:
     record = run(RunSpec("register", nodes=3, seed=1, time_s=12.0, rate=30.0, plan=PLAN))
     assert [fault.kind for fault in record.faults] == ["partition-one", "kill-one", "directory-lost"]

@@ -25,11 +25,13 @@ def of_the_majority(record: RunRecord) -> Verdict | None:
     return next((verdict for verdict in record.verdicts if verdict.checker == "majority"), None)
 
 
+@pytest.mark.long
 def test_while_one_node_is_dead_the_others_are_served() -> None:
     verdict = of_the_majority(a_run(*ONE_DEAD))
     assert verdict is not None and verdict.outcome == "valid" and verdict.checked > 0
 
 
+@pytest.mark.long
 def test_a_voter_whose_new_directory_is_not_admitted_makes_no_majority() -> None:
     plan = Fault(0.5, "kill-one", 9.0, ("n1",)), Fault(1.0, "directory-lost", 0.1, ("n2",))
     record = a_run(*plan, time_s=6.0)
@@ -50,6 +52,7 @@ def test_a_voter_that_has_set_its_log_aside_makes_no_majority() -> None:
     assert record.outcome != "invalid"
 
 
+@pytest.mark.long
 def test_while_the_leader_reads_slowly_the_others_are_served() -> None:
     record = a_run(Fault(0.5, "link-slow-reader", 9.0, ("n1",), amount=2000.0))
     verdict = of_the_majority(record)
@@ -58,6 +61,7 @@ def test_while_the_leader_reads_slowly_the_others_are_served() -> None:
     assert first == "n1" != second
 
 
+@pytest.mark.long
 def test_a_healthy_node_that_cannot_write_is_found_while_the_fault_lasts() -> None:
     txn = RaftStore.txn
 
@@ -72,6 +76,7 @@ def test_a_healthy_node_that_cannot_write_is_found_while_the_fault_lasts() -> No
     assert "n3 has written nothing" in verdict.problems[0] and len(verdict.problems) == 1
 
 
+@pytest.mark.long
 def test_faults_that_are_shorter_than_the_bound_get_a_verdict() -> None:
     record = a_run(Fault(0.5, "kill-one", 1.5, ("n1",)), Fault(2.1, "kill-one", 0.5, ("n2",)), time_s=3.0)
     verdict = of_the_majority(record)
@@ -79,6 +84,7 @@ def test_faults_that_are_shorter_than_the_bound_get_a_verdict() -> None:
     assert record.faults[0].until_ns == record.faults[0].from_ns + 1_500_000_000
 
 
+@pytest.mark.long
 def test_neither_the_end_of_a_fault_nor_that_of_the_run_excuses_a_stall() -> None:
     plan = Fault(0.5, "link-slow-reader", 2.4, ("n1",), amount=3000.0), Fault(3.0, "kill-all", 0.2)
     with patch.object(LagMemory, "record", lambda self, now: False):  # the leader never steps down for a lag
@@ -113,6 +119,7 @@ def test_a_leader_that_was_deposed_for_another_reason_may_not_stay() -> None:
     pytest.fail("the stall was excused")
 
 
+@pytest.mark.long
 def test_a_session_of_the_dead_that_does_not_end_is_found() -> None:
     dead = Fault(0.5, "kill-one", 12.0, ("n1",))  # a session may last longer if the node had lost one before
     with patch.object(LeaderSessions, "expired", lambda self, now: ()):
@@ -134,6 +141,7 @@ def test_where_no_majority_is_left_alone_for_long_nothing_is_said(plan: tuple[Fa
     assert of_the_majority(a_run(*plan)) is None
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("relays", "outcome"), [(True, "valid"), (False, "invalid")])
 def test_two_nodes_that_a_third_connects_have_to_reach_each_other(relays, outcome, monkeypatch):
     if not relays:

@@ -31,6 +31,7 @@ def verdict_of(record: Any, checker: str) -> Any:
 # -- the same again ----------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_the_same_spec_gives_the_same_run() -> None:
     first, second = run(SPEC), run(SPEC)
     assert first.trace_hash and first.trace_hash == second.trace_hash
@@ -51,6 +52,7 @@ def test_another_process_with_other_hashes_gives_the_same_run(hash_seed: str) ->
     assert told.stdout.strip() == run(SPEC).trace_hash
 
 
+@pytest.mark.long
 def test_what_follows_from_the_seed_can_be_written_down_and_gives_the_same_run() -> None:
     settled = SPEC.settled()
     assert settled.plan and settled.operations and settled.order and settled.snapshot_after_bytes
@@ -59,6 +61,7 @@ def test_what_follows_from_the_seed_can_be_written_down_and_gives_the_same_run()
     assert run(again).trace_hash == run(SPEC).trace_hash
 
 
+@pytest.mark.long
 def test_the_lines_of_the_trace_are_kept_on_demand_and_change_nothing() -> None:
     plain, traced = run(SPEC), run(SPEC, trace=True)
     assert traced.trace_hash == plain.trace_hash
@@ -108,6 +111,7 @@ def test_the_command_says_what_is_not_at_its_default() -> None:
     assert spec.settled().command() == ""  # it could not contain the faults and operations
 
 
+@pytest.mark.long
 def test_a_run_in_which_clients_are_hardly_served_is_repeated_with_other_faults(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -146,6 +150,7 @@ def _complain() -> None:
     raise LookupError("nobody caught this")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("method", "broken", "why"),
     [
@@ -177,6 +182,7 @@ async def _exhaust_memory_soon(self: RegistryWorkload, context: RunContext) -> N
     context.sim.loop.call_soon(_exhaust_memory)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("broken", [_exhaust_memory_now, _exhaust_memory_soon])
 def test_a_run_that_has_no_memory_left_is_unknown(
     monkeypatch: pytest.MonkeyPatch, broken: Callable[..., Any]
@@ -195,6 +201,7 @@ def test_a_run_that_never_ends_is_invalid(monkeypatch: pytest.MonkeyPatch) -> No
     assert "not finished after 8 simulated seconds" in verdict_of(record, "run").problems[0]
 
 
+@pytest.mark.long
 def test_clients_that_are_never_through_make_it_invalid(monkeypatch: pytest.MonkeyPatch) -> None:
     async def never(self: RegistryWorkload, context: RunContext, *_: Any) -> bool:
         await context.sim.loop.create_future()
@@ -206,6 +213,7 @@ def test_clients_that_are_never_through_make_it_invalid(monkeypatch: pytest.Monk
     assert "clients were not done" in verdict_of(record, "run").problems[0]
 
 
+@pytest.mark.long
 def test_a_witness_that_breaks_down_is_no_witness(monkeypatch: pytest.MonkeyPatch) -> None:
     looks = RegistryWorkload.witness
 

@@ -104,6 +104,7 @@ def test_what_does_not_fail_cannot_be_made_smaller() -> None:
         shrink_run(SPEC, try_run=made_up(lambda spec: ""))
 
 
+@pytest.mark.long
 def test_a_real_run_shrinks_to_the_one_operation_that_it_takes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(WORKLOADS, "forbidding", PLANTS["forbidding"])
     found = shrink_run(replace(SPEC, workload="forbidding", nodes=3, time_s=2.0, plan=None, operations=None))

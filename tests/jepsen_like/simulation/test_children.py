@@ -138,6 +138,7 @@ def test_a_move_raises_system_exit_and_the_next_owner_gets_the_last_checkpoint_a
     assert (run(counts, move, 1), STEPS) == (trace, first)
 
 
+@pytest.mark.long
 def test_a_killed_node_takes_its_child_along_without_finally() -> None:
     async def kill(sim: Simulation, owner: str) -> None:
         sim.kill(owner)
@@ -149,6 +150,7 @@ def test_a_killed_node_takes_its_child_along_without_finally() -> None:
     assert new[0].state - old[-1].state in (1, 2)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", [Simulation.pause, Simulation.isolate])
 def test_a_child_goes_on_without_its_node_until_the_lease_passes(fault: Any) -> None:
     async def act(sim: Simulation, owner: str) -> None:

@@ -56,6 +56,7 @@ async def quiet(seed: int, *, trace: bool = False, record: bool = False, extra: 
         return sim.trace_hash()
 
 
+@pytest.mark.long
 def test_another_seed_does_something_else() -> None:
     assert len({simulate(lambda seed=seed: quiet(seed)) for seed in range(5)}) == 5  # type: ignore[misc]
 

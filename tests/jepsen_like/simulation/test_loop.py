@@ -89,6 +89,7 @@ def order_of_turn(seed: int | None) -> list[int]:
     return simulate(main)
 
 
+@pytest.mark.long
 @given(st.integers(0, 1000))
 def test_a_seeded_order_is_a_permutation_and_the_same_for_the_same_seed(seed: int) -> None:
     ran = order_of_turn(seed)

@@ -491,6 +491,7 @@ def test_a_slow_disk_slows_its_node_and_counts_so() -> None:
     assert 0.05 <= simulate(main) < 1.0
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", ["EIO", "full"])
 def test_a_node_whose_disk_fails_ends_and_says_why_and_the_others_go_on(fault: str) -> None:
     async def main() -> None:
@@ -535,6 +536,7 @@ def test_a_frozen_disk_holds_its_node_up_until_it_thaws() -> None:
 # -- the network of nodes ----------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_an_isolated_leader_steps_down_and_the_others_choose_another() -> None:
     async def main() -> None:
         async with Simulation(nodes=5, seed=6, preset=Preset.LAN) as sim:

@@ -172,6 +172,7 @@ def test_settling_waits_for_casts_and_outboxes_but_not_for_later_reminders(box):
     assert [items(box, key) for key in ("ada", "e", "f", "eve")] == [[], [], ["TEA"], ["cup"]]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("broken", "why"),
     [("clear", "reminder 'clear'.*the shelf is stuck"), ("take", "take.*the hands are full")],

@@ -81,6 +81,7 @@ def test_with_the_fence_a_late_write_is_refused(function: Any) -> None:
     assert trial.record.outcome == "valid" and not verdict.summary.endswith(" 0 refused")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("function", "mistake", "story"),
     [
@@ -137,6 +138,7 @@ async def issue(node: quorate.Node) -> Any:
     return await (await node.singleton(quorate.Name(Receipts, "receipts"))).call(Receipts.issue)
 
 
+@pytest.mark.long
 def test_ordinary_code_passes_under_faults_and_replays() -> None:
     async def body(given: Mapping[str, Any]) -> None:
         await given["clients"].repeat(lambda: given["clients"].call(issue))

@@ -139,6 +139,7 @@ def test_modules_that_import_each_other_are_found(programs: Programs) -> None:
     programs.start("script.py").says("has the app")
 
 
+@pytest.mark.long
 def test_the_classes_of_a_script_have_the_same_names_in_the_child(programs: Programs) -> None:
     programs.write(
         script=HEAD

@@ -83,6 +83,7 @@ class Guarded:
             until(lambda: Path(f"/proc/{process}/stat").read_text().split()[2] == "T")  # noqa: B023 -- called here
 
 
+@pytest.mark.long
 def test_the_children_of_a_paused_parent_are_killed(programs: Programs) -> None:
     one = Guarded(programs, "leaves")
     (programs.folder / "pause").touch()
@@ -92,6 +93,7 @@ def test_the_children_of_a_paused_parent_are_killed(programs: Programs) -> None:
     one.parent.says("ended: expired -9")
 
 
+@pytest.mark.long
 def test_children_that_ignore_sigterm_are_killed(programs: Programs) -> None:
     one = Guarded(programs, "leaves")
     one.parent.terminate()
@@ -110,6 +112,7 @@ def test_children_do_not_outlive_their_guard(programs: Programs, victim: str, nu
     assert one.is_dead()
 
 
+@pytest.mark.long
 def test_the_group_dies_if_all_who_watch_it_are_killed(programs: Programs) -> None:
     one = Guarded(programs)
     one.freeze()
@@ -118,6 +121,7 @@ def test_the_group_dies_if_all_who_watch_it_are_killed(programs: Programs) -> No
     until(one.is_dead)
 
 
+@pytest.mark.long
 def test_no_death_is_proven_while_a_child_lives(programs: Programs) -> None:
     (programs.folder / "watched").touch()
     one, lock = Guarded(programs, "leaves"), programs.folder / "data/lock"

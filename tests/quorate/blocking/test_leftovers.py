@@ -1,5 +1,7 @@
 """Which changes of a run are noticed. `test_template.py` has threads and processes."""
 
+import pytest
+
 PROGRAM = """
 import collections, contextvars, threading, dataclasses, enum, functools, itertools, logging, os, pathlib, random, re, sqlite3, sys
 from random import choice, random as draw
@@ -70,6 +72,7 @@ for function in (reads, assigns, creates, rotates, nests, grows, counts, rolls, 
 HELPER = "known = set()\ndef remember(one): known.add(one)\ndef twice(one): return 2 * one"
 
 
+@pytest.mark.long
 def test_a_change_of_the_applications_objects_is_noticed_and_a_read_is_not(programs):
     (programs.folder / "team").mkdir()
     programs.write(app=PROGRAM, helper=HELPER, late="", **{"team/teamlib": HELPER})
@@ -82,6 +85,7 @@ def test_a_change_of_the_applications_objects_is_noticed_and_a_read_is_not(progr
     assert found["signals"] == "changes batch"
 
 
+@pytest.mark.long
 def test_the_end_of_a_call_needs_no_settings_of_django(programs):
     programs.write(app="import django.db\nfrom quorate.core.runtime.program import end_call\nend_call()")
     program = programs.start("app.py")

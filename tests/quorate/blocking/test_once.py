@@ -29,6 +29,7 @@ def once(
     return programs.start("-m", "quorate", "once", "sync", *store, *options, "--", *command, **more)
 
 
+@pytest.mark.long
 def test_the_command_has_the_streams_and_gives_the_exit_code(programs: Programs) -> None:
     (programs.folder / "input").write_text("hello\n")
     with (programs.folder / "input").open() as stdin:

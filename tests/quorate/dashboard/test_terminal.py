@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+import pytest
 from rich.console import Console
 
 from quorate.dashboard.query import KEYS, Query
@@ -31,6 +32,7 @@ class Terminal:
         return captured.get()
 
 
+@pytest.mark.long
 @operated
 async def test_each_view_fits_80_columns_with_all_its_figures_also_after_a_failure(
     sim: Simulation, operator: Operator
@@ -61,6 +63,7 @@ async def test_each_view_fits_80_columns_with_all_its_figures_also_after_a_failu
     assert "a long" in shown and "restarts" in shown and "running" in shown
 
 
+@pytest.mark.long
 @operated
 async def test_the_keys_page_sort_filter_and_open(sim: Simulation, operator: Operator) -> None:
     await operator.start_many(12)

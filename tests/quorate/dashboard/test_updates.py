@@ -5,6 +5,7 @@ import json
 from collections.abc import Iterable
 from typing import Any
 
+import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -40,6 +41,7 @@ def test_the_changes_turn_one_document_into_the_other_with_its_order_of_keys(old
     assert list(changes(new, new)) == []
 
 
+@pytest.mark.long
 @operated
 async def test_a_stream_is_a_snapshot_then_two_small_changes_a_second_and_it_resumes(
     sim: Simulation, operator: Operator

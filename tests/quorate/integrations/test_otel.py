@@ -343,6 +343,7 @@ async def singleton_on(sim: Simulation, place: str) -> quorate.Ref[Probe]:
     return ref
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("place", ["n1", "n2"])
 def test_singletons_entities_and_names_are_traced_and_nothing_else(spans: Spans, place: str) -> None:
     async def main(sim: Simulation) -> None:

@@ -56,6 +56,7 @@ def test_the_next_owner_knows_the_last_runs_and_repeats_none() -> None:
     simulate(main)
 
 
+@pytest.mark.long
 def test_an_owner_that_is_cut_off_starts_nothing_and_becomes_a_standby() -> None:
     async def main() -> None:
         async with competing() as (sim, tenures):

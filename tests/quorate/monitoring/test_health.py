@@ -20,6 +20,7 @@ from tests.support import run
 READY = Health(live=True, ready=True)
 
 
+@pytest.mark.long
 def test_a_node_is_ready_as_soon_as_it_has_a_session_and_stays_live_without_a_majority() -> None:
     async def main() -> None:
         async with Simulation(seed=1) as sim:

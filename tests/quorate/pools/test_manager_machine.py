@@ -137,6 +137,7 @@ class World:
 STEPS = ["ask", "deliver", "join"] * 3 + ["deliver", "release", "end boot", "die", "wait", "new manager"]
 
 
+@pytest.mark.long
 @settings(max_examples=100, deadline=None)
 @given(
     st.integers(0, 2),

@@ -142,6 +142,7 @@ def test_a_runner_takes_a_name_that_its_certificate_allows(tmp_path, capsys, all
         assert run(making).name == name
 
 
+@pytest.mark.long
 def test_the_program_of_a_runner_loads_no_parser():
     program = "import sys, quorate.cli.runner_command; assert not {'typer', 'rich'} & {*sys.modules}"
     subprocess.run([sys.executable, "-c", program], check=True)
@@ -244,6 +245,7 @@ def test_a_runner_outlives_its_starter_and_another_process_ends_it(machine, end)
 # -- whole pools -----------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_a_runner_that_fails_at_import_gives_the_caller_the_end_of_its_output(machine, capfd):
     (machine.directory / "shop.py").write_text("print('loading the model')\nraise OSError('no GPU here')")
 

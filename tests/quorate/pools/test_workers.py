@@ -73,6 +73,7 @@ def only_here() -> None:
     pass
 
 
+@pytest.mark.long
 def test_one_warm_child_carries_values_errors_and_logs(caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         async with real(app.main, lambda: 60.0, only_here) as workers:
@@ -96,6 +97,7 @@ def test_one_warm_child_carries_values_errors_and_logs(caplog: pytest.LogCapture
     assert "about to fail" in caplog.text
 
 
+@pytest.mark.long
 @on_loop
 async def test_a_generator_runs_only_as_far_as_it_is_read(folder: Path) -> None:
     async with real() as workers:
@@ -111,6 +113,7 @@ async def test_a_generator_runs_only_as_far_as_it_is_read(folder: Path) -> None:
         assert await workers.call(app.process, [], {}) == child
 
 
+@pytest.mark.long
 @on_loop
 async def test_an_application_that_cannot_be_imported_is_reported(folder: Path) -> None:
     async with real(app.broken) as workers:
@@ -145,6 +148,7 @@ def test_a_cancelled_call_ends_after_its_child(tmp_path: Path, stubborn: bool) -
     asyncio.run(main())
 
 
+@pytest.mark.long
 @on_loop
 async def test_a_child_is_killed_when_the_session_may_be_over(folder: Path) -> None:
     session = SimpleNamespace(lasts_s=0.0)

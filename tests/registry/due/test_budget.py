@@ -74,6 +74,7 @@ def test_on_a_loop_that_is_always_busy_slow_items_still_begin_at_a_steady_rate()
     simulate(main)
 
 
+@pytest.mark.long
 def test_timetables_share_a_limit_that_shrinks_while_the_loop_is_busy(monkeypatch):
     monkeypatch.setattr("quorate.registry.due.budget.HELD_S", 1.0)
 

@@ -120,6 +120,7 @@ def test_rows_keep_the_rules_of_the_coordination_store(test, entity, monkeypatch
     assert any(part.startswith(PREFIX) for changes in database.written for part in changes)
 
 
+@pytest.mark.long
 def test_a_new_owner_reads_no_far_reminder_and_the_operator_sees_them(keys):
     async def story(sim, call, database):
         await asyncio.gather(*(call(Plain.set, "ring", key, after_s=DAY_S, key=key) for key in keys))
@@ -166,6 +167,7 @@ def test_a_crash_undoes_the_state_but_no_reminder():
     run(story)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("trouble", ["raises", "too large"])
 def test_a_method_whose_changes_are_lost_is_repeated_without_limit(trouble, caplog):
     class Small(Audited):

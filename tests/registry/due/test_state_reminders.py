@@ -95,6 +95,7 @@ def test_a_reminder_goes_on_by_itself_across_idle_stops(call, when, failures, ra
     assert seen.rang == rang and "other arguments" not in caplog.text
 
 
+@pytest.mark.long
 @both
 def test_a_reminder_that_ends_its_object_is_given_up(entity, monkeypatch, caplog):
     async def main():
@@ -109,6 +110,7 @@ def test_a_reminder_that_ends_its_object_is_given_up(entity, monkeypatch, caplog
     assert caplog.text.count("so it is given up") == 1
 
 
+@pytest.mark.long
 @both
 @pytest.mark.parametrize("orderly", [True, False])
 def test_a_delivery_that_is_cut_off_changes_the_state_once_and_only_a_death_counts(entity, orderly, caplog):

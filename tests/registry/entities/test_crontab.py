@@ -114,6 +114,7 @@ def test_an_unknown_zone_is_refused_with_a_similar_one() -> None:
             cron("@daily", tz=zone)
 
 
+@pytest.mark.long
 def test_without_a_database_utc_works_and_another_zone_says_what_to_install() -> None:
     program = """
 import sys, zoneinfo
@@ -245,6 +246,7 @@ def check_against_the_oracle(data: st.DataObject, zone: str, year: int) -> None:
         assert min(found, end) == next((at for at in times if at > now), end), (expression, now)
 
 
+@pytest.mark.long
 @settings(max_examples=30, deadline=None)
 @given(st.data(), st.sampled_from(UNUSUAL))
 @pytest.mark.timeout(600)

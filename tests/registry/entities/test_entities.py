@@ -148,6 +148,7 @@ def test_a_state_that_is_not_saved_stays_with_its_entity() -> None:
     run(main())
 
 
+@pytest.mark.long
 def test_an_entity_that_hands_over_none_leaves_no_record() -> None:
     async def main() -> None:
         async with Singles("a") as singles:

@@ -140,6 +140,7 @@ def test_a_state_that_is_too_large_costs_its_neighbours_nothing(used: bool) -> N
     run(main())
 
 
+@pytest.mark.long
 def test_states_that_were_left_are_saved_together() -> None:
     """Otherwise, a partition with thousands of entities would not reply for minutes."""
 
@@ -193,6 +194,7 @@ def test_the_state_of_a_process_that_was_killed_while_it_was_saved_replaces_no_l
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("used", [False, True])
 def test_a_deleted_entity_does_not_come_back(used: bool) -> None:
     """Not from what a cut-off owner has left, whether a later owner has saved that or gets it when it has been `used`."""
@@ -222,6 +224,7 @@ def test_a_deleted_entity_does_not_come_back(used: bool) -> None:
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("turns_before", [0, 2, 6])
 def test_a_session_that_ends_during_a_move_costs_no_state(turns_before: int) -> None:
     async def main() -> None:
@@ -356,6 +359,7 @@ def test_an_idle_entity_whose_hand_over_hangs_starts_again_from_its_checkpoint()
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("link_drops", [False, True])
 def test_a_long_call_to_one_entity_costs_the_others_no_state(link_drops: bool) -> None:
     """Neither in a drain, nor when a move is called off and tried again."""

@@ -91,6 +91,7 @@ async def fill_second_node(sim, count):
     await sim.run_for(2)
 
 
+@pytest.mark.long
 def test_a_first_write_takes_two_round_trips_and_six_if_its_partition_has_no_owner():
     async def main():
         async with cluster(3) as sim:

@@ -76,6 +76,7 @@ class Owners:
 EVENTS = ["begin", "begin", "begin", "end", "die", "die", "move", "ask", "pause", "resume"]
 
 
+@pytest.mark.long
 @given(
     st.sampled_from(["skip", "once", "all"]),
     st.booleans(),
@@ -179,6 +180,7 @@ def all_times(readings: list[tuple[bool, int]]) -> list[float]:
     return [number * 600.0 for number in range(1, last // 600 + 1)]
 
 
+@pytest.mark.long
 @given(clocks(30_000))
 def test_a_job_that_must_not_repeat_runs_once_for_a_time_whatever_the_clocks_show(readings) -> None:
     assert runs(Period("all", False, "UTC", 600.0), readings) == all_times(readings)
@@ -186,6 +188,7 @@ def test_a_job_that_must_not_repeat_runs_once_for_a_time_whatever_the_clocks_sho
     assert len(once) == len(set(once))
 
 
+@pytest.mark.long
 @given(clocks(int(CLOCKS_S / 2)))
 def test_a_job_that_may_repeat_runs_once_for_each_time_too_if_the_clocks_are_about_right(readings) -> None:
     assert runs(Period("all", True, "UTC", 600.0), readings) == all_times(readings)

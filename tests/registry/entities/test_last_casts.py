@@ -64,6 +64,7 @@ def test_entities_that_keep_casting_to_each_other_do_not_use_up_the_drain():
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(1, 6))
 def test_nodes_that_stop_together_handle_the_casts_between_them(seed):
     async def main():

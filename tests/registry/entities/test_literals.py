@@ -24,6 +24,7 @@ KEYS = st.recursive(
 )
 
 
+@pytest.mark.long
 @settings(max_examples=150)
 @given(KEYS)
 @example("encoded('73')")

@@ -54,6 +54,7 @@ class Brief(Tally):
     idle_after_s = 1.0
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_no_entity_loses_its_state_because_so_many_others_stop(monkeypatch: pytest.MonkeyPatch) -> None:
     configure_hosts(monkeypatch, HostConfig(park_s=5 / FACTOR))
@@ -73,6 +74,7 @@ def test_no_entity_loses_its_state_because_so_many_others_stop(monkeypatch: pyte
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("kind", "objects"), [(Brief, 18), (BriefDurable, 45)])
 def test_a_running_entity_has_few_objects_and_leaves_none_to_the_garbage_collector(
     monkeypatch: pytest.MonkeyPatch, kind: type[Any], objects: int
@@ -104,6 +106,7 @@ def test_a_running_entity_has_few_objects_and_leaves_none_to_the_garbage_collect
     simulate(main)
 
 
+@pytest.mark.long
 def test_beyond_the_limit_of_a_node_the_entities_that_were_used_least_recently_stop(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -166,6 +169,7 @@ async def large_partitions(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[tup
         yield sim, [key for key, place in enumerate(places) if place == sim.full("n1")]
 
 
+@pytest.mark.long
 def test_large_partitions_move_in_turn_and_answer_until_then(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         async with large_partitions(monkeypatch) as (sim, here):
@@ -180,6 +184,7 @@ def test_large_partitions_move_in_turn_and_answer_until_then(monkeypatch: pytest
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_partition_whose_entities_wait_does_not_keep_the_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Unhurried, "takes_s", 5.0)
 
@@ -192,6 +197,7 @@ def test_a_partition_whose_entities_wait_does_not_keep_the_turn(monkeypatch: pyt
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_partition_that_is_assigned_back_before_its_turn_stops_nothing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -220,6 +226,7 @@ def test_a_turn_comes_after_the_entities_that_already_wait_to_be_stopped() -> No
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_partition_does_not_return_to_a_node_that_is_still_parking_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

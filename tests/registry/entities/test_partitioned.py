@@ -199,6 +199,7 @@ def test_one_that_is_placed_from_the_beginning_has_its_own_owner_and_others_move
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("before", [False, True])
 def test_an_existing_singleton_stays_as_it_is_when_its_class_changes(
     before: bool, monkeypatch: pytest.MonkeyPatch
@@ -261,6 +262,7 @@ def test_what_waits_for_a_paused_one_is_bounded(monkeypatch, limit, words) -> No
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["remove", "retire", "paused", "owner dies"])
 def test_a_removal_leaves_nothing(how: str) -> None:
     async def main() -> None:
@@ -290,6 +292,7 @@ def test_a_removal_leaves_nothing(how: str) -> None:
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_removal_deletes_the_stored_state_even_if_the_database_is_away_at_first() -> None:
     async def main() -> None:
         async with cluster(Stored, states=(database := Database())) as sim:
@@ -306,6 +309,7 @@ def test_a_removal_deletes_the_stored_state_even_if_the_database_is_away_at_firs
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("kind", "broken"), [(Bot, X), (Looping, "run")])
 def test_one_that_does_not_start_says_why_and_is_tried_again_without_a_storm(
     kind: type[Bot], broken: str
@@ -330,6 +334,7 @@ def test_one_that_does_not_start_says_why_and_is_tried_again_without_a_storm(
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_job_runs_once_for_each_time_across_moves_and_pauses() -> None:
     async def main() -> None:
         async with cluster(Working) as sim:
@@ -347,6 +352,7 @@ def test_a_job_runs_once_for_each_time_across_moves_and_pauses() -> None:
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("meanwhile", ["a move", "a pause"])
 def test_the_state_of_a_paused_node_counts_for_those_that_were_not_used_since(meanwhile: str) -> None:
     async def main() -> None:
@@ -379,6 +385,7 @@ def test_one_that_keeps_crashing_is_started_after_growing_delays() -> None:
     simulate(main)
 
 
+@pytest.mark.long
 def test_they_stay_if_the_other_node_cannot_read_their_states() -> None:
     async def main() -> None:
         async with cluster(Later) as sim:
@@ -438,6 +445,7 @@ def test_jobs_go_on_while_a_move_waits_for_the_long_job_of_a_neighbour() -> None
     simulate(main)
 
 
+@pytest.mark.long
 def test_neighbours_do_not_hold_up_a_move_by_running_their_jobs_in_turn() -> None:
     async def main() -> None:
         async with cluster(Overlapping) as sim:

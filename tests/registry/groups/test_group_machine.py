@@ -56,6 +56,7 @@ STEPS = st.tuples(
 )
 
 
+@pytest.mark.long
 @given(st.lists(STEPS, min_size=30, max_size=120), st.integers(1, 60), st.integers(1, 4))
 def test_a_copy_is_right_after_each_complete_page_and_never_loses_a_row_that_stays(
     steps: list[tuple[str, bytes, int]], size_bytes: int, page_steps: int

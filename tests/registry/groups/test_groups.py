@@ -72,6 +72,7 @@ async def test_all_nodes_see_the_members_until_they_leave_or_exit(sim: Simulatio
         assert sim.node(name).groups.members("g") == [GroupMember(stays.pid, "again")]
 
 
+@pytest.mark.long
 @simulated(nodes=5, members=2)
 async def test_nothing_is_sent_and_no_link_is_made_until_a_node_uses_groups(sim: Simulation) -> None:
     await sim.run_for(5)
@@ -83,6 +84,7 @@ async def test_nothing_is_sent_and_no_link_is_made_until_a_node_uses_groups(sim:
     assert len(await pids(sim, "n5")) == 1, "the first use on a member finds its copy ready"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("cut_s", [10, KEEP_S + 10])
 @simulated()
 async def test_each_side_of_a_partition_has_its_own_members_and_after_it_all_have_all(
@@ -115,6 +117,7 @@ async def test_a_restarted_node_gets_the_members_and_its_old_ones_are_gone(sim: 
     assert [await pids(sim, name) for name in sim.names] == [[stays.pid]] * 3
 
 
+@pytest.mark.long
 @simulated(nodes=4, members=1)
 async def test_restarts_of_a_peer_and_short_lived_members_leave_no_trace(sim: Simulation) -> None:
     async def cycle() -> None:
@@ -387,6 +390,7 @@ async def test_the_first_call_to_a_node_itself_makes_a_link_and_is_served(sim: S
     assert list(results.values.values()) == ["here"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("new", ["n3", "n5"])
 @simulated(nodes=5, members=2)
 async def test_a_node_that_has_just_started_has_all_members_after_one_sync(sim: Simulation, new: str) -> None:
@@ -510,6 +514,7 @@ async def test_a_closed_node_has_no_members_and_ends_a_sync(sim: Simulation) -> 
     assert (groups.members("g"), groups.publish("g", 1)) == ([], 0)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("lie", ["another name", "a false cursor", "no progress", "a false load"])
 @simulated()
 async def test_one_wrong_message_of_a_peer_does_no_lasting_harm(sim: Simulation, lie: str) -> None:

@@ -57,6 +57,7 @@ async def publish_slowly(sim, name, count):
         await sim.run_for(0.05)
 
 
+@pytest.mark.long
 @simulated(**LARGE)
 async def test_rows_and_messages_reach_all_over_the_links_of_neighbours_and_then_it_is_quiet(sim):
     refs = await everywhere(sim)
@@ -76,6 +77,7 @@ async def test_rows_and_messages_reach_all_over_the_links_of_neighbours_and_then
     assert passed == []
 
 
+@pytest.mark.long
 @simulated(**LARGE)
 async def test_sync_and_subscribe_keep_their_promises(sim):
     topic = Topic(int, "numbers")
@@ -153,6 +155,7 @@ async def test_both_sides_of_a_partition_work_without_the_store_and_agree_after_
     assert sorted(alive(sim, ref) for ref in owners) == [False, True]
 
 
+@pytest.mark.long
 @simulated(**LARGE)
 async def test_no_message_is_lost_or_overtaken_while_the_cluster_leaves_the_mesh_and_returns(sim):
     few, others = sim.names[:5], sim.names[5:]
@@ -175,6 +178,7 @@ async def test_no_message_is_lost_or_overtaken_while_the_cluster_leaves_the_mesh
         assert (await items(sim, refs[name]), seen_by(sim, name)) == (list(range(300)), set(few))
 
 
+@pytest.mark.long
 @simulated(**LARGE)
 async def test_a_node_that_does_not_confirm_misses_messages_or_delays_a_patient_publisher(sim):
     refs = await everywhere(sim, ["n5", "n9"])
@@ -194,6 +198,7 @@ async def test_a_node_that_does_not_confirm_misses_messages_or_delays_a_patient_
     assert await items(sim, refs["n5"]) == [*range(60), Missed("g", 20), "last"]
 
 
+@pytest.mark.long
 @simulated(**LARGE)
 async def test_nodes_off_the_ring_are_followed_directly_and_a_topology_is_obeyed(sim):
     await sim.stop("n14")
@@ -225,6 +230,7 @@ async def test_a_restarted_node_has_its_new_members_and_one_that_has_left_leaves
     assert sim.full("n10") not in {*root._peers, *root.far._far} and entries_in(root) < before
 
 
+@pytest.mark.long
 @simulated(**LARGE)
 async def test_equal_messages_all_arrive_and_so_do_those_just_before_a_close(sim):
     refs = await everywhere(sim)
@@ -302,6 +308,7 @@ async def test_a_cut_link_that_nobody_relays_harms_no_third_node(sim):
         assert sorted(await items(sim, refs[end])) == sorted(others)
 
 
+@pytest.mark.long
 @simulated(**LARGE)
 async def test_the_last_messages_of_a_node_that_stops_pass_a_node_that_has_just_crashed(sim):
     refs = await everywhere(sim)
@@ -332,6 +339,7 @@ async def test_a_large_message_on_slow_links_is_sent_once_and_hides_nobody(sim):
     assert await items(sim, ref) == [message] and sim.stats().bytes - before < 5 * len(message)
 
 
+@pytest.mark.long
 @simulated(**LARGE)
 async def test_many_rows_do_not_outlast_a_sync(sim):
     ref = (await everywhere(sim))["n9"]

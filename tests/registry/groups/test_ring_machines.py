@@ -1,5 +1,6 @@
 """The pure parts of a large cluster's groups: routes on the ring, and streams over a network that loses and reorders."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -20,6 +21,7 @@ def neighbours_among(names):
     return found
 
 
+@pytest.mark.long
 def test_both_ends_want_a_link_each_node_has_few_and_all_ways_are_short():
     names = [f"n{number}@host:1" for number in range(300)]
     neighbours = neighbours_among(names)

@@ -63,6 +63,7 @@ async def test_the_earlier_owner_keeps_the_name_whatever_its_node_is_called(sim:
     assert [type(item) for item in await told.call(Box.read)] == [ConflictLost]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("order", ["123", "132", "213", "231", "312", "321"])
 @simulated()
 async def test_resolve_conflict_chooses_among_three_and_all_states_are_merged(
@@ -78,6 +79,7 @@ async def test_resolve_conflict_chooses_among_three_and_all_states_are_merged(
     assert sorted(map(str, await refs["3"].call(Box.read))) == ["1", "2", "3"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("first", [higher, lower, None, lambda name, a, b: 1 / 0, lambda name, a, b: a.pid])
 @simulated()
 async def test_one_owner_remains_although_the_nodes_have_different_or_broken_functions(
@@ -138,6 +140,7 @@ async def test_the_conflict_between_two_nodes_that_cannot_link_waits_for_their_l
     assert await healed(sim) == first and not alive(sim, second)
 
 
+@pytest.mark.long
 @pytest.mark.slow
 @simulated()
 async def test_thousands_of_conflicts_are_resolved_without_a_long_turn(sim: Simulation) -> None:
@@ -157,6 +160,7 @@ async def greet(loser: Ref[Box], winner: Ref[Box]) -> None:
     await winner.call(Box.place)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("merging", [None, greet])
 @simulated()
 async def test_two_processes_that_each_win_one_of_their_two_names_both_live(

@@ -41,6 +41,7 @@ async def test_a_call_waits_for_an_owner_and_follows_the_name(sim: Simulation, s
         sim.node(short).exit(process.pid, "kill")
 
 
+@pytest.mark.long
 @both_scopes
 @simulated(nodes=5)
 async def test_an_outdated_copy_never_leads_to_a_former_owner(sim: Simulation, scope: Scope) -> None:
@@ -73,6 +74,7 @@ async def test_an_owner_that_has_lost_its_claim_gets_no_more_calls(sim: Simulati
         await sim.start("n3", ref.call(Box.place))
 
 
+@pytest.mark.long
 @both_scopes
 @pytest.mark.parametrize(
     ("end", "usual"), [("exits", CalleeExited), ("is cut off", NodeDown), ("is slow", CallTimeout)]
@@ -115,6 +117,7 @@ async def test_a_repeated_call_that_finds_no_owner_is_still_unknown(sim: Simulat
         await calling
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("no_relays")
 @simulated(nodes=5, members=2)
 async def test_an_owner_that_cannot_be_reached_is_said_to_be_so(sim: Simulation) -> None:

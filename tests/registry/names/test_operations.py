@@ -86,6 +86,7 @@ async def test_a_process_that_whereis_or_start_could_not_register_is_stopped(sim
     assert not alive(sim, started[0])
 
 
+@pytest.mark.long
 @both_scopes
 @simulated()
 async def test_wait_for_outlasts_a_partition_or_times_out(sim: Simulation, scope: Scope) -> None:
@@ -102,6 +103,7 @@ async def test_wait_for_outlasts_a_partition_or_times_out(sim: Simulation, scope
     assert await waiting == ref
 
 
+@pytest.mark.long
 @both_scopes
 @simulated()
 async def test_a_standby_gets_the_name_when_the_owner_or_its_node_is_gone(
@@ -123,6 +125,7 @@ async def test_a_standby_gets_the_name_when_the_owner_or_its_node_is_gone(
     assert (await standby).pid == third.pid
 
 
+@pytest.mark.long
 @both_scopes
 @simulated()
 async def test_no_concurrent_change_of_the_metadata_is_lost(sim: Simulation, scope: Scope) -> None:
@@ -261,6 +264,7 @@ class Mirror:
                 await self.reading.wait()
 
 
+@pytest.mark.long
 @both_scopes
 @simulated()
 async def test_a_watch_that_begins_among_changes_reports_each_once(sim: Simulation, scope: Scope) -> None:
@@ -307,6 +311,7 @@ async def test_a_slow_reader_of_a_watch_gets_the_latest_state_of_each_name(
     assert len(mirror.changes) == 3
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["plain", "async", "raises", "raises later"])
 @simulated()
 async def test_a_function_is_told_of_a_lost_claim_and_the_process_exits_only_if_that_raises(
@@ -384,6 +389,7 @@ async def test_the_scopes_are_apart_and_their_arguments_are_checked(sim: Simulat
         node.named(Name(Clerk, "y"))
 
 
+@pytest.mark.long
 @both_scopes
 @simulated()
 async def test_names_that_came_and_went_leave_no_trace(sim: Simulation, scope: Scope) -> None:

@@ -5,6 +5,7 @@ step.
 import asyncio
 from collections.abc import Awaitable
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -102,6 +103,7 @@ async def _quietly(work: Awaitable[object]) -> object:
         return error
 
 
+@pytest.mark.long
 @settings(max_examples=60)
 @given(st.lists(STEPS, max_size=30))
 def test_in_any_history_a_name_has_one_owner_and_in_the_end_only_living_ones(

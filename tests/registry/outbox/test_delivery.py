@@ -26,6 +26,7 @@ def saves(monkeypatch):
     return seen
 
 
+@pytest.mark.long
 @kinds
 @styles
 @with_pair()
@@ -48,6 +49,7 @@ async def test_a_message_of_a_busy_sender_costs_two_saves(pair, saves):
     assert (len(saves), sum(DUE in one for one in saves)) == (40, 1)
 
 
+@pytest.mark.long
 @with_pair(idle_after_s=1)
 async def test_a_failing_message_holds_up_only_its_receiver_and_survives_a_deploy(pair, caplog):
     pair.seen.broken.add(1)
@@ -73,6 +75,7 @@ async def test_a_dropped_message_lets_the_next_one_pass(pair):
     assert await pair.items(pair.b) == [2]
 
 
+@pytest.mark.long
 @styles
 @with_pair(refund=refund)
 async def test_a_refusal_is_final_and_its_hook_has_its_effect_once(pair, style):
@@ -87,6 +90,7 @@ async def test_a_refusal_is_final_and_its_hook_has_its_effect_once(pair, style):
     assert pair.seen.tried == [1, 2]
 
 
+@pytest.mark.long
 @styles
 @with_pair()
 async def test_an_own_method_that_fails_is_repeated_with_back_off(pair, style):

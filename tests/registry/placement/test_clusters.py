@@ -109,6 +109,7 @@ def test_siblings_share_a_node_only_while_there_are_too_few() -> None:
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_cordoned_node_keeps_its_singletons_and_gets_no_others() -> None:
     async def main() -> None:
         async with Simulation(seed=1, nodes=3, exports=[Tally]) as sim:
@@ -133,6 +134,7 @@ def test_a_cordoned_node_keeps_its_singletons_and_gets_no_others() -> None:
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_rolling_deploy_that_starts_each_new_node_first_moves_each_singleton_once() -> None:
     async def main() -> None:
         async with Simulation(seed=5, nodes=7, members=6, exports=[Tally], start=False) as sim:

@@ -94,6 +94,7 @@ def short(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(exclusions, "FIRST_S", 10.0)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("short")
 def test_a_node_that_cannot_start_singletons_does_not_keep_them() -> None:
     async def main() -> None:
@@ -115,6 +116,7 @@ def test_a_node_that_cannot_start_singletons_does_not_keep_them() -> None:
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("short")
 def test_a_singleton_that_starts_nowhere_is_tried_on_all_nodes_in_turn() -> None:
     async def main() -> None:

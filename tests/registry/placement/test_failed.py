@@ -69,6 +69,7 @@ async def failed() -> AsyncIterator[tuple[Simulation, Ref[Orders]]]:
         yield sim, ref
 
 
+@pytest.mark.long
 def test_a_failed_singleton_says_why_is_tried_rarely_and_comes_back_by_itself(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -101,6 +102,7 @@ def test_a_failed_singleton_is_tried_when_it_is_resumed_and_calls_wait_for_that(
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_failed_singleton_is_tried_on_a_node_that_has_restarted() -> None:
     async def main() -> None:
         async with failed() as (sim, ref):
@@ -115,6 +117,7 @@ def test_a_failed_singleton_is_tried_on_a_node_that_has_restarted() -> None:
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_singleton_has_not_failed_before_it_was_tried_on_every_node(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -141,6 +144,7 @@ def test_a_partition_never_counts_as_failed() -> None:
     run(main())
 
 
+@pytest.mark.long
 def test_a_node_that_starts_ends_the_rest_even_if_the_singleton_stays_assigned(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

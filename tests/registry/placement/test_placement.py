@@ -100,6 +100,7 @@ def play(world: World, event: tuple[object, ...]) -> None:
             world.now += seconds
 
 
+@pytest.mark.long
 @settings(max_examples=100, deadline=None)
 @given(st.sampled_from([1, 2, 8]), st.lists(events(), max_size=40))
 def test_the_planner_keeps_the_rules_misses_nothing_and_comes_to_rest(
@@ -113,6 +114,7 @@ def test_the_planner_keeps_the_rules_misses_nothing_and_comes_to_rest(
     world.finish()
 
 
+@pytest.mark.long
 @settings(max_examples=100, deadline=None)
 @given(
     st.lists(st.sampled_from([None, None, "g"]), max_size=30),
@@ -276,6 +278,7 @@ def test_slow_moves_of_partitions_do_not_bring_on_further_ones_soon() -> None:
     assert len(world.settle()) == 5
 
 
+@pytest.mark.long
 def test_the_more_singletons_there_are_the_more_may_move_at_a_time() -> None:
     world = World({node: member(node) for node in "abc"})
     for number in range(12_000):

@@ -9,6 +9,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable
 from dataclasses import dataclass
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -346,6 +347,7 @@ def run(steps: list[tuple[object, ...]], steady: bool) -> World:
     return world
 
 
+@pytest.mark.long
 @settings(max_examples=400)
 @given(st.lists(CALM, max_size=80), st.booleans())
 def test_planned_moves_lose_nothing_repeat_nothing_and_keep_the_order_of_each_sender(
@@ -356,6 +358,7 @@ def test_planned_moves_lose_nothing_repeat_nothing_and_keep_the_order_of_each_se
     assert not world.failed
 
 
+@pytest.mark.long
 @settings(max_examples=400)
 @given(st.lists(STORMY, max_size=80), st.booleans())
 def test_messages_that_a_crashed_or_lapsed_owner_did_not_handle_reach_its_successor_in_order(
@@ -366,6 +369,7 @@ def test_messages_that_a_crashed_or_lapsed_owner_did_not_handle_reach_its_succes
     assert not world.failed
 
 
+@pytest.mark.long
 @settings(max_examples=600)
 @given(st.lists(TORN, max_size=80), st.booleans())
 def test_lost_links_may_lose_messages_but_never_reorder_or_repeat_them_and_every_call_ends(

@@ -129,6 +129,7 @@ class Linked(Poller):
         await self.poll()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["tasks.run", "spawn_link"])
 @pytest.mark.parametrize("fault", ["move", "cut", "drain"])
 def test_a_singleton_hands_over_although_linked_processes_of_it_end(

@@ -186,6 +186,7 @@ class Impatient(Costly):
         return self.n
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("kind", "count", "total"),
     [
@@ -237,6 +238,7 @@ class Slow(Plain):
         return state
 
 
+@pytest.mark.long
 def test_hand_over_is_not_called_again_if_the_session_ends_during_a_move() -> None:
     async def main() -> None:
         async with Simulation(nodes=3, exports=[Slow]) as sim:

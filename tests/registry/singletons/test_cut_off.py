@@ -163,6 +163,7 @@ def test_what_was_acknowledged_survives_if_the_owner_is_cut_off_while_it_renews_
     run(main())
 
 
+@pytest.mark.long
 def test_a_state_that_a_new_owner_asks_for_is_parked_before_thousands_of_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -94,6 +94,7 @@ def test_a_drained_node_takes_nothing_back() -> None:
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_drain_does_not_wait_behind_the_names_that_its_node_registers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -130,6 +131,7 @@ async def all_have_counted(sim: Simulation, short: str, count: int) -> None:
         assert await ref.within(20).call(Counter.increment) == count
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("later_s", [0, 5])
 def test_when_all_nodes_stop_the_states_of_one_without_a_disk_are_kept(later_s: float) -> None:
     """A web server stops its node only when it has answered the requests in progress."""
@@ -176,6 +178,7 @@ def test_when_all_voters_stop_the_store_gets_the_states_of_the_slowest(
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("draining", [False, True])
 def test_a_voter_does_not_wait_for_voters_that_keep_running(draining: bool) -> None:
     async def main() -> None:
@@ -201,6 +204,7 @@ def test_a_voter_that_is_restarted_alone_does_not_wait_for_nodes_without_a_disk(
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("members", [1, 2])
 def test_states_that_an_outage_left_in_memory_are_saved_by_a_drain(members: int) -> None:
     """The voters run no singletons, and all other nodes are stopped, so only the store can take the states."""
@@ -220,6 +224,7 @@ def test_states_that_an_outage_left_in_memory_are_saved_by_a_drain(members: int)
     simulate(main)
 
 
+@pytest.mark.long
 def test_states_that_a_node_without_a_disk_cannot_save_are_named(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

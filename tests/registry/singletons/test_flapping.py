@@ -107,6 +107,7 @@ async def settled(sim: Simulation) -> None:
     await sim.run_for(1)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", ["cut off", "paused"])
 def test_a_large_state_survives_the_loss_of_its_new_owner_right_after_the_start(fault: str) -> None:
     """The store has recorded that the state arrived, so the old owner deletes it. The new owner does not know that
@@ -138,6 +139,7 @@ def test_a_large_state_survives_the_loss_of_its_new_owner_right_after_the_start(
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_node_that_started_with_nothing_is_not_asked_for_earlier_states(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -158,6 +160,7 @@ def test_a_node_that_started_with_nothing_is_not_asked_for_earlier_states(
     simulate(main)
 
 
+@pytest.mark.long
 def test_the_history_does_not_grow_when_owners_leave_nothing() -> None:
     """It had an entry more after each pause, which made each recovery slower than the one before."""
 
@@ -207,6 +210,7 @@ def test_a_state_that_is_being_saved_while_the_session_ends_is_not_forgotten() -
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_state_that_only_its_new_owner_has_is_not_given_up() -> None:
     """The first start of the new owner fails. Meanwhile, the old one starts again, with nothing on its disk."""
 
@@ -253,6 +257,7 @@ def test_a_node_that_starts_hears_nothing_of_the_owners_in_its_log(monkeypatch: 
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("back_s", [0.01, 0.2, 0.9])
 def test_what_a_cut_off_owner_has_reconciled_does_not_count_twice(back_s: float) -> None:
     async def main() -> None:
@@ -276,6 +281,7 @@ def test_what_a_cut_off_owner_has_reconciled_does_not_count_twice(back_s: float)
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_state_is_offered_again_to_an_owner_that_moved_away_before_it_dealt_with_it() -> None:
     async def main() -> None:
         async with Simulation(seed=3, nodes=3, exports=[Tally]) as sim:
@@ -299,6 +305,7 @@ def test_a_state_is_offered_again_to_an_owner_that_moved_away_before_it_dealt_wi
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_singleton_that_hangs_in_take_over_can_be_moved(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Tally, "stuck_on", "n2")
 
@@ -316,6 +323,7 @@ def test_a_singleton_that_hangs_in_take_over_can_be_moved(monkeypatch: pytest.Mo
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_drain_stores_the_state_of_a_singleton_that_hangs_while_it_takes_it_back() -> None:
     async def main() -> None:
         async with Simulation(seed=3, nodes=3, exports=[Tally]) as sim:

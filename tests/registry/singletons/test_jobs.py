@@ -74,6 +74,7 @@ def test_a_job_that_comes_due_while_its_singleton_waits_to_stop_runs_afterwards(
     assert Jobs.ran == list(range(Jobs.ran[0], Jobs.ran[0] + len(Jobs.ran)))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("how", "after_s"), [("move", 50.0), ("remove", 20.0)])
 def test_a_call_that_waits_for_news_does_not_have_other_calls_and_jobs_cancelled(
     how: str, after_s: float
@@ -113,6 +114,7 @@ def test_other_jobs_go_on_while_a_move_waits_for_a_long_one() -> None:
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("how", "limit_s"), [("pause", 30.0), ("remove", 30.0), ("drain", 15.0)])
 def test_a_call_that_began_beside_a_job_that_is_cut_off_can_finish(
     how: str, limit_s: float, caplog: pytest.LogCaptureFixture

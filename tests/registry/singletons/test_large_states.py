@@ -331,6 +331,7 @@ async def crash(nodes: Nodes) -> None:
     assert await nodes.call(Heavy.add, 0) == 11
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("then", ["killed", "cut off", "room"])
 def test_the_source_keeps_its_copy_if_the_singleton_crashes_on_a_full_disk_and_it_counts_once(
     then: str, monkeypatch: pytest.MonkeyPatch

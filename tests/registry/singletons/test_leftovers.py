@@ -29,6 +29,7 @@ class Errand(quorate.Singleton[None]):
         await self.retire()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("how", ["remove", "retire"])
 def test_a_removed_singleton_leaves_nothing_in_memory_and_its_references_stay_usable(how):
     async def main():
@@ -68,6 +69,7 @@ class Visitor(Crawler):
         await self.retire()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("entity", [False, True], ids=["partitioned", "entity"])
 def test_a_state_whose_keys_fit_into_no_write_can_be_deleted(entity):
     kind = Visitor if entity else Crawler
@@ -119,6 +121,7 @@ async def workers(kind, count):
         yield sim
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", [Plain, Counter])
 def test_workers_that_are_gone_slow_no_later_failover(kind):
     async def main():
@@ -160,6 +163,7 @@ def test_silent_holders_are_waited_for_together(monkeypatch):
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", [Plain, Counter])
 def test_a_worker_that_is_gone_leaves_no_keys(kind, soon_expired):
     async def main():

@@ -136,6 +136,7 @@ def test_a_merge_counts_once_if_the_next_owner_begins_with_a_checkpoint_that_had
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("kind", "merged", "total"), [(Ledger, 101, 111), (Plain, 100, 10)])
 @pytest.mark.parametrize("back", ["before the next start", "after it"])
 def test_a_state_that_two_owners_have_merged_counts_once_if_the_next_owner_is_unused(

@@ -236,6 +236,7 @@ def test_a_node_whose_store_took_the_state_but_did_not_confirm_it_does_not_call_
     assert [record.getMessage() for record in caplog.records if record.levelname != "INFO"] == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", [Ledger, Cautious])
 def test_a_state_that_two_owners_have_merged_counts_once(
     kind: type[Ledger], caplog: pytest.LogCaptureFixture

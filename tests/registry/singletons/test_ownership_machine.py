@@ -8,6 +8,7 @@ must be the owner in the store.
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -343,6 +344,7 @@ def run(steps: list[tuple[object, ...]]) -> World:
     return world
 
 
+@pytest.mark.long
 @settings(max_examples=500)
 @given(st.lists(STORMY, max_size=100))
 def test_only_the_owner_acts_and_in_the_end_the_singleton_runs_once_where_it_belongs(

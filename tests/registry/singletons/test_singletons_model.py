@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable
 from typing import Any
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -113,6 +114,7 @@ async def _quietly(work: Awaitable[object]) -> object:
         return error
 
 
+@pytest.mark.long
 @settings(max_examples=40)
 @given(st.lists(STEPS, max_size=40))
 def test_in_any_history_a_singleton_acts_alone_in_order_and_in_the_end_it_answers(
@@ -121,6 +123,7 @@ def test_in_any_history_a_singleton_acts_alone_in_order_and_in_the_end_it_answer
     run(_play(steps, entity=False), allow_unhandled=True)
 
 
+@pytest.mark.long
 @settings(max_examples=40)
 @given(st.lists(STEPS, max_size=40))
 def test_so_does_an_entity(steps: list[tuple[str, str]]) -> None:

@@ -94,6 +94,7 @@ async def start_again(sim: Simulation, *, late: str | None = None) -> None:
         await sim.up(late)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("together", [False, True])
 def test_when_all_nodes_are_stopped_in_order_and_started_again_all_state_is_there(together: bool) -> None:
     async def main() -> None:
@@ -121,6 +122,7 @@ def test_when_all_nodes_are_stopped_in_order_and_started_again_all_state_is_ther
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", ["take_over fails", "killed", "paused", "cut off"])
 def test_a_state_survives_a_target_that_does_not_start(fault: str) -> None:
     size = 300_000
@@ -154,6 +156,7 @@ def test_a_state_survives_a_target_that_does_not_start(fault: str) -> None:
 LARGE = 17_000_000  # bytes: more than one message between nodes may have
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("stopped", ["n2", "all"])
 def test_a_state_that_is_larger_than_a_message_survives_ordinary_stops(stopped: str) -> None:
     async def main() -> None:
@@ -172,6 +175,7 @@ def test_a_state_that_is_larger_than_a_message_survives_ordinary_stops(stopped: 
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_state_that_fits_into_a_message_only_without_its_checkpoint_is_offered() -> None:
     async def main() -> None:
         async with Simulation(seed=3, nodes=3, exports=[Ledger]) as sim:
@@ -191,6 +195,7 @@ def test_a_state_that_fits_into_a_message_only_without_its_checkpoint_is_offered
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_state_that_is_too_large_to_move_stays_and_is_there_again_after_a_restart(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -224,6 +229,7 @@ def test_a_state_that_is_too_large_to_move_stays_and_is_there_again_after_a_rest
     simulate(main)
 
 
+@pytest.mark.long
 def test_owners_that_nobody_used_leave_nothing_in_the_way_of_a_state_that_could_not_move(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -353,6 +359,7 @@ def test_what_the_next_owner_began_with_is_not_offered_and_the_rest_counts_once(
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_node_that_comes_back_late_brings_the_state_of_what_nobody_has_used_since() -> None:
     async def main() -> None:
         async with Simulation(seed=5, nodes=3, exports=[Ledger]) as sim:
@@ -386,6 +393,7 @@ class Poller(Ledger):
         self.task = asyncio.ensure_future(self.poll())
 
 
+@pytest.mark.long
 def test_an_owner_that_works_by_itself_reconciles_and_loses_nothing() -> None:
     async def main() -> None:
         async with Simulation(seed=5, nodes=3, exports=[Poller]) as sim:
@@ -408,6 +416,7 @@ class Grim(Ledger):
         raise ValueError("a balance cannot be merged")
 
 
+@pytest.mark.long
 def test_a_state_that_reconcile_refuses_is_set_aside_after_some_tries(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -451,6 +460,7 @@ class Saver(Ledger):
         self.task = asyncio.ensure_future(self.save())
 
 
+@pytest.mark.long
 def test_calls_answered_during_the_last_checkpoint_of_an_owner_that_is_cut_off_are_not_lost() -> None:
     async def main() -> None:
         async with Simulation(seed=3, nodes=3, exports=[Saver]) as sim:
@@ -480,6 +490,7 @@ def test_calls_answered_during_the_last_checkpoint_of_an_owner_that_is_cut_off_a
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("later", "stands"), [(7, 18), (-1, 11)])
 def test_a_checkpoint_that_was_given_up_is_replaced_by_memory_unless_that_equals_the_earlier_one(
     later: int, stands: int
@@ -555,6 +566,7 @@ def test_a_large_state_moves_after_a_checkpoint_whose_answer_came_too_late(by: s
     simulate(main)
 
 
+@pytest.mark.long
 def test_both_owners_have_the_checkpoint_in_common_whose_answer_came_too_late() -> None:
     async def main() -> None:
         async with Simulation(seed=3, nodes=3, exports=[Ledger]) as sim:
@@ -584,6 +596,7 @@ class Merger(Ledger):
         await self.checkpoint(self.books)
 
 
+@pytest.mark.long
 def test_what_reconcile_merged_and_checkpointed_survives_the_death_of_the_owner() -> None:
     async def main() -> None:
         async with Simulation(seed=3, nodes=3, exports=[Merger]) as sim:

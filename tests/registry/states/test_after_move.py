@@ -97,6 +97,7 @@ def test_tables_need_a_database():
         Node("a@127.0.0.1:9000", states="tables")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("target", [NEW, "coordination"])
 def test_a_move_finds_what_an_earlier_release_has_stored_since_the_last(cluster, target):
     @run(cluster(None, nodes=1))

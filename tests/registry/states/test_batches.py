@@ -161,6 +161,7 @@ def test_a_batch_in_doubt_is_repeated_with_all_its_changes_of_a_state() -> None:
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("put", [Counter.put, Counter.put_async, Counter.put_wrapped, Counter.put_and_refuse])
 def test_a_reply_waits_for_its_batch_and_so_does_the_next_message(put: Any) -> None:
     async def main() -> None:
@@ -210,6 +211,7 @@ def patched() -> Any:
     return store
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("make", [Compressing, Forwarding, patched])
 def test_no_optional_method_bypasses_a_store_that_changes_what_it_saves(make: Any) -> None:
     async def main() -> None:

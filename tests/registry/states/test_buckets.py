@@ -77,6 +77,7 @@ def test_reminders_get_no_rows() -> None:
     simulate(main)
 
 
+@pytest.mark.long
 def test_while_a_member_cannot_read_rows_there_are_none(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -105,6 +106,7 @@ def test_while_a_member_cannot_read_rows_there_are_none(
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 def test_any_changes_leave_what_a_dict_would_have(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """With few and small buckets, so that they fill with rows, are folded, and become empty."""

@@ -125,6 +125,7 @@ async def deploy(sim: Simulation, **settings: Any) -> None:
         await sim.run_for(3)
 
 
+@pytest.mark.long
 @both
 @stores
 def test_the_state_survives_a_death_a_move_and_an_idle_time(entity: bool, database: bool) -> None:
@@ -154,6 +155,7 @@ def test_only_changes_are_written() -> None:
     simulate(main)
 
 
+@pytest.mark.long
 @both
 def test_no_reply_leaves_before_the_store_has_the_state(entity: bool) -> None:
     async def main() -> None:
@@ -173,6 +175,7 @@ def test_no_reply_leaves_before_the_store_has_the_state(entity: bool) -> None:
     simulate(main)
 
 
+@pytest.mark.long
 @both
 def test_a_late_write_of_an_earlier_owner_is_refused(entity: bool) -> None:
     async def main() -> None:
@@ -195,6 +198,7 @@ def test_a_late_write_of_an_earlier_owner_is_refused(entity: bool) -> None:
     simulate(main)
 
 
+@pytest.mark.long
 @both
 def test_changes_are_saved_with_any_reply_but_not_with_a_crash(entity: bool) -> None:
     async def main() -> None:
@@ -215,6 +219,7 @@ def test_changes_are_saved_with_any_reply_but_not_with_a_crash(entity: bool) -> 
     simulate(main)
 
 
+@pytest.mark.long
 @both
 def test_changes_of_tasks_are_saved_soon_and_before_a_move(entity: bool) -> None:
     async def main() -> None:
@@ -234,6 +239,7 @@ def test_changes_of_tasks_are_saved_soon_and_before_a_move(entity: bool) -> None
     simulate(main)
 
 
+@pytest.mark.long
 @both
 @stores
 def test_retiring_deletes_the_state(entity: bool, database: bool) -> None:
@@ -256,6 +262,7 @@ def test_retiring_deletes_the_state(entity: bool, database: bool) -> None:
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_new_singleton_never_sees_the_state_of_a_removed_one() -> None:
     async def main() -> None:
         async with cluster(Jobs, states=(database := Database())) as sim:
@@ -273,6 +280,7 @@ def test_a_new_singleton_never_sees_the_state_of_a_removed_one() -> None:
     simulate(main)
 
 
+@pytest.mark.long
 @both
 def test_callers_are_told_that_the_database_is_down(entity: bool) -> None:
     async def main() -> None:
@@ -285,6 +293,7 @@ def test_callers_are_told_that_the_database_is_down(entity: bool) -> None:
     simulate(main)
 
 
+@pytest.mark.long
 @stores
 def test_it_does_not_start_with_a_store_that_lacks_its_state(database: bool) -> None:
     async def main() -> None:
@@ -328,6 +337,7 @@ def test_a_state_that_is_too_large_for_the_coordination_store_fails_its_call_and
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_state_is_upgraded_once_and_an_older_class_does_not_touch_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -404,6 +414,7 @@ def test_retiring_is_not_disturbed_by_a_loop_that_changes_the_state(
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_long_poll_that_is_aborted_does_not_take_the_changes_of_others_with_it() -> None:
     async def main() -> None:
         async with cluster(Counting) as sim:

@@ -71,6 +71,7 @@ def test_a_sibling_that_writes_again_does_not_hide_the_loss(loaded, caplog):
     assert len(losses(caplog)) == 1
 
 
+@pytest.mark.long
 @both
 def test_the_next_owner_notices_the_loss(entity, caplog):
     async def main():

@@ -93,6 +93,7 @@ def test_a_reminder_that_ends_its_node_is_repeated_with_growing_delays_and_given
     simulate(main)
 
 
+@pytest.mark.long
 @both
 @pytest.mark.usefixtures("_hurry")
 def test_a_reminder_that_ends_its_object_is_given_up_until_it_is_set_again(
@@ -115,6 +116,7 @@ def test_a_reminder_that_ends_its_object_is_given_up_until_it_is_set_again(
     simulate(main)
 
 
+@pytest.mark.long
 @both
 def test_an_orderly_stop_that_cancels_a_reminder_costs_no_attempt(entity: bool) -> None:
     async def main() -> None:

@@ -68,6 +68,7 @@ def test_a_delivery_that_is_cut_short_is_repeated_only_if_it_has_cancelled_itsel
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fit", [True, False])
 def test_deliveries_that_are_due_together_share_writes_that_fit(
     fit: bool, monkeypatch: pytest.MonkeyPatch

@@ -59,6 +59,7 @@ def _silence(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(Alarm, name, [])
 
 
+@pytest.mark.long
 @both
 def test_a_reminder_runs_once_at_its_time_after_a_death_and_a_move(entity: bool) -> None:
     async def main() -> None:
@@ -79,6 +80,7 @@ def test_a_reminder_runs_once_at_its_time_after_a_death_and_a_move(entity: bool)
     simulate(main)
 
 
+@pytest.mark.long
 @both
 def test_a_reminder_runs_again_if_its_node_dies_in_the_middle_but_not_after_a_move(entity: bool) -> None:
     async def main() -> None:
@@ -94,6 +96,7 @@ def test_a_reminder_runs_again_if_its_node_dies_in_the_middle_but_not_after_a_mo
     simulate(main)
 
 
+@pytest.mark.long
 @both
 def test_a_periodic_reminder_runs_until_it_is_cancelled_even_if_it_is_due_already(entity: bool) -> None:
     async def main() -> None:
@@ -108,6 +111,7 @@ def test_a_periodic_reminder_runs_until_it_is_cancelled_even_if_it_is_due_alread
     simulate(main)
 
 
+@pytest.mark.long
 @both
 def test_a_reminder_can_set_itself_again(entity: bool) -> None:
     async def main() -> None:
@@ -134,6 +138,7 @@ def test_a_reminder_that_raises_is_repeated_after_growing_delays(entity: bool) -
     simulate(main)
 
 
+@pytest.mark.long
 @both
 def test_reminders_end_with_their_owner(entity: bool) -> None:
     async def main() -> None:
@@ -168,6 +173,7 @@ def test_a_reminder_that_comes_due_while_an_entity_retires_does_not_start_it_aga
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("moves", [False, True])
 @pytest.mark.parametrize("when", ["after_s", "every_s"])
 def test_a_clock_that_was_far_ahead_does_not_delay_a_reminder(when: str, moves: bool) -> None:
@@ -224,6 +230,7 @@ def test_a_move_that_waits_for_a_long_poll_lets_the_reminder_through_which_ends_
     simulate(main)
 
 
+@pytest.mark.long
 def test_many_reminders_that_are_due_together_all_run() -> None:
     async def main() -> None:
         async with cluster(Alarm) as sim:

@@ -29,6 +29,7 @@ class Shop(Durable):
         return len(self.state["prices"])
 
 
+@pytest.mark.long
 def test_a_small_state_can_be_changed_beside_large_replies():
     async def main():
         async with cluster(Shop) as sim:

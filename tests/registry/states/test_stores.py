@@ -79,6 +79,7 @@ async def opened(address: str | None) -> AsyncIterator[StateStore]:
         await store.close()
 
 
+@pytest.mark.long
 def test_a_store_lists_the_keys_that_have_parts(address: str | None, monkeypatch: pytest.MonkeyPatch) -> None:
     for module in ("coordination", "sqlite", "postgres"):
         monkeypatch.setattr(f"quorate.registry.states.{module}.KEYS_AT_ONCE", 3)
@@ -171,6 +172,7 @@ def test_of_concurrent_writes_the_highest_fence_stays_with_all_its_parts(address
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_real_node_finds_its_state_after_a_restart(kind: str, tmp_path: Path) -> None:
     async def main(address: str | None) -> None:
@@ -310,6 +312,7 @@ def test_a_batch_in_postgres_gives_up_at_a_locked_part(address: str | None, valu
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("old_member", [True, False])
 def test_a_late_batch_leaves_nothing_behind_when_an_old_node_deletes_its_owner(old_member: bool) -> None:
     """That release deletes in steps, of which only the last changes the head. It may have joined after the batch was sent."""

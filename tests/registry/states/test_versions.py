@@ -47,6 +47,7 @@ def other(sim: Simulation) -> str:
     return "n2" if owner(sim) == "n3" else "n3"
 
 
+@pytest.mark.long
 @both
 def test_a_state_is_upgraded_once(entity: bool) -> None:
     async def main() -> None:
@@ -64,6 +65,7 @@ def test_a_state_is_upgraded_once(entity: bool) -> None:
     simulate(main)
 
 
+@pytest.mark.long
 @both
 def test_an_older_class_does_not_get_a_later_state(entity: bool) -> None:
     async def main() -> None:
@@ -85,6 +87,7 @@ def test_an_older_class_does_not_get_a_later_state(entity: bool) -> None:
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_parked_state_is_upgraded_before_it_is_merged() -> None:
     async def main() -> None:
         async with cluster(Euros) as sim:

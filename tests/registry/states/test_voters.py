@@ -179,6 +179,7 @@ def test_a_replica_behind_all_tails_copies_while_writes_go_on_and_is_not_ready_b
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "trouble", ["none", "one is down", "one tail is damaged", "both tails are damaged", "both are too old"]
 )
@@ -272,6 +273,7 @@ def test_a_restarted_voter_is_ready_only_when_it_has_read_all_its_rows(
     simulate(main)
 
 
+@pytest.mark.long
 def test_all_voters_can_be_replaced_but_not_by_nodes_without_the_states() -> None:
     async def main() -> None:
         async with cluster(spares=3) as sim:
@@ -302,6 +304,7 @@ def test_all_voters_can_be_replaced_but_not_by_nodes_without_the_states() -> Non
     simulate(main)
 
 
+@pytest.mark.long
 def test_without_a_majority_of_replicas_the_journal_keeps_everything_and_then_refuses_writes() -> None:
     async def main() -> None:
         async with cluster() as sim:
@@ -328,6 +331,7 @@ def test_without_a_majority_of_replicas_the_journal_keeps_everything_and_then_re
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_read_raises_if_only_stale_and_empty_replicas_are_left() -> None:
     async def main() -> None:
         async with cluster() as sim:
@@ -352,6 +356,7 @@ def test_a_read_raises_if_only_stale_and_empty_replicas_are_left() -> None:
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_read_of_many_pages_never_mixes_two_writes() -> None:
     async def main() -> None:
         async with cluster() as sim:

@@ -225,6 +225,7 @@ async def test_a_task_does_not_overtake_the_cast_of_a_message(bench):
     assert await ear.call(Ear.heard) == ["message", "task"]
 
 
+@pytest.mark.long
 @both
 @on_bench()
 async def test_only_so_many_run_ahead_and_a_kill_fails_only_those(bench, kind):

@@ -63,6 +63,7 @@ def test_positions_sort_as_python_does(keys):
     assert sorted(keys, key=lambda key: key_order.position(encode_name(key))) == sorted(keys)
 
 
+@pytest.mark.long
 @given(st.sets(st.integers(-9, 9)), st.lists(st.integers(-9, 9) | st.none(), min_size=30))
 def test_sorted_keys_and_their_copies_change_independently(first, steps):
     with patch.object(key_order, "RUN", 2):

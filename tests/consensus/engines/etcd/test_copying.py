@@ -25,6 +25,7 @@ from .test_etcd import stores
 pytestmark = pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
 
 
+@pytest.mark.long
 def test_after_a_restore_the_command_raises_the_fences_above_all_earlier_ones(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -565,6 +565,7 @@ def test_a_node_that_gets_no_session_because_etcd_is_full_logs_that_once(
     run(main())
 
 
+@pytest.mark.long
 def test_where_etcd_has_lost_changes_nodes_do_nothing_more_and_say_so(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -674,6 +675,7 @@ def test_a_recorded_session_from_an_earlier_etcd_does_not_end_that_of_another_no
     run(main())
 
 
+@pytest.mark.long
 def test_large_values_are_listed_in_small_pages_that_are_requested_once(tmp_path: Path) -> None:
     async def main() -> None:
         async with stores(tmp_path) as cluster:
@@ -701,6 +703,7 @@ def test_large_values_are_listed_in_small_pages_that_are_requested_once(tmp_path
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("key", [b"session/x", b"alive/x", b"alive/1", b"session/1"])
 def test_a_record_that_no_node_has_written_does_no_harm(tmp_path: Path, key: bytes) -> None:
     async def main() -> None:
@@ -733,6 +736,7 @@ def test_a_store_whose_copy_has_failed_gives_up_its_session_and_says_so(tmp_path
     run(main())
 
 
+@pytest.mark.long
 def test_a_closed_store_leaves_nothing_for_the_next_event_loop(tmp_path: Path) -> None:
     """gRPC reports late completions in whichever loop uses it next. That happened after one in five."""
 

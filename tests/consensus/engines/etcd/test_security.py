@@ -58,6 +58,7 @@ async def add_users(address: EtcdAddress) -> None:
     await connection.close()
 
 
+@pytest.mark.long
 def test_a_store_behind_tls_and_a_password(tmp_path: Path) -> None:
     make_certificates(tmp_path)
     options = ["--client-cert-auth", "--trusted-ca-file", str(tmp_path / "ca.pem")]
@@ -88,6 +89,7 @@ def test_a_store_behind_tls_and_a_password(tmp_path: Path) -> None:
     run(main())
 
 
+@pytest.mark.long
 def test_a_store_logs_in_again_when_a_change_of_users_has_outdated_its_token(tmp_path: Path) -> None:
     openssl(tmp_path, "genrsa", "-out", "private.pem", "2048")
     openssl(tmp_path, "rsa", "-in", "private.pem", "-pubout", "-out", "public.pem")

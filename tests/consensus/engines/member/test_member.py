@@ -87,6 +87,7 @@ def test_a_member_that_does_not_reach_the_leader_has_a_store() -> None:
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_a_member_that_starts_late_receives_a_snapshot_and_what_follows() -> None:
     async def main() -> None:
         async with world_with("mn", snapshot_after_bytes=2000) as world:
@@ -274,6 +275,7 @@ def test_a_member_keeps_its_session_when_only_its_replica_is_cut_off(timing: Tim
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_a_member_receives_a_whole_snapshot_although_newer_ones_are_made() -> None:
     async def main() -> None:
         async with world_with("m", snapshot_after_bytes=100_000) as world:

@@ -15,6 +15,7 @@ def spec(workload: str, store: str) -> RunSpec:
     return RunSpec(f"{__package__}.stock:{workload}", 3, SEED, FAULTS, rate=60.0, store=store)
 
 
+@pytest.mark.long
 def test_stock_pysyncobj_is_convicted() -> None:
     record = run(spec("StockRegister", "raft"))
     assert [verdict.checker for verdict in record.verdicts if verdict.outcome == "invalid"] == [

@@ -91,6 +91,7 @@ def serve(
     return congestion, shortest_s
 
 
+@pytest.mark.long
 @given(st.floats(30.0, 30_000.0), st.sampled_from([Timing.local(), Timing.lan(), Timing.wan()]))
 @example(36.0, Timing.lan())  # too slow for a limit that begins with 64
 @settings(max_examples=30)
@@ -100,6 +101,7 @@ def test_keepalives_come_in_time_however_slow_the_processors_are(per_s: float, t
     assert shortest_s > 0.0 or LEAST / per_s > 0.3 * timing.session_ttl_s
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("timing", "per_s"), [(Timing.lan(), 2000.0), (Timing.local(), 7500.0)])
 def test_a_session_survives_when_the_processors_become_four_times_slower(
     timing: Timing, per_s: float

@@ -23,6 +23,7 @@ def test_whatever_goes_wrong_the_store_says_the_truth_and_recovers(seed: int) ->
     Chaos(seed, TROUBLE_S).run()
 
 
+@pytest.mark.long
 def test_the_same_seed_does_the_same_things() -> None:
     runs = [Chaos(3, 2.0), Chaos(3, 2.0), Chaos(4, 2.0)]
     for chaos in runs:

@@ -42,6 +42,7 @@ def test_a_replica_without_a_link_to_the_leader_has_a_store() -> None:
     run_virtual(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("middle", "abcde")
 def test_one_node_that_reaches_all_others_is_enough(middle: str) -> None:
     """Without detours, only it could lead, and no other would reach a majority."""
@@ -97,6 +98,7 @@ def test_a_new_replica_without_a_link_to_the_leader_receives_the_log() -> None:
     run_virtual(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("paused", [True, False])
 def test_a_relay_that_is_linked_and_does_nothing_is_replaced_in_time(paused: bool) -> None:
     async def main() -> None:

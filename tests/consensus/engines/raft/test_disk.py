@@ -136,6 +136,7 @@ def test_what_a_failed_sync_left_in_the_kernels_memory_is_not_taken_for_durable_
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_a_power_cut_of_all_nodes_loses_nothing_that_was_acknowledged() -> None:
     async def main() -> None:
         async with World(snapshot_after_bytes=4000) as world:
@@ -280,6 +281,7 @@ def test_a_disk_that_hangs_while_it_saves_a_snapshot_from_the_leader_is_noticed(
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_a_node_whose_disk_does_not_come_back_ends_and_can_be_closed() -> None:
     async def main() -> None:
         async with World() as world:
@@ -298,6 +300,7 @@ def test_a_node_whose_disk_does_not_come_back_ends_and_can_be_closed() -> None:
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_a_node_that_was_paused_does_not_take_its_disk_for_a_hanging_one() -> None:
     async def main() -> None:
         async with World() as world:
@@ -490,6 +493,7 @@ def test_a_slow_disk_costs_no_session_while_its_node_catches_up(snapshot_after_b
     run_virtual(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("slow", ["all", "a follower"])
 def test_slow_disks_cost_neither_the_leader_nor_a_session_while_a_segment_is_begun(slow: str) -> None:
     """That takes five syncs in a row, during which no write becomes durable."""

@@ -42,6 +42,7 @@ async def join(world: World) -> None:
     await world.stop()
 
 
+@pytest.mark.long
 def test_founders_join_a_running_cluster_that_dials_them_a_moment_later() -> None:
     async def main() -> None:
         world = await replaced_founders()
@@ -53,6 +54,7 @@ def test_founders_join_a_running_cluster_that_dials_them_a_moment_later() -> Non
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_founders_that_have_agreed_on_a_cluster_join_a_running_one_instead() -> None:
     async def main() -> None:
         world = await replaced_founders()

@@ -132,6 +132,7 @@ def test_a_node_waits_for_the_cluster_that_it_is_to_join() -> None:
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_a_voter_that_is_gone_for_good_is_replaced_and_may_return(caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         world = await with_learner()
@@ -196,6 +197,7 @@ def test_no_other_node_becomes_a_voter_where_the_voters_are_listed() -> None:
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_a_longer_list_adds_voters_when_its_nodes_are_there() -> None:
     async def main() -> None:
         world = World("abcde")
@@ -271,6 +273,7 @@ def test_a_voter_that_was_removed_while_it_ran_learns_it() -> None:
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_a_learner_that_is_gone_for_good_is_forgotten() -> None:
     async def main() -> None:
         world = await with_learner()
@@ -299,6 +302,7 @@ def test_the_only_founder_does_not_found_another_cluster_when_it_has_lost_its_di
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_a_founder_that_was_replaced_does_not_found_another_cluster_when_it_returns_empty() -> None:
     async def main() -> None:
         world = world_of("abcd")
@@ -360,6 +364,7 @@ def test_a_voter_that_was_replaced_returns_when_it_knows_none_of_the_voters() ->
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_a_voter_whose_node_returns_without_its_directory_is_replaced() -> None:
     async def main() -> None:
         world = await with_learner()

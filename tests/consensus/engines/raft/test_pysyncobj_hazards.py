@@ -134,6 +134,7 @@ async def _write_many(store: RaftStore, done: list[bytes], count: int) -> None:
             done.append(key)
 
 
+@pytest.mark.long
 def test_a3_a_follower_that_dies_while_it_compacts_keeps_what_it_acknowledged() -> None:
     """Stock: the journal is compacted in place, by clearing it and adding the rest one by one. kill -9 in between loses
     entries that the follower had acknowledged, and if the leader is lost, too, they are gone. Here: the follower is

@@ -175,6 +175,7 @@ def test_a_read_on_a_follower_that_lags_waits_until_it_has_what_was_acknowledged
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_what_a_node_knows_is_never_older_than_it_says() -> None:
     async def main() -> None:
         async with World() as world:
@@ -246,6 +247,7 @@ def test_a_flood_that_nobody_answers_ends_in_errors_that_are_true_and_leaves_not
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_the_window_moves_past_a_request_that_was_lost_without_failing_the_others() -> None:
     """Results are remembered from the oldest unanswered request on. This must not make the later ones too many."""
 
@@ -270,6 +272,7 @@ def test_the_window_moves_past_a_request_that_was_lost_without_failing_the_other
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_callers_who_give_up_leave_nothing_behind() -> None:
     async def main() -> None:
         async with World() as world:

@@ -75,6 +75,7 @@ def test_the_consequences_are_said_before(voting: str, running: str, text: str, 
     assert text in told and is_safe is safe
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", "ab")
 def test_a_cluster_with_a_voter_too_many_shrinks_while_all_nodes_run(name: str) -> None:
     async def main() -> None:
@@ -117,6 +118,7 @@ def test_an_operator_changes_the_voters_of_a_running_cluster() -> None:
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_a_node_gets_no_vote_before_it_has_received_the_state() -> None:
     async def main() -> None:
         world = await with_learner()
@@ -317,6 +319,7 @@ def test_a_node_whose_new_directory_is_admitted_meanwhile_does_not_count_as_remo
     run_virtual(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("command", [("promote", "d"), ("replace", "bd"), ("replace", "cd")])
 def test_a_change_does_not_begin_if_its_new_voter_dies_while_it_waits_for_a_disk(
     command: tuple[str, str],
@@ -339,6 +342,7 @@ def test_a_change_does_not_begin_if_its_new_voter_dies_while_it_waits_for_a_disk
     run_virtual(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("command", [("remove", "c"), ("replace", "cd")])
 def test_a_change_has_succeeded_even_if_the_old_voter_joins_again_immediately(
     command: tuple[str, str],

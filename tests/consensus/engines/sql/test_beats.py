@@ -25,6 +25,7 @@ def test_a_beat_or_a_longer_lifetime_extends_a_session():
     assert beats.expired([SessionInfo(7, "a", 1, 4.0)], {7: 1}, 8.5, 8.5) == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("dead", "within_s"), [(slice(-1, None), 4), (slice(1, 9), 4), (slice(0, 12), 6.5)])
 def test_few_nodes_read_all_beats_and_sessions_expire_whoever_dies(dead, within_s, monkeypatch):
     asked, read = [], SimLog.read

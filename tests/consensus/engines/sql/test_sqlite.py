@@ -66,6 +66,7 @@ def written(file):
     return run(main())
 
 
+@pytest.mark.long
 def test_the_lock_proves_a_death_also_while_a_forked_child_lives(file):
     async def main(parent):
         async with start_sql(1, f"sqlite://{file}") as c:

@@ -104,6 +104,7 @@ def test_the_own_node_is_treated_like_any_other(play: Play) -> None:
     play.one(main)
 
 
+@pytest.mark.long
 def test_a_thousand_nodes_are_called() -> None:
     async def main() -> None:
         world = World()
