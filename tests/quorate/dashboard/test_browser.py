@@ -94,6 +94,7 @@ class Tab:
     async def picture(self, name: str) -> None:
         if SCREENSHOTS:
             await self.page.wait_for_timeout(5000)  # for the charts
+            await self.page.evaluate("window.scrollTo(0, 0)")
             await self.page.screenshot(path=Path(SCREENSHOTS, f"{name}.png"))
 
 
