@@ -39,9 +39,7 @@ def watch_connections(work: Callable[[], object]) -> None:
         return
 
     def created(connection: Any, **_: object) -> None:
-        if isinstance(check := connection.close_if_health_check_failed, _Check):
-            check.opened()
-        else:
+        if not isinstance(check := connection.close_if_health_check_failed, _Check):
             connection.close_if_health_check_failed = _Check(connection, check, work)
 
     signal = import_module("django.db.backends.signals").connection_created
@@ -60,12 +58,11 @@ class _Check:
         self._work = work
         self._last_work = work()
         self._in_transaction = False  # when that could last be seen
-        self._aborted = (
-            False  # a transaction has ended with its connection, and the code has not ended it yet
-        )
+        self._aborted = False  # a transaction has lost its connection, and the code has not ended it
         self._manual = False  # the next connection must not commit each statement
         self._used_at = time.monotonic()
         connection.execute_wrappers.insert(0, self._execute)  # Django pops those of users from the end
+        connection.connect = partial(self._connect, connection.connect)
         connection._commit = partial(self._end, connection._commit, commits=True)
         connection._rollback = partial(self._end, connection._rollback, commits=False)
 
@@ -99,10 +96,17 @@ class _Check:
         self._manual, self._in_transaction = goes_on and not connection.autocommit, False
         connection.close()
 
-    def opened(self) -> None:
-        manual, self._manual = self._manual, False
-        if manual and self._work() is self._last_work:
-            self._connection.set_autocommit(False)
+    def _connect(self, connect: Callable[[], None]) -> None:
+        """The statements that set a connection up are no part of an aborted transaction."""
+        goes_on = self._work() is self._last_work
+        aborted, self._aborted = goes_on and self._aborted, False
+        try:
+            connect()
+            if goes_on and self._manual:
+                self._connection.set_autocommit(False)
+            self._manual = False
+        finally:
+            self._aborted = aborted
 
     def _execute(self, execute: Callable[..., object], statement: object, *others: object) -> object:
         if self._aborted:

@@ -74,6 +74,8 @@ from contextlib import suppress
 import quorate
 from asgiref.sync import sync_to_async
 from django.db import Error, connection, transaction
+from django.db.backends.signals import connection_created
+from django.dispatch import receiver
 from quorate.core.runtime.orm import IDLE_S
 
 def ask(statement, *values):
@@ -90,7 +92,7 @@ def drop():
 
 def works():
     try:
-        return ask("SELECT true")
+        return ask("SHOW application_name") == "set up"
     except Error:
         return False
 
@@ -99,6 +101,10 @@ def do(statement):
         cursor.execute(statement)
         return True
     return False
+
+@receiver(connection_created)
+def set_up(connection, **_):
+    connection.cursor().execute("SET application_name = 'set up'")
 
 def begins(): return [works()]
 def midway(): return [works(), drop(), works(), works()]
