@@ -138,4 +138,4 @@ def test_the_newest_python_runs_the_example_of_the_readme_and_keeps_the_contract
 ) -> None:
     installation = Installation(newest_python(), f"git+{repository.as_uri()}", tmp_path)
     installation.passes(EXAMPLE, COLLECTOR)
-    installation.passes("-m", "not long", "tests/contract")
+    installation.passes("-m", "slow or not long", "tests/contract")

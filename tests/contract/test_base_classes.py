@@ -101,6 +101,8 @@ async def test_a_singleton_becomes_durable(stage, style, how):
     await two_more_starts(stage, ["old"])
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @on_stage(Probe)
 async def test_a_state_that_was_handed_over_does_not_return_to_an_emptied_one(stage):
     await stage.tell("save", "old")
@@ -142,6 +144,8 @@ async def test_after_a_rollback_only_a_new_checkpoint_is_passed(stage, writes, c
     assert ("has run as a Singleton again" in caplog.text) == writes
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @on_stage(Probe)
 async def test_a_checkpoint_that_take_over_does_not_copy_lasts_until_the_first_write(stage, caplog):
     await stage.tell("save", "old")
@@ -158,6 +162,8 @@ class LeavesNoMark(DurableProbe):
         await self.checkpoint(["stale"])
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @on_stage(LeavesNoMark)
 async def test_a_state_without_a_mark_counts_as_converted(stage, caplog):
     await stage.tell("save", "old")

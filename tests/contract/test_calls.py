@@ -189,6 +189,8 @@ def test_a_cycle_of_calls_is_detected(via):
     run(via, story)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @on_stage(Log)
 async def test_a_draining_node_replies_to_the_calls_that_it_has_begun(stage):
     await stage.tell("echo", 0)
@@ -216,6 +218,8 @@ async def test_a_node_that_has_lost_its_lease_neither_finishes_nor_begins_a_call
     assert [stage.owner(one) for one in stage.subjects] == [SECOND] * len(KINDS)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("via", [FIRST, CLIENT])
 def test_the_messages_that_wait_for_an_owner_are_limited_in_bytes(via):
     async def story(stage, one, ref):

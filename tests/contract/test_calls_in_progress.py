@@ -148,6 +148,8 @@ async def test_a_call_is_saved_or_fails_while_its_object_retires(stage, close, t
     await check(stage, outcomes)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @on_stage(Reentrant, DurableReentrant, KeyedReentrant)
 async def test_a_call_is_saved_or_fails_after_its_object_is_deleted(stage):
     node = stage.sim.node(CLIENT)
@@ -163,6 +165,8 @@ async def test_a_call_is_saved_or_fails_after_its_object_is_deleted(stage):
     await check(stage, await calls)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("call", "reply"), [(("watch", 1), ["last"]), (("add", "tea", 1), quorate.CalleeExited)]
 )

@@ -115,6 +115,8 @@ def test_states_reminders_and_kept_replies_survive(change, how, named):
     play(story, version(*FIRST_VERSION, named=named))
 
 
+@pytest.mark.long
+@pytest.mark.slow
 def test_old_and_new_nodes_serve_each_other_and_a_second_rename_can_be_rolled_back():
     async def story(stage):
         old, new = stage.subjects, version("shop", "New", named=["entity"])
@@ -168,6 +170,8 @@ def singletons(**classes):
     return [Subject("singleton", made[one], key) for key, one in classes.items()]
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("classes", "why"),
     [

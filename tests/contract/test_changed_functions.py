@@ -90,6 +90,8 @@ def test_each_function_goes_on_from_the_checkpoint_of_the_last(codes, rolling):
     simulate(main)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("added", "bcd")
 def test_the_former_name_of_a_function_can_go_to_another_loop(added):
     async def main():
@@ -112,6 +114,8 @@ def blocking_half_hourly(at):
     RUNS.append(at)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("function", [half_hourly, blocking_half_hourly])
 def test_the_runs_of_a_repeated_hour_have_unequal_times(function):
     async def main():

@@ -102,6 +102,8 @@ async def listed(entities, prefix=""):
     return sorted([key async for key in entities.keys(prefix)], key=repr)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("states", [None, "voters", Listing, Database])
 @briefly_idle
 def test_entities_that_run_or_have_saved_anything_are_listed_once(states):
@@ -138,6 +140,8 @@ def test_entities_that_run_or_have_saved_anything_are_listed_once(states):
     on_client(story, Chat, states=states() if callable(states) else states)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @briefly_idle
 def test_a_partition_with_many_keys_is_listed_in_pages(monkeypatch):
     monkeypatch.setattr("quorate.registry.entities.catalog.PAGE_KEYS", 2)
@@ -161,6 +165,8 @@ def test_a_partition_with_many_keys_is_listed_in_pages(monkeypatch):
     on_client(story, Chat)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 def test_a_store_that_cannot_list_is_listed_exactly_after_deletions_and_a_write_in_doubt():
     database = Database()
 
@@ -186,6 +192,8 @@ def test_a_store_that_cannot_list_is_listed_exactly_after_deletions_and_a_write_
     on_client(story, Chat, states=database)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["written without a record", "too many keys"])
 def test_if_the_keys_of_such_a_store_are_not_known_the_error_names_the_method_to_add(cause, monkeypatch):
     before, after = Listing(), Database()
@@ -222,6 +230,8 @@ def test_each_gives_all_results_and_errors_with_bounded_concurrency():
     on_client(story, Chat)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("states", [None, Listing])
 @briefly_idle
 def test_each_starts_the_entities_that_exist_and_skips_those_that_were_deleted_meanwhile(states):
@@ -247,6 +257,8 @@ def test_each_starts_the_entities_that_exist_and_skips_those_that_were_deleted_m
     on_client(story, Chat, states=states and states())
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("states", [None, "voters", Listing, Database])
 @briefly_idle
 def test_an_emptied_state_leaves_no_version_behind_and_gets_it_back_with_the_next_change(states):
@@ -291,6 +303,8 @@ def test_a_renamed_class_is_listed_before_its_names_are_recorded(look):
     simulate(main)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 def test_a_node_without_the_database_does_not_answer_for_those_that_have_it():
     database = Listing()
 
@@ -314,6 +328,8 @@ def test_a_node_without_the_database_does_not_answer_for_those_that_have_it():
     simulate(main)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 def test_a_listing_outlasts_a_failover_and_names_the_partitions_that_do_not_answer():
     database = Listing()
 
@@ -404,6 +420,8 @@ def test_a_deletion_takes_its_turn_among_the_messages(runs):
     on_client(story, Chat)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("trouble", ["move", "crash"])
 @briefly_idle
 def test_a_deletion_in_progress_delays_a_move_and_is_unknown_after_a_crash(trouble):
@@ -460,6 +478,8 @@ def release(base, *plans):
     return Customer
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("base", [quorate.Singleton, quorate.Durable])
 def test_a_state_that_cannot_be_decoded_is_shown_and_deleted(base):
     old, new = release(base, "PAID", "TRIAL"), release(base, "PAID")
@@ -482,6 +502,8 @@ def test_a_state_that_cannot_be_decoded_is_shown_and_deleted(base):
     simulate(main)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("runs", [True, False])
 def test_a_parked_state_does_not_bring_a_deleted_entity_back(runs):
     async def main():

@@ -68,6 +68,8 @@ async def deploy(stage, style):
     await stage.start(FIRST, SECOND)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("mistake", [ForgetsTakeOver, BecomesDurable])
 def test_a_class_that_does_not_take_its_checkpoint_over_says_so_and_keeps_it(mistake, caplog):
     async def main():

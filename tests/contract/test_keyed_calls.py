@@ -135,6 +135,8 @@ async def test_a_key_has_one_effect_and_one_reply_on_each_owner(stage):
     assert await stage.ask("names") == stage.all_are(["paid"])
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("call", "reply"),
     [
@@ -190,6 +192,8 @@ async def test_a_crash_saves_nothing_and_leaves_the_key_free(stage, method):
     assert await once(stage, "k", "pay", 3) == stage.all_are(3)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @on_stage(Account, once_limit=3, once_for_s=20)
 async def test_keys_expire_and_none_is_given_up_for_a_new_one(stage):
     for key in "abc":

@@ -67,6 +67,8 @@ async def test_late_calls_to_objects_are_dropped(stage):
     assert await on_each(stage, CLIENT, timed=lambda ref: ref.once("k")) == stage.all_are(330)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @on_stage(Shop)
 async def test_only_a_class_that_asks_drops_them(stage):
     async def ask(ref):

@@ -75,6 +75,8 @@ async def cut_off_in_the_merge(stage, key, *, lands):
     await stage.sim.run_for(10)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("lands", [False, True], ids=["lost", "unconfirmed"])
 @pytest.mark.parametrize(
     "key", ["singleton/Merges", "partitioned/Merges", "entity/Merges", "entity/MergesInMemory"]
@@ -88,6 +90,8 @@ async def test_an_owner_that_is_cut_off_in_a_merge_does_not_double_the_state(sta
     assert await words(stage) == {key: ["a", "parked", "second"]}
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @on_stage(Merges)
 async def test_a_state_whose_share_in_a_merge_is_unknown_is_logged_and_not_merged(stage, caplog):
     only(stage, key := "entity/Merges")
@@ -99,6 +103,8 @@ async def test_a_state_whose_share_in_a_merge_is_unknown_is_logged_and_not_merge
     assert any("cannot be merged" in text and "unsaved" in text for text in caplog.messages)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("key", ["partitioned/Merges", "entity/Merges", "entity/Probe"])
 @on_stage(Probe, Merges)
 async def test_an_object_does_not_start_while_its_adoption_is_in_doubt(stage, key):
@@ -114,6 +120,8 @@ async def test_an_object_does_not_start_while_its_adoption_is_in_doubt(stage, ke
     assert await words(stage) == {key: ["a", "b", "parked"]}
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @on_stage(Merges)
 async def test_an_object_that_retires_does_not_get_the_state_that_waits_in_its_mailbox(stage):
     await park(stage)
@@ -128,6 +136,8 @@ async def test_an_object_that_retires_does_not_get_the_state_that_waits_in_its_m
     assert await words(stage) == stage.all_are([])
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @on_stage(Merges)
 async def test_half_a_message_reaches_reconcile_although_the_store_refused_it_at_a_pause(stage):
     only(stage, key := "partitioned/Merges")
@@ -154,6 +164,8 @@ class MergesAndSavesInTerminate(SavesInTerminate, Merges):
     pass
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @on_stage(MergesAndSavesInTerminate)
 async def test_terminate_cannot_save_a_state_that_goes_to_reconcile(stage):
     await stage.tell("save", "a")
@@ -185,6 +197,8 @@ class Clears(Merges):
         await super().reconcile(parked)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["clear", "close"])
 @on_stage(Clears)
 async def test_a_deletion_counts_although_its_owner_has_not_heard_of_it(stage, method):
@@ -210,6 +224,8 @@ class FailsOnceAfterTheMerge(MergesAndSavesInTerminate):
             self.fail()
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @on_stage(FailsOnceAfterTheMerge)
 async def test_terminate_cannot_save_a_merge_that_has_failed(stage):
     await park(stage)

@@ -111,6 +111,8 @@ async def test_the_reference_that_an_object_gives_of_itself_follows_it(stage):
         assert await stage.sim.start(CLIENT, own[one.key].call(one.cls.read)) == ["a"]
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @on_stage(Listens)
 async def test_a_call_that_would_have_been_answered_later_is_not_run_again_by_the_next_owner(stage):
     calls = asyncio.ensure_future(stage.ask("answer_later"))
@@ -179,6 +181,8 @@ class Counts(Probe):
             self.fail()
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("event", ["crash", "move"])
 @on_stage(Counts)
 async def test_a_long_mailbox_reaches_the_next_process_whole(stage, event):

@@ -98,6 +98,8 @@ def loop(name, path):
     return quorate.only_one(name)(poll)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("down", [False, True], ids=["running", "down"])
 @pytest.mark.parametrize("difference", ["code", "constant", "name", "program", "entities"])
 @simulated
@@ -135,6 +137,8 @@ async def test_two_services_keep_their_copies_of_a_class(services):
     assert await services.running() == {("letters", "mail")}
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("rolling", [False, True])
 @pytest.mark.parametrize("partitioned", [False, True])
 @simulated
@@ -170,6 +174,8 @@ async def test_a_rolling_rename_keeps_a_state_that_is_only_in_memory(services):
     assert await services.add("b", new, "main", 3) == [1, 2, 3]
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [None, "sync", "billing.ledger"])
 @simulated
 async def test_a_loop_never_takes_the_singleton_of_a_class(services, name, caplog):

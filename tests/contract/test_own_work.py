@@ -79,6 +79,8 @@ async def test_a_task_is_over_before_the_next_owner_starts_and_what_it_did_moves
     assert_one_owner_after_the_other(stage)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["cut", "pause"])
 @on_stage(Polls, Careless, CarelessInAHandler)
 async def test_code_that_catches_its_cancellation_does_not_act_after_the_next_owner_has_started(stage, fault):
@@ -126,6 +128,8 @@ async def test_a_move_waits_for_a_thread(stage, caplog):
     assert "in a thread" not in caplog.text
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["move", "cut"])
 @on_stage(ReadsForEver)
 async def test_a_thread_that_goes_on_is_reported(stage, caplog, fault):
@@ -159,6 +163,8 @@ class InTakeOver(InACall):
         await self.work()
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["cut", "pause"])
 @on_stage(InACall, InRun, InTakeOver)
 async def test_the_transaction_of_a_lost_owner_is_rolled_back(stage, fault):

@@ -115,6 +115,8 @@ async def test_after_a_crash_singletons_start_again_and_entities_wait_for_a_mess
 # -- a failed start --------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @on_stage(Probe, DurableProbe)
 async def test_after_a_failed_start_only_a_singleton_with_its_own_owner_tries_another_node(stage):
     world, sim = stage.world, stage.sim
@@ -157,6 +159,8 @@ async def slow_calls(stage, takes_s):
     return calls
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @on_stage(Probe, DurableProbe)
 async def test_a_move_waits_for_a_call_until_its_deadline(stage):
     calls = await slow_calls(stage, DEADLINE_S - 2)
@@ -166,6 +170,8 @@ async def test_a_move_waits_for_a_call_until_its_deadline(stage):
     assert await stage.ask("read") == stage.all_are(["a", "slow"])
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @on_stage(Probe, DurableProbe)
 async def test_a_longer_call_keeps_a_singleton_where_it_is_and_is_aborted_in_a_partition(stage):
     calls = await slow_calls(stage, 1.5 * DEADLINE_S)
@@ -251,6 +257,8 @@ def assert_offered(stage, offer):
     assert stage.world.offered == {f"{kind}/Reconciles": [offer] for kind in KINDS}
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @on_stage(Probe, Reconciles, DurableProbe)
 async def test_a_parked_state_is_adopted_if_nobody_has_used_the_object(stage):
     await stage.tell("save", "a")
@@ -261,6 +269,8 @@ async def test_a_parked_state_is_adopted_if_nobody_has_used_the_object(stage):
     assert not stage.world.offered
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("use", "words"), [(["read"], ["a"]), (["save", "b"], ["a", "b"])], ids=["read", "saved"]
 )
@@ -275,6 +285,8 @@ async def test_a_parked_state_does_not_replace_that_of_a_used_object(stage, use,
     assert_offered(stage, (["a", "parked"], ["a"], False))
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("use", "words"), [(["read"], ["a"]), (["save", "b"], ["a", "b"])], ids=["read", "saved"]
 )
@@ -290,6 +302,8 @@ async def test_an_entity_counts_as_used_after_it_has_become_idle(stage, use, wor
     assert await stage.ask("read") == stage.all_are(words)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("event", ["cut", "stop"])
 @on_stage(Probe, Reconciles, DurableProbe)
 async def test_half_a_message_goes_to_reconcile_and_never_replaces_a_checkpoint(stage, event):

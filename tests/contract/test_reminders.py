@@ -36,6 +36,8 @@ async def test_a_reminder_is_delivered_to_the_idle_entity_that_it_starts(stage):
     assert [len(stage.world.tries[one.key]) for one in stage.subjects if one.kind == "entity"] == [2, 2, 2]
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("event", ["kill", "stop"])
 @on_stage(Arms, Repeats, DurableArms)
 async def test_a_reminder_that_came_due_without_an_owner_is_delivered_by_the_next_one(stage, event):

@@ -1,5 +1,7 @@
 """A class that was renamed with `formerly` keeps its states through later deploys."""
 
+import pytest
+
 from .probes import DurableProbe, Probe
 from .stage import CLIENT, FIRST, SECOND, on_stage
 
@@ -20,6 +22,8 @@ async def deploy(stage, formerly=None):
     await stage.start(CLIENT, FIRST, SECOND)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @on_stage(Probe, DurableProbe)
 async def test_a_rename_can_be_rolled_back_and_made_again(stage):
     old = [one.cls for one in stage.subjects]
@@ -34,6 +38,8 @@ async def test_a_rename_can_be_rolled_back_and_made_again(stage):
     assert await stage.ask("read") == stage.all_are(["old", "new", "back"])
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @on_stage(Probe, DurableProbe)
 async def test_formerly_is_needed_only_once(stage):
     await stage.tell("save", "old")
@@ -63,6 +69,8 @@ def entities(stage):
     return [one for one in stage.subjects if one.kind == "entity"]
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @on_stage(DurableProbe)
 async def test_a_rename_without_formerly_is_warned_of_once_by_each_node(stage, caplog):
     await stage.tell("save", "old")
@@ -81,6 +89,8 @@ async def test_a_rename_without_formerly_is_warned_of_once_by_each_node(stage, c
     assert len(hints(caplog)) == 3
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @on_stage(DurableProbe)
 async def test_a_rename_in_a_rolling_deploy_is_warned_of_when_the_old_class_stays_away(stage, caplog):
     await stage.tell("save", "old")
@@ -97,6 +107,8 @@ async def test_a_rename_in_a_rolling_deploy_is_warned_of_when_the_old_class_stay
     assert len(hints(caplog)) == 1
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @on_stage(DurableProbe)
 async def test_a_rename_with_formerly_is_not_warned_of(stage, caplog):
     await stage.tell("save", "old")

@@ -235,10 +235,10 @@ def case(*values, quick):
 
 
 QUICK = {  # by moment: the events that `make test` runs. `make long` runs the others
-    at_rest: (move, full_restart, idle, renamed_class),
-    in_a_message: (sigterm, kill, short_pause, crash),
-    in_a_message_that_outlasts_all_patience: (move, pause_and_resume),
-    in_a_save: (kill, pause, cut),
+    at_rest: (move, full_restart),
+    in_a_message: (sigterm, crash),
+    in_a_message_that_outlasts_all_patience: (move,),
+    in_a_save: (kill, cut),
 }
 
 
@@ -327,6 +327,8 @@ def forget(stage, one):
     one.deleted |= one.acknowledged | stage.world.told[one.key]
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("moment", MOMENTS, ids=named)
 def test_retire_deletes_the_state_for_good(moment):
     async def retire(stage):
@@ -368,6 +370,8 @@ def test_a_retire_that_has_begun_is_completed_although_it_is_cancelled(after_s, 
 # -- a refused write -------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("moment", [at_rest, in_a_message], ids=named)
 def test_an_object_that_cannot_save_stops(moment):
     async def refused_write(stage):

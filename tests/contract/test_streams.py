@@ -131,6 +131,8 @@ async def test_a_stream_is_alike_from_each_node(stage):
     assert await stage.ask("count", 1) == stage.all_are(quorate.NotCallable)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("method", ["count", "count_quickly"])
 @on_stage(Counter)
 async def test_each_item_is_saved_unless_the_method_opts_out(stage, method):
@@ -152,6 +154,8 @@ async def test_a_method_that_opts_out_is_saved_about_a_second_later(stage):
     assert all(state["last"] >= 15 for state in (await stage.ask("read")).values())
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("event", ["kill", "move"])
 @on_stage(Counter)
 async def test_an_idempotent_stream_goes_on_at_the_next_owner(stage, event):
@@ -175,6 +179,8 @@ async def test_a_quiet_idempotent_stream_does_not_delay_a_move(stage):
     assert got == stage.all_are([stage.sim.full(FIRST), stage.sim.full(SECOND)])
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @on_stage(Counter)
 async def test_a_move_waits_for_another_stream_as_for_a_call(stage):
     got, readers = await begin(stage, "count", 50)
@@ -184,6 +190,8 @@ async def test_a_move_waits_for_another_stream_as_for_a_call(stage):
     await stage.until_on(SECOND)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @on_stage(Counter)
 async def test_a_node_that_stops_breaks_a_long_stream(stage):
     _, readers = await begin(stage, "count", 10**6)
@@ -203,6 +211,8 @@ async def test_no_line_of_a_generator_runs_after_the_lease(stage):
     assert stage.seen(stage.world.acts.get) == before
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("midway", "takes_s", "saved"),
     [(False, 5, ["closed"]), (True, 5, ["closed", "credit", "debit"]), (True, CALL_S, [])],

@@ -75,6 +75,8 @@ async def retire(stage):
     await stage.sim.run_for(2)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("end", [crash, rest_or_pause, retire])
 def test_each_start_has_a_higher_fence(end):
     async def story(stage):
@@ -131,6 +133,8 @@ async def stop_without_a_move(stage):
     await stage.sim.stop(FIRST, drain_s=None)
 
 
+@pytest.mark.long
+@pytest.mark.slow
 @pytest.mark.parametrize("event", [move, sigterm, stop_without_a_move])
 @pytest.mark.parametrize("terminate_s", [1.0, 1000.0])
 def test_the_next_owner_starts_after_terminate_has_ended_or_its_time_is_over(event, terminate_s):

@@ -65,6 +65,7 @@ async def until(condition: Callable[[], bool]) -> None:
             await asyncio.sleep(0.005)
 
 
+@pytest.mark.long
 @both_loops
 def test_calls_casts_and_messages_reach_processes_of_another_node(loop: str) -> None:
     async def main() -> None:
@@ -155,6 +156,7 @@ def test_a_node_that_ends_is_noticed_and_its_successor_is_another(loop: str) -> 
     run_on(loop, main())
 
 
+@pytest.mark.long
 @both_loops
 def test_a_flood_of_messages_arrives_whole_and_in_order(loop: str) -> None:
     async def main() -> None:

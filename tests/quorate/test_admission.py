@@ -116,6 +116,7 @@ def test_another_address_of_the_database_and_a_node_without_durable_classes_are_
     play("sql", scene)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("recorded", [True, False], ids=["this release", "an earlier release"])
 @pytest.mark.parametrize("empty", [False, True], ids=["no states", "an empty database"])
 def test_a_mistaken_first_node_stores_nothing_and_yields(recorded, empty):

@@ -154,6 +154,7 @@ def test_each_other_command_works_or_says_why_not(url, typed, monkeypatch):
     run(main())
 
 
+@pytest.mark.long
 def test_a_node_is_asked_with_the_cookie_in_the_store(url, typed):
     async def main():
         async with running(url) as node:

@@ -73,6 +73,7 @@ def test_states_that_were_copied_a_while_before_the_log_work():
     play("sql", scene)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("runs", "names"), [(True, ()), (False, ("server",))])
 def test_staging_does_not_get_the_states_under_another_address(runs, names):
     async def scene(sim, client):

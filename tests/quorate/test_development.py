@@ -48,6 +48,7 @@ def test_the_variable_is_not_for_clients_runners_or_simulations(monkeypatch, tmp
     assert not is_dev(run(runner_node(application, Orders("p", "p-1", ""), "127.0.0.1")))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("options", "cure"),
     [
@@ -74,6 +75,7 @@ STEPS = st.tuples(
 )
 
 
+@pytest.mark.long
 @given(st.sampled_from(["local", "lan", "wan"]), st.lists(STEPS, max_size=60))
 def test_a_node_never_counts_on_more_time_than_the_store_gives_it(preset, steps):
     """Any order of the loop's turns and keepalives, and of the stand-in's renewals, with any time between them."""

@@ -135,6 +135,7 @@ def test_an_export_does_not_read_all_partitions_for_each_entity(url, typed, monk
     run(main())
 
 
+@pytest.mark.long
 def test_the_database_alone_answers_and_says_what_it_cannot_know(url, typed):
     async def main():
         async with running(url, exports=[Chat], topology="none") as node:

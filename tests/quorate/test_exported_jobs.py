@@ -25,6 +25,7 @@ class Reports(quorate.Singleton[None]):
     async def send(self) -> None: ...
 
 
+@pytest.mark.long
 def test_a_function_runs_once_for_each_time_and_its_state_follows_it() -> None:
     runs: list[tuple[int, int, int]] = []
 

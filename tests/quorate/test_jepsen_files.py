@@ -204,6 +204,7 @@ def with_value(form: str, value: str) -> str:
     )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("command", ["check", "report"])
 @pytest.mark.parametrize("form", ["JSON lines", "EDN", "log"])
 def test_values_work_up_to_the_limits_and_are_refused_beyond(

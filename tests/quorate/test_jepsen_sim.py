@@ -88,6 +88,7 @@ def test_a_failure_shows_the_seed_the_problem_the_window_and_how_to_repeat_it(
     assert f"entry {entry[1]}: it was done" in shown(capsys)
 
 
+@pytest.mark.long
 def test_what_cannot_be_said_is_unknown(capsys: pytest.CaptureFixture[str]) -> None:
     assert main([*CALM, "--workload", "doubtful", "--seeds", "1"]) == UNKNOWN
     text = shown(capsys)

@@ -297,6 +297,7 @@ def test_an_interrupted_run_is_repeated_and_then_the_catch_up_gets_the_latest_ti
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("between", ["the same", "no job", "no class", "other times", "another policy"])
 @pytest.mark.parametrize("shared", [False, True], ids=["alone", "partitioned"])
 def test_a_job_that_is_back_after_a_deploy_begins_with_its_next_time(between: str, shared: bool) -> None:

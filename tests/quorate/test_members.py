@@ -44,6 +44,7 @@ def worker(cluster: list[str], **more: Any) -> quorate.Node:
     )
 
 
+@pytest.mark.long
 def test_workers_without_a_port_of_their_own_share_a_singleton(tmp_path: Path) -> None:
     async def main() -> None:
         (a,) = await names("a")

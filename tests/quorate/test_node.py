@@ -62,6 +62,7 @@ def test_a_cluster_of_one_grows_to_three_voters_and_more_nodes(tmp_path: Path) -
     run(main())
 
 
+@pytest.mark.long
 def test_a_majority_finds_itself_without_the_node_through_which_it_has_joined(tmp_path: Path) -> None:
     async def main() -> None:
         a, b, c = await names("a", "b", "c")

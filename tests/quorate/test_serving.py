@@ -244,6 +244,7 @@ def test_the_second_sigterm_stops_the_wait_and_ctrl_c_is_remembered() -> None:
     asyncio.run(main())
 
 
+@pytest.mark.long
 @pytest.mark.slow
 def test_three_nodes_are_a_cluster_that_the_command_commands(
     names: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]

@@ -34,6 +34,7 @@ async def incremented(name: str, **store: Any) -> tuple[int, int]:
         return value, status.fence
 
 
+@pytest.mark.long
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
 def test_singletons_move_to_etcd_and_back(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     def copy(*arguments: str) -> int:

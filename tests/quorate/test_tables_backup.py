@@ -225,6 +225,7 @@ def test_a_damaged_backup_founds_nothing(change, why, tmp_path, capsys):
     assert run(command("store", "copy", FORMAT_1, target)) == DONE
 
 
+@pytest.mark.long
 def test_a_copy_has_the_tables_also_if_a_node_has_named_their_address(tmp_path):
     source = f"sqlite://{tmp_path}/q.db"
     assert [run(posted(source, 5, states=states)) for states in (None, source)] == [{5}, {10}]

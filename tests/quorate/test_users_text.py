@@ -85,6 +85,7 @@ def paused(node):
     return [one.name for one in node.singletons.status() if one.paused]
 
 
+@pytest.mark.long
 def test_each_command_takes_a_name_as_it_is_listed(cluster):
     names = [18, CART, b"\xff", date(2030, 1, 2), "19", HOSTILE]
 

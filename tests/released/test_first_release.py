@@ -151,6 +151,7 @@ def test_the_classes_of_a_script_keep_their_singletons_and_states(first, monkeyp
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("pair", [("n1", "n2"), ("n1", "n3"), ("n2", "n3")], ids="-".join)
 def test_a_cluster_without_snapshots_goes_on_although_one_log_is_empty(first, pair):
     found = directories(first / "young")
@@ -162,6 +163,7 @@ def test_a_cluster_without_snapshots_goes_on_although_one_log_is_empty(first, pa
     simulate(main)
 
 
+@pytest.mark.long
 def test_an_empty_directory_does_not_take_over_the_vote_of_an_old_one(first):
     """n1 lacks most writes, so it must not get a majority with a node that has forgotten them."""
     found, fences = directories(first / "cluster") | {"n2": {}}, facts(first)["fences"]

@@ -234,6 +234,7 @@ async def test_a_cycle_of_all_kinds_on_all_nodes_loses_one_call(cluster):
     assert (await cluster.one_was_refused(10)).count("waits for") == 10
 
 
+@pytest.mark.long
 @in_cluster
 async def test_each_way_to_call_is_refused_once_and_not_repeated(cluster):
     refs = await cluster.pair("entity")
@@ -252,6 +253,7 @@ async def test_a_refused_call_does_not_follow_its_object_to_another_node(cluster
     await cluster.one_was_refused(2)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["entity", "singleton"])
 @in_cluster
 async def test_a_deadlock_ends_while_its_objects_wait_to_move(cluster, kind):

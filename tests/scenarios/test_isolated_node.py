@@ -135,6 +135,7 @@ def simulated(nodes):
     return decorate
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("cut", ["n1", "n3"])
 @simulated(3)
 async def test_a_singleton_leaves_with_its_state_and_returns_after_the_heal(sim, cut, caplog):
@@ -186,6 +187,7 @@ async def test_all_entities_leave_and_new_ones_start_elsewhere(sim):
     assert (1, sim.full("n3")) not in await sim.start("n2", add(range(200, 230)))
 
 
+@pytest.mark.long
 @simulated(3)
 async def test_loops_jobs_and_what_no_other_node_can_take_stay(sim):
     shared = [Text, Sweeper, loop, job]
@@ -207,6 +209,7 @@ async def test_loops_jobs_and_what_no_other_node_can_take_stay(sim):
     assert await sim.call("n3", "another rare one", "z", kind=Rare) == "z"
 
 
+@pytest.mark.long
 @simulated(3)
 async def test_nothing_moves_for_the_complaint_of_a_node_that_is_cut_off_itself(sim):
     await sim.boot_all()
@@ -263,6 +266,7 @@ async def test_the_last_node_is_not_isolated(sim):
     assert await sim.call("n2", "n1") == "n1"
 
 
+@pytest.mark.long
 @simulated(3)
 async def test_a_short_cut_a_blocked_loop_and_a_restart_are_no_reason(sim, caplog):
     await sim.boot_all()
@@ -283,6 +287,7 @@ async def test_a_short_cut_a_blocked_loop_and_a_restart_are_no_reason(sim, caplo
     assert "is isolated" not in caplog.text and not sim.complaints()
 
 
+@pytest.mark.long
 @simulated(3)
 async def test_a_node_whose_links_come_and_go_takes_nothing_back(sim):
     await sim.boot_all()

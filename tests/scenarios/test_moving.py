@@ -238,6 +238,7 @@ def real_node(name, directory, **settings):
     return quorate.Node(name, cookie=COOKIE, data_dir=directory, preset="local", exports=exports, **settings)
 
 
+@pytest.mark.long
 def test_a_single_voter_follows_the_advice_of_its_error_on_real_sockets(tmp_path):
     async def main():
         old, new = await names(2)

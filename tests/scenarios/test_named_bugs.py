@@ -182,6 +182,7 @@ def test_no_registration_hangs_after_links_came_and_went_many_times(seed: int) -
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("order", ["fifo", "seeded"])
 @pytest.mark.parametrize("seed", range(6))
 def test_nodes_that_start_at_once_and_register_the_same_name_have_one_owner(

@@ -72,6 +72,7 @@ def test_the_cluster_comes_back_after_all_nodes_were_drained(apart_s: float) -> 
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("learner", ["drained", "without power"])
 def test_a_learner_that_is_leaving_or_gone_gets_no_vote(learner: str) -> None:
     async def main() -> None:

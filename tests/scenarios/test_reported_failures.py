@@ -193,6 +193,7 @@ def test_live_processes_keep_their_names_while_the_links_of_their_node_are_reset
     simulate(main)
 
 
+@pytest.mark.long
 def test_names_singletons_and_restarts_leave_nothing_in_the_store() -> None:
     """swarm#106, horde#200: the registry grew with everything that had ever been in it."""
 
@@ -272,6 +273,7 @@ def test_singletons_that_all_nodes_ask_for_concurrently_start_once() -> None:
     simulate(main)
 
 
+@pytest.mark.long
 def test_the_death_of_a_node_restarts_only_its_own_singletons() -> None:
     """orleans#9074: when one of three nodes died, about two thirds of the grains were lost."""
 

@@ -413,6 +413,7 @@ def test_a_repetition_after_a_deploy_that_adds_a_field_gets_the_saved_reply() ->
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("method", ["pay", "close"])
 def test_a_call_with_a_key_whose_reply_is_lost_is_not_answered_by_a_second_run(method: str) -> None:
     """powertools#8049: a request was carried out again after its first attempt had got no reply."""

@@ -83,6 +83,7 @@ async def test_a_restart_here_or_elsewhere_never_finds_the_name_of_the_dead_proc
     await sim.start("n2", succeed())
 
 
+@pytest.mark.long
 @simulated()
 async def test_a_node_that_goes_down_and_up_keeps_its_available_names_and_members(sim: Simulation) -> None:
     """horde#291: the names of live processes were removed when their node seemed to go and come back."""
@@ -111,6 +112,7 @@ async def test_a_dead_process_wins_no_conflict(sim: Simulation) -> None:
     assert alive(sim, living) and {sim.node(short).registry.peek(X).value for short in sim.names} == {living}
 
 
+@pytest.mark.long
 @simulated()
 async def test_no_available_registration_hangs_while_links_come_and_go(sim: Simulation) -> None:
     """otp#3923: after reconnects, registrations hung for hours."""
@@ -219,6 +221,7 @@ async def test_four_conflicts_at_once_cost_a_supervisor_no_restart(
     assert len(sim.node("n2").registry.claims()) == 4 * wait, "the standbys take over"
 
 
+@pytest.mark.long
 @simulated()
 async def test_writes_on_both_sides_and_during_the_heal_are_merged_without_loss(sim: Simulation) -> None:
     """horde#161: at a heal, the state of the losing process was thrown away."""

@@ -121,6 +121,7 @@ async def test_messages_arrive_in_order_and_a_monitor_hears_of_a_dead_node(
     assert [down.pid for down in downs] == [ref.pid]
 
 
+@pytest.mark.long
 @on_each_pair
 async def test_a_name_has_one_owner_until_its_process_exits(sim: Simulation, a: str, b: str) -> None:
     first, second = await sim.node(a).start(Tally), await sim.node(b).start(Tally)

@@ -79,6 +79,7 @@ async def cluster(*settings: dict[str, Any], listed: int = 0) -> AsyncIterator[t
         yield sim, nodes
 
 
+@pytest.mark.long
 def test_a_full_mesh_keeps_members_linked_and_leaves_out_a_hidden_one() -> None:
     async def main() -> None:
         mesh = {"topology": "full-mesh"}

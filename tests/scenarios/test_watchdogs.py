@@ -88,6 +88,7 @@ def test_the_singleton_of_a_killed_node_answers_elsewhere_within_moments(victim:
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("later_s", [0.0, 0.025])
 def test_a_member_whose_replica_is_killed_uses_the_next_one_as_soon_as_it_is_linked(later_s: float) -> None:
     async def main() -> None:
@@ -195,6 +196,7 @@ def test_a_voter_that_is_behind_does_not_take_an_unknown_session_for_closed() ->
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("store", ["memory", "etcd://127.0.0.1:2379/app"])
 def test_a_watchdog_needs_voters(store: str) -> None:
     with pytest.raises(ConfigError, match="a watchdog reports to the voters"):

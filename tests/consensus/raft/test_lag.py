@@ -137,6 +137,7 @@ def test_a_leader_stays_if_the_clocks_of_its_followers_stop() -> None:
     assert slow.leaders() == [("a", 1)]
 
 
+@pytest.mark.long
 def test_a_delay_that_every_leader_has_deposes_each_replica_at_most_once(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -21,6 +21,7 @@ actions = st.lists(
 )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("size", [1, 2, 3, 4, 5])
 def test_no_schedule_breaks_an_invariant(size: int) -> None:
     for seed in range(60 if size > 2 else 10):

@@ -23,6 +23,7 @@ steps = st.lists(
 )
 
 
+@pytest.mark.long
 @given(steps, st.sampled_from([2, 3, 1024]))
 def test_a_range_is_what_a_sorted_dictionary_gives(script: list[tuple[str, bytes]], run_limit: int) -> None:
     with pytest.MonkeyPatch.context() as patch:

@@ -324,6 +324,7 @@ def test_a_log_that_is_refused_is_left_as_it_was() -> None:
     run(main())
 
 
+@pytest.mark.long
 def test_after_a_clean_close_the_log_is_found_whole_or_the_node_stops() -> None:
     """A file that was cut off at any byte, by a failing disk or by hand, is not a torn write."""
 

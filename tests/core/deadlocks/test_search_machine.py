@@ -66,6 +66,7 @@ def test_searches_end_every_deadlock_and_fail_only_calls_that_are_still_stuck(wa
     assert not any(is_stuck(waits, call) for call in waits)
 
 
+@pytest.mark.long
 @given(graphs, st.data())
 def test_nodes_that_see_different_parts_agree_on_the_victim_of_a_cycle(waits, data):
     part = {call: waits[call] for call in data.draw(st.permutations(list(waits)))[2:]}

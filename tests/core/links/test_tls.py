@@ -371,6 +371,7 @@ def test_a_flood_of_one_kind_of_connection_drops_none_of_the_other(flood_is_sile
     run_on("asyncio", main())
 
 
+@pytest.mark.long
 def test_the_names_that_a_dialled_peer_claims_neither_forge_nor_flood_the_log(
     tls: TLS, caplog: pytest.LogCaptureFixture
 ) -> None:

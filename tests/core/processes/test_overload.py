@@ -165,6 +165,7 @@ def test_a_flood_is_refused_although_its_replies_become_more_frequent():
     assert any(call.delay_s is None and call.at < 2 for call in calls)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("delays_s", [(0, 4.5), (1, 4), (3, 3.1)])
 def test_a_flood_that_a_slow_concurrent_callee_can_serve_is_not_refused(delays_s):
     calls = World(servers(10_000, between(*delays_s))).offer(30, 0, 6).offer(1000, 6, 11).run()

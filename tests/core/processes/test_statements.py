@@ -679,6 +679,7 @@ def test_a_look_up_or_a_registration_is_never_blocked_by_a_dead_pid_not_even_by_
 # -- fairness ---------------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_a_process_that_never_awaits_cannot_starve_its_node(at_home: Theatre) -> None:
     class Busy(GenServer):
         def handle_info(self, message: Any) -> None:

@@ -551,6 +551,7 @@ sys.stdin.read()
 """
 
 
+@pytest.mark.long
 def test_the_lock_excludes_another_process_and_ends_with_it(tmp_path: Path) -> None:
     with subprocess.Popen(
         [sys.executable, "-c", HOLDER, str(tmp_path)], stdin=subprocess.PIPE, stdout=subprocess.PIPE

@@ -568,6 +568,7 @@ def flat(value: Any) -> list[Any]:
     return [value]
 
 
+@pytest.mark.long
 @given(hashable, hashable)
 def test_different_names_have_different_canonical_bytes(one: Any, other: Any) -> None:
     if any(isinstance(part, Enum) for part in flat((one, other))):

@@ -226,6 +226,7 @@ def test_different_ids_are_valid_and_may_stand_in_a_field() -> None:
         check_unique_ids(history, f="register")
 
 
+@pytest.mark.long
 @given(st.lists(st.tuples(st.sampled_from(["ok", "fail", "info"]), st.integers(0, 5))))
 def test_ids_are_judged_as_counting_them_does(given_ids: list[tuple[Completion, int]]) -> None:
     history = History()

@@ -25,6 +25,7 @@ def hard(history: History, key: str | None, size: int) -> None:
     at_once(history, key, ("get", None, "x"))
 
 
+@pytest.mark.long
 def test_a_budget_of_steps_that_is_used_up_is_no_verdict() -> None:
     history = History()
     hard(history, "k", 6)

@@ -40,6 +40,7 @@ def is_lenient(kind: str, entries: list[Entry]) -> bool:
     )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("rules", RULES)
 @pytest.mark.parametrize("kind", KINDS)
 @settings(max_examples=150)
@@ -82,6 +83,7 @@ def operations_of(kind: str, entries: list[Entry], rules: Rules) -> tuple[Operat
     return next(iter(partitions.values()), ())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", KINDS)
 @settings(max_examples=60)
 @given(data=TAPES)

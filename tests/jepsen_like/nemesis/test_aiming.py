@@ -54,6 +54,7 @@ def test_an_invalid_moment_is_refused(moment: str) -> None:
         parse_plan(f'[{{"at_s": 1, "kind": "kill-all", "for_s": 1, "moment": {moment}}}]')
 
 
+@pytest.mark.long
 def test_each_plan_leaves_kinds_out_and_most_aim_faults_within_their_time() -> None:
     plans = [RunSpec(nodes=6, spares=2, seed=seed).random_faults() for seed in range(200)]
     used = Counter(kind for plan in plans for kind in {fault.kind for fault in plan})
@@ -103,6 +104,7 @@ async def refund() -> None:
     reachable("shop: refunded")
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("peer", "hit"), [(False, "n3"), (True, "n1")])
 def test_a_fault_strikes_after_its_mark_and_counts_each_name_once(peer: bool, hit: str) -> None:
     async def body(sim: Simulation) -> None:
@@ -141,6 +143,7 @@ def test_a_run_counts_its_marks_and_replays_a_fault_that_is_aimed_at_one() -> No
     assert (again.trace_hash, again.marks) == (record.trace_hash, record.marks)
 
 
+@pytest.mark.long
 def test_a_drain_cancels_the_work_on_the_node_before_it_closes() -> None:
     async def body(sim: Simulation) -> None:
         events: list[str] = []
@@ -174,6 +177,7 @@ def test_shrinking_first_tries_without_the_aimed_faults() -> None:
     assert shrink([*aimed[:5], cause, *aimed[5:]], lambda plan: cause in plan, tries=2) == (cause,)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kill_first", [False, True])
 @pytest.mark.parametrize("kind", ["pause-one", "disk-stall", "restart-drain", "link-reset", "partition-one"])
 def test_a_fault_whose_node_is_killed_at_the_same_moment_has_evidence_or_is_skipped(

@@ -1,7 +1,7 @@
 """Every kind of fault, on a simulated cluster: it has an effect, it is undone, and its record is correct."""
 
 import asyncio
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
 import pytest
@@ -68,16 +68,8 @@ async def syncs_succeed(sim: Simulation, nodes: Sequence[str]) -> None:
         file.close()
 
 
-def all_kinds() -> Iterator[Any]:
-    """All but the first kind of each group are left to `make long`."""
-    groups = set()
-    for name, kind in KINDS.items():
-        if name != "rot-snapshot":
-            yield pytest.param(name, marks=[pytest.mark.long] if kind.group in groups else [])
-            groups.add(kind.group)
-
-
-@pytest.mark.parametrize("kind", list(all_kinds()))
+@pytest.mark.long
+@pytest.mark.parametrize("kind", [name for name in KINDS if name != "rot-snapshot"])
 def test_each_kind_bites_and_is_undone(kind: str) -> None:
     async def body(sim: Simulation) -> None:
         before = state_of_faults(sim)
@@ -369,6 +361,7 @@ def test_a_disk_that_nobody_used_was_not_at_fault() -> None:
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_fault_that_could_have_bitten_and_did_not_has_a_record_without_evidence(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -431,6 +424,7 @@ def test_disks_rot_on_a_minority_at_most_and_the_others_go_on() -> None:
     on_a_cluster(body)
 
 
+@pytest.mark.long
 def test_a_node_whose_disk_rots_while_it_is_cut_off_is_lost() -> None:
     async def body(sim: Simulation) -> None:
         sim.isolate("n2")
@@ -458,6 +452,7 @@ def test_no_disk_rots_on_a_node_that_others_are_to_dial_in_vain() -> None:
     on_a_cluster(body)
 
 
+@pytest.mark.long
 def test_a_node_that_does_not_come_back_is_named() -> None:
     async def body(sim: Simulation) -> None:
         nemesis = Nemesis(sim, [], heal_s=5.0)

@@ -19,6 +19,7 @@ def drawn(
     return plan(Stream(seed, "plan"), nodes=NAMES[:count], kinds=kinds, time_s=time_s, timing=timing)
 
 
+@pytest.mark.long
 @given(st.integers(0, 10**6), st.integers(4, 7), WORDS, st.floats(2.0, 120.0), PRESETS)
 def test_a_plan_holds_what_was_asked_for_and_keeps_within_its_time(
     seed: int, count: int, kinds: str, time_s: float, timing: Timing
@@ -74,6 +75,7 @@ def test_equal_seeds_give_equal_plans_and_others_differ() -> None:
     assert len({drawn(seed) for seed in range(20)}) == 20
 
 
+@pytest.mark.long
 def test_over_the_seeds_every_kind_comes_up_among_many_and_every_group_but_rot_alone() -> None:
     plans = [drawn(seed) for seed in range(400)]
     kinds = [{fault.kind for fault in faults} for faults in plans]

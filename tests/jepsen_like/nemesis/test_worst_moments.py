@@ -2,12 +2,15 @@
 
 import asyncio
 
+import pytest
+
 from quorate.jepsen_like.nemesis import Fault, Nemesis
 from quorate.jepsen_like.simulation import SimEvent, Simulation
 
 from .test_nemesis import on_a_cluster
 
 
+@pytest.mark.long
 def test_a_fading_leader_gets_late_answers_when_nobody_hears_it_any_more() -> None:
     async def body(sim: Simulation) -> None:
         leader = sim.leader()
@@ -33,6 +36,7 @@ def test_a_fading_leader_gets_late_answers_when_nobody_hears_it_any_more() -> No
     on_a_cluster(body)
 
 
+@pytest.mark.long
 def test_all_are_killed_as_soon_as_somebody_is_elected_and_before_anybody_follows() -> None:
     async def body(sim: Simulation) -> None:
         before = sim.leader()
@@ -50,6 +54,7 @@ def test_all_are_killed_as_soon_as_somebody_is_elected_and_before_anybody_follow
     on_a_cluster(body)
 
 
+@pytest.mark.long
 def test_the_power_goes_while_syncs_are_under_way_everywhere() -> None:
     async def body(sim: Simulation) -> None:
         usual_s = {name: sim.disk(name).latency_s for name in sim.names}
@@ -67,6 +72,7 @@ def test_the_power_goes_while_syncs_are_under_way_everywhere() -> None:
     on_a_cluster(body)
 
 
+@pytest.mark.long
 def test_all_links_and_all_disks_can_be_slow_at_once() -> None:
     async def body(sim: Simulation) -> None:
         plan = [Fault(0.0, "link-latency-all", 2.0, (), 0.1), Fault(0.0, "disk-slow-all", 2.0, (), 0.1)]

@@ -98,6 +98,7 @@ def test_what_is_kept_of_a_run_depends_on_how_it_ended() -> None:
     assert kept == [no, no, no, yes, (True, True, True), (True, True, True)]
 
 
+@pytest.mark.long
 def test_a_history_that_is_kept_is_that_of_the_run() -> None:
     result = run_one(specs("forbidding", 1)[0])
     history = History.parse(result.history.splitlines())
@@ -123,6 +124,7 @@ def test_a_checker_that_raises_makes_the_run_unknown(monkeypatch: pytest.MonkeyP
     assert "counted nothing in check (test_campaign.py:" in summary.verdicts[0].problems[0]
 
 
+@pytest.mark.long
 def test_a_result_is_the_same_when_it_has_been_sent() -> None:
     spec = replace(SPEC, workload="forbidding", faults="kill-one", time_s=3.0)
     result = run_one(spec, keep=Keep("all", "all", trace=True))

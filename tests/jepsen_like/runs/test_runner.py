@@ -235,6 +235,7 @@ def test_a_run_in_which_nobody_asked_for_anything_is_unknown() -> None:
     assert evidence.outcome == "unknown" and "0 operations were acknowledged" in evidence.summary
 
 
+@pytest.mark.long
 def test_a_fault_that_left_no_evidence_makes_it_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(
         "quorate.jepsen_like.nemesis.nemesis.Nemesis.records",
@@ -249,6 +250,7 @@ def _records(nemesis: Any) -> Any:
     return nemesis._records
 
 
+@pytest.mark.long
 def test_a_calm_run_is_valid_and_says_so_on_facts() -> None:
     record = run(replace(SPEC, faults="none"))
     assert record.outcome == "valid" and record.faults == ()

@@ -129,6 +129,7 @@ def owners(what: str) -> tuple[list[Step], list[Step]]:
     return old, new
 
 
+@pytest.mark.long
 def test_a_move_raises_system_exit_and_the_next_owner_gets_the_last_checkpoint_and_it_replays() -> None:
     trace, first = run(counts, move, 1), list(STEPS)
     old, new = owners("count")

@@ -48,6 +48,7 @@ def test_time_stands_still_while_anything_is_ready() -> None:
     simulate(main)
 
 
+@pytest.mark.long
 @given(st.lists(st.sampled_from([0.0, 0.1, 0.1, 0.25, 1.0, 7.0]), max_size=20))
 def test_timers_fire_in_order_of_time_and_equal_ones_in_order_of_their_making(delays: list[float]) -> None:
     async def main() -> list[tuple[float, int]]:
@@ -343,6 +344,7 @@ def test_a_run_that_is_not_over_in_time_is_an_error() -> None:
         simulate(main, limit_s=60.0)
 
 
+@pytest.mark.long
 def test_a_program_that_turns_in_place_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.jepsen_like.simulation.loop.STILL_TURNS", 1000)
 

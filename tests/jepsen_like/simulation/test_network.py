@@ -198,6 +198,7 @@ def test_what_is_held_comes_at_once_when_it_is_released() -> None:
     on_wires(test)
 
 
+@pytest.mark.long
 @settings(max_examples=40, deadline=None)
 @given(
     seed=st.integers(0, 10_000),

@@ -36,6 +36,7 @@ def test_a_node_is_ready_as_soon_as_it_has_a_session_and_stays_live_without_a_ma
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_node_that_has_a_session_but_gets_no_entries_is_not_ready() -> None:
     async def main() -> None:
         async with Simulation(seed=1) as sim:

@@ -112,6 +112,7 @@ class Alarm(Singleton[None], name="alarm"):
         await asyncio.sleep(60)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("step", ["load_reminders", "save_reminders"])
 def test_the_partitions_of_a_node_take_turns_and_no_call_or_slow_method_waits_for_that(step, monkeypatch):
     async def slowly(*args):

@@ -18,6 +18,7 @@ from .support import Bell, deploy, seen
 from .test_hints import PARTITION, Audited, alone, bell
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("exported", ["before", "afterwards"])
 def test_a_new_cluster_goes_on_when_it_has_accepted_the_database(exported):
     async def first():

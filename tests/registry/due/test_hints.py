@@ -135,6 +135,7 @@ def test_no_hint_is_missing_after_any_write_and_none_is_left(kind, seed, keys):
     assert not any(parts for (owner, key), parts in database.parts.items() if owner == ANNEX or key == FRONT)
 
 
+@pytest.mark.long
 def test_far_hints_are_neither_read_nor_listed_and_are_deleted_with_their_entities(keys):
     async def main():
         async with alone(database := Batching()) as sim:

@@ -128,6 +128,7 @@ async def job(sim: Simulation, *, entity: bool) -> Ref[Job]:
     return (sim.node("n1").entity(Job, "x") if entity else await sim.node("n1").singleton(JOB)).within(30)
 
 
+@pytest.mark.long
 @both
 def test_the_arguments_come_from_the_node_on_which_it_runs(entity: bool) -> None:
     async def main() -> None:

@@ -374,6 +374,7 @@ def test_the_state_of_a_paused_node_counts_for_those_that_were_not_used_since(me
     simulate(main)
 
 
+@pytest.mark.long
 def test_one_that_keeps_crashing_is_started_after_growing_delays() -> None:
     async def main() -> None:
         async with cluster(Bot) as sim:
@@ -433,6 +434,7 @@ def test_one_that_hangs_in_take_over_holds_up_neither_a_move_nor_its_removal() -
     simulate(main)
 
 
+@pytest.mark.long
 def test_jobs_go_on_while_a_move_waits_for_the_long_job_of_a_neighbour() -> None:
     async def main() -> None:
         async with cluster(Ticking) as sim:

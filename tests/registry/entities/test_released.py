@@ -109,6 +109,7 @@ def deliveries(sim, name):
     return [one for one in gc.get_objects() if type(one) is Delivery and one._me == host]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("store", ["sql", "raft"])
 def test_a_released_partition_is_listed_and_starts_with_a_higher_fence(store):
     async def steps(sim):

@@ -608,6 +608,7 @@ async def test_a_watch_that_is_catching_up_ends_quietly_with_its_node(sim: Simul
     await watching
 
 
+@pytest.mark.long
 @simulated(nodes=5, members=2)
 async def test_a_hidden_node_gets_no_rows_until_it_uses_groups_and_then_takes_part(sim: Simulation) -> None:
     first = await member(sim, "n4")

@@ -42,6 +42,7 @@ def test_both_ends_want_a_link_each_node_has_few_and_all_ways_are_short():
 NAMES = st.lists(st.text("abcdef", min_size=1, max_size=4), unique=True, min_size=1, max_size=20)
 
 
+@pytest.mark.long
 @given(NAMES, NAMES)
 def test_receivers_are_divided_as_each_would_go_alone_and_come_closer(known, receivers):
     def distance(one, other):

@@ -50,6 +50,7 @@ async def test_a_name_is_taken_for_the_others_and_free_as_soon_as_it_is_given_up
     assert await second == await healed(sim)
 
 
+@pytest.mark.long
 @simulated()
 async def test_the_earlier_owner_keeps_the_name_whatever_its_node_is_called(sim: Simulation) -> None:
     earlier = await owner(sim, "n3", X)
@@ -95,6 +96,7 @@ async def test_one_owner_remains_although_the_nodes_have_different_or_broken_fun
     )
 
 
+@pytest.mark.long
 @simulated()
 async def test_a_loser_whose_winner_is_gone_before_the_merge_gets_the_name_back(sim: Simulation) -> None:
     async def too_late(loser: Ref[Box], winner: Ref[Box]) -> None:
@@ -111,6 +113,7 @@ async def test_a_loser_whose_winner_is_gone_before_the_merge_gets_the_name_back(
     assert claim.valid() and alive(sim, second) and sim.node("n3").registry.peek(X).value == second
 
 
+@pytest.mark.long
 @simulated()
 async def test_a_merge_is_repeated_after_a_lost_link_but_not_after_a_bug(
     sim: Simulation, caplog: pytest.LogCaptureFixture
@@ -129,6 +132,7 @@ async def test_a_merge_is_repeated_after_a_lost_link_but_not_after_a_bug(
     assert "may be lost" in caplog.text
 
 
+@pytest.mark.long
 @pytest.mark.usefixtures("no_relays")
 @simulated()
 async def test_the_conflict_between_two_nodes_that_cannot_link_waits_for_their_link(sim: Simulation) -> None:
@@ -179,6 +183,7 @@ async def test_two_processes_that_each_win_one_of_their_two_names_both_live(
     assert [[type(item) for item in await ref.call(Box.read)] for ref in (one, two)] == [[ConflictLost]] * 2
 
 
+@pytest.mark.long
 @simulated()
 async def test_a_name_that_is_given_up_during_its_merge_does_not_come_back(sim: Simulation) -> None:
     async def give_up(loser: Ref[Box], winner: Ref[Box]) -> None:

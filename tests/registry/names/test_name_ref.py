@@ -26,6 +26,7 @@ from tests.registry.groups.support import Box, box, on, owner, simulated
 both_scopes = pytest.mark.parametrize("scope", ["strong", "available"])
 
 
+@pytest.mark.long
 @both_scopes
 @simulated()
 async def test_a_call_waits_for_an_owner_and_follows_the_name(sim: Simulation, scope: Scope) -> None:
@@ -127,6 +128,7 @@ async def test_an_owner_that_cannot_be_reached_is_said_to_be_so(sim: Simulation)
         await sim.start("n5", sim.node("n5").named(Name(Box, "x")).within(20).call(Box.read))
 
 
+@pytest.mark.long
 @both_scopes
 @simulated()
 async def test_casts_wait_for_an_owner_in_order_but_not_for_ever_nor_without_limit(

@@ -146,6 +146,7 @@ async def test_no_concurrent_change_of_the_metadata_is_lost(sim: Simulation, sco
     assert not await sim.start("n2", sim.node("n2").registry.compare_and_set(entry, 31)), "another owner"
 
 
+@pytest.mark.long
 @simulated()
 async def test_compare_and_set_says_whether_anything_may_have_happened(sim: Simulation) -> None:
     await owner(sim, "n1", "x", on_lost="regain", metadata=0)
@@ -292,6 +293,7 @@ async def test_a_watch_that_begins_among_changes_reports_each_once(sim: Simulati
         ]
 
 
+@pytest.mark.long
 @both_scopes
 @simulated()
 async def test_a_slow_reader_of_a_watch_gets_the_latest_state_of_each_name(

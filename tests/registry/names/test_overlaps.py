@@ -440,6 +440,7 @@ def test_a_registration_that_hangs_does_not_hold_up_other_names() -> None:
     run(main())
 
 
+@pytest.mark.long
 def test_without_a_majority_each_of_many_registrations_ends_within_its_time_limit() -> None:
     async def main() -> None:
         async with Simulation(seed=1, nodes=3) as sim:

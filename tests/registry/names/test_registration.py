@@ -1,5 +1,6 @@
 """Registrations with an unknown outcome, against a store that carries each attempt out once, late, or never. Pure."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -14,6 +15,7 @@ STEPS = st.one_of(
 )
 
 
+@pytest.mark.long
 @given(st.lists(STEPS, max_size=40))
 def test_a_doubt_is_answered_once_by_its_own_attempt_and_not_kept_longer_than_it_can_matter(
     steps: list[tuple[str, bytes | int]],

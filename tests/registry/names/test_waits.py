@@ -63,6 +63,7 @@ def test_a_standby_hears_only_of_the_loss_of_the_claim_that_it_got():
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("cut_s", [2, 2.5])
 def test_standbys_wait_through_a_short_partition(cut_s):
     async def main():

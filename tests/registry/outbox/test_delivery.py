@@ -223,6 +223,7 @@ async def send_from_run(self):
             own.after_save(Methods.receive, "inside")
 
 
+@pytest.mark.long
 @styles
 @with_pair(run=send_from_run)
 async def test_run_sends_as_it_changes_the_state(pair, style):
@@ -265,6 +266,7 @@ def returns(self, to):
     return to.after_save(Methods.receive, 3)
 
 
+@pytest.mark.long
 @styles
 @with_pair(awaits=awaits, returns=returns)
 async def test_the_result_of_after_save_may_be_awaited_or_returned(pair, style):

@@ -54,6 +54,7 @@ async def some(sim: Simulation, prefix: str, count: int, **settings: Any) -> lis
     return [await singletons.ensure(Name(Tally, f"{prefix}{number}"), **settings) for number in range(count)]
 
 
+@pytest.mark.long
 def test_a_singleton_runs_only_on_nodes_that_meet_its_conditions_and_says_if_there_is_none() -> None:
     async def main() -> None:
         async with Simulation(seed=1, nodes=3, exports=[Tally], start=False) as sim:
@@ -92,6 +93,7 @@ def test_new_conditions_move_a_singleton_and_a_look_up_leaves_them_alone() -> No
     simulate(main)
 
 
+@pytest.mark.long
 def test_siblings_share_a_node_only_while_there_are_too_few() -> None:
     async def main() -> None:
         async with Simulation(seed=2, nodes=3, exports=[Tally]) as sim:

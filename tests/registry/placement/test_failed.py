@@ -91,6 +91,7 @@ def test_a_failed_singleton_says_why_is_tried_rarely_and_comes_back_by_itself(
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_failed_singleton_is_tried_when_it_is_resumed_and_calls_wait_for_that() -> None:
     async def main() -> None:
         async with failed() as (sim, ref):

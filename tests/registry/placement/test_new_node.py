@@ -11,6 +11,7 @@ class Thing(quorate.Singleton[int]):
         return 1
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("asker", ["n3", "n1"])
 def test_a_singleton_can_be_moved_to_it(asker: str) -> None:
     async def main() -> None:

@@ -43,6 +43,7 @@ class Poller(Singleton[int]):
 POLLER = Name(Poller, "poller")
 
 
+@pytest.mark.long
 def test_it_goes_on_after_a_handoff_that_was_called_off() -> None:
     async def main() -> None:
         Poller.acts.clear()
@@ -82,6 +83,7 @@ class Busy(Singleton[int]):
         assert node.process_info(near.pid) is not None
 
 
+@pytest.mark.long
 def test_no_task_of_the_library_belongs_to_the_singleton_that_caused_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -33,6 +33,7 @@ async def moving(
     return ref, event, waiting
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("turns_before", [0, 5, 12])
 def test_no_call_is_lost_if_a_singleton_is_paused_when_its_move_is_called_off(turns_before: int) -> None:
     async def main() -> None:

@@ -478,6 +478,7 @@ def test_a_caller_that_is_cancelled_does_not_interrupt_the_writing_of_parked_sta
     run(main())
 
 
+@pytest.mark.long
 def test_thousands_of_states_are_parked_with_one_file_one_sync_and_few_iterations_of_the_loop() -> None:
     async def main() -> None:
         disk = MemoryDisk()

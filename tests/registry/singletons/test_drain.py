@@ -60,6 +60,7 @@ def test_what_is_parked_during_a_drain_was_not_handed_over() -> None:
     simulate(main)
 
 
+@pytest.mark.long
 def test_what_moves_at_the_last_moment_counts_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Counter, "slow_s", 4.0)
 
@@ -72,6 +73,7 @@ def test_what_moves_at_the_last_moment_counts_once(monkeypatch: pytest.MonkeyPat
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_drained_node_takes_nothing_back() -> None:
     """A node may be drained while its applications are still starting. When they have started, it must take
     no singletons.
@@ -193,6 +195,7 @@ def test_a_voter_does_not_wait_for_voters_that_keep_running(draining: bool) -> N
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_voter_that_is_restarted_alone_does_not_wait_for_nodes_without_a_disk() -> None:
     async def main() -> None:
         async with Simulation(seed=1, nodes=4, members=1, exports=[Counter]) as sim:

@@ -182,6 +182,7 @@ def test_the_history_does_not_grow_when_owners_leave_nothing() -> None:
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_state_that_is_being_saved_while_the_session_ends_is_not_forgotten() -> None:
     """The process is dead, and its state not parked yet. The node must not say that it has none."""
 
@@ -345,6 +346,7 @@ def test_a_drain_stores_the_state_of_a_singleton_that_hangs_while_it_takes_it_ba
         Tally.stuck_on = ""
 
 
+@pytest.mark.long
 def test_a_reconcile_that_was_broken_off_is_no_refusal(monkeypatch: pytest.MonkeyPatch) -> None:
     shrink(monkeypatch, refusals=1)
     reconcile = Tally.reconcile
@@ -373,6 +375,7 @@ def test_a_reconcile_that_was_broken_off_is_no_refusal(monkeypatch: pytest.Monke
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_busy_owner_does_not_hold_up_what_is_offered_to_others(monkeypatch: pytest.MonkeyPatch) -> None:
     shrink(monkeypatch, offers_under_way=1)
 
@@ -396,6 +399,7 @@ def test_a_busy_owner_does_not_hold_up_what_is_offered_to_others(monkeypatch: py
     simulate(main)
 
 
+@pytest.mark.long
 def test_what_is_in_a_checkpoint_of_reconcile_is_not_offered_again(monkeypatch: pytest.MonkeyPatch) -> None:
     reconcile = Tally.reconcile
 

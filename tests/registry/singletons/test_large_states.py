@@ -153,6 +153,7 @@ def test_the_source_keeps_its_copy_until_the_running_target_has_one_and_sends_it
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("victims", ["a", "b", "ab"])
 @pytest.mark.parametrize("step", ["first move", "part", "received", "committed", "running", "on disk"])
 def test_a_state_that_has_moved_once_survives_a_loss_of_power_at_each_step_of_the_next_move(
@@ -217,6 +218,7 @@ def test_a_singleton_that_crashes_begins_again_with_the_state_that_moved(with_di
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("recorded", [True, False])
 @pytest.mark.parametrize("fault", ["killed", "cut off"])
 def test_the_state_counts_once_if_another_owner_was_used_meanwhile(fault: str, recorded: bool) -> None:
@@ -360,6 +362,7 @@ def test_the_source_keeps_its_copy_if_the_singleton_crashes_on_a_full_disk_and_i
     run(main())
 
 
+@pytest.mark.long
 def test_a_full_disk_is_tried_and_sent_the_state_ever_more_rarely(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         messages = Messages(monkeypatch)

@@ -103,6 +103,7 @@ def test_an_earlier_checkpoint_does_not_count_as_containing_a_merge(earlier: str
     run(main(), allow_unhandled=True)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("behind", ["a checkpoint", "the record of a job"])
 def test_a_merge_counts_once_if_the_next_owner_begins_with_a_checkpoint_that_had_to_wait(behind: str) -> None:
     async def main() -> None:

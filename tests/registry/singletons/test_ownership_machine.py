@@ -353,6 +353,7 @@ def test_only_the_owner_acts_and_in_the_end_the_singleton_runs_once_where_it_bel
     run(steps)
 
 
+@pytest.mark.long
 @settings(max_examples=100)
 @given(st.lists(CALM, max_size=60))
 def test_without_faults_every_change_of_owner_is_a_handoff(steps: list[tuple[object, ...]]) -> None:

@@ -252,6 +252,7 @@ class Failing(Ledger):
             Failing.working = False
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("turns_later", range(3))
 def test_a_removed_singleton_whose_start_fails_is_over_before_its_ownership_is(turns_later: int) -> None:
     """The start fails at about the moment when the owner hears of the removal."""

@@ -335,6 +335,7 @@ def test_a_state_that_cannot_be_encoded_is_told_in_full_when_it_is_lost(
     assert len(told) == 1 and "'careless'" in told[0] and "balance=4321" in told[0]
 
 
+@pytest.mark.long
 def test_what_the_next_owner_began_with_is_not_offered_and_the_rest_counts_once() -> None:
     async def main() -> None:
         async with Simulation(seed=5, nodes=3, exports=[Ledger]) as sim:
@@ -525,6 +526,7 @@ class Slow(Ledger):
             await asyncio.sleep(8)
 
 
+@pytest.mark.long
 def test_a_checkpoint_made_after_a_move_was_called_off_is_not_undone() -> None:
     async def main() -> None:
         Slow.saved = False
@@ -546,6 +548,7 @@ def test_a_checkpoint_made_after_a_move_was_called_off_is_not_undone() -> None:
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("by", ["move", "stop"])
 def test_a_large_state_moves_after_a_checkpoint_whose_answer_came_too_late(by: str) -> None:
     async def main() -> None:
@@ -617,6 +620,7 @@ def test_what_reconcile_merged_and_checkpointed_survives_the_death_of_the_owner(
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_state_is_kept_when_a_move_is_called_off_and_the_singleton_does_not_take_it_back(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -114,6 +114,7 @@ def test_a_node_whose_database_has_never_worked_is_not_ready(fault, why):
     simulate(main)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("recorded", [True, False], ids=["later", "from its first use"])
 def test_a_database_that_refuses_all_writes_makes_the_node_unready(recorded):
     async def main():

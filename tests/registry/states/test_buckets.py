@@ -50,6 +50,7 @@ async def filled(sim: Simulation) -> Any:
     return ref
 
 
+@pytest.mark.long
 def test_a_change_of_one_row_writes_that_row() -> None:
     async def main() -> None:
         async with cluster(Rows) as sim:

@@ -363,6 +363,7 @@ def test_a_state_is_upgraded_once_and_an_older_class_does_not_touch_it(
     simulate(main)
 
 
+@pytest.mark.long
 @both
 def test_a_database_that_was_emptied_under_a_running_owner_does_not_look_like_an_empty_state(
     entity: bool,
@@ -382,6 +383,7 @@ def test_a_database_that_was_emptied_under_a_running_owner_does_not_look_like_an
     simulate(main)
 
 
+@pytest.mark.long
 def test_accepting_a_store_does_not_let_another_one_in() -> None:
     async def main() -> None:
         async with cluster(Jobs, states=Database()) as sim:
@@ -399,6 +401,7 @@ def test_accepting_a_store_does_not_let_another_one_in() -> None:
     simulate(main)
 
 
+@pytest.mark.long
 @both
 def test_retiring_is_not_disturbed_by_a_loop_that_changes_the_state(
     entity: bool, monkeypatch: pytest.MonkeyPatch
@@ -444,6 +447,7 @@ def test_a_singleton_stays_if_the_other_node_cannot_read_its_state() -> None:
     simulate(main)
 
 
+@pytest.mark.long
 def test_an_upgrade_that_returns_a_state_instead_of_changing_it_is_an_error() -> None:
     class Returning(Durable, name="jobs"):
         state_version = 1
@@ -462,6 +466,7 @@ def test_an_upgrade_that_returns_a_state_instead_of_changing_it_is_an_error() ->
     simulate(main)
 
 
+@pytest.mark.long
 @both
 @pytest.mark.parametrize("change", ["emptied", "older", "of another cluster", "another store"])
 def test_after_a_store_is_accepted_running_owners_go_on_with_what_it_has(entity: bool, change: str) -> None:

@@ -31,6 +31,7 @@ async def lose_a_move(ledger, database):
     return go_back
 
 
+@pytest.mark.long
 @both
 def test_the_next_change_is_refused_and_the_older_state_is_loaded(entity, caplog):
     async def main():

@@ -168,6 +168,7 @@ def test_a_periodic_reminder_that_overruns_is_logged_and_skips_the_times_that_ha
     assert caplog.text.count("has run for longer than its period of 1 s") == 1
 
 
+@pytest.mark.long
 def test_a_periodic_reminder_from_the_future_warns_and_returns_to_the_clock(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -237,6 +237,7 @@ def test_a_database_leaves_out_a_write_whose_predecessor_it_has_lost(address: st
     run(main())
 
 
+@pytest.mark.long
 def test_a_late_batch_has_no_effect_once_its_write_was_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         async with opened(None) as found:

@@ -91,6 +91,7 @@ def test_a_cluster_goes_on_after_a_node_of_an_earlier_version_has_raised_a_fence
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_cluster_whose_database_was_taken_over_neither_writes_nor_deletes():
     async def main():
         async with cluster(Ledger, states=(database := Database())) as sim:

@@ -210,6 +210,7 @@ def test_a_replica_below_the_floor_copies_only_if_no_other_has_what_it_missed(tr
     simulate(main)
 
 
+@pytest.mark.long
 def test_a_tail_keeps_only_what_a_replica_lacks():
     async def main():
         async with cluster() as sim:

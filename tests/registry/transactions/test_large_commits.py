@@ -167,6 +167,7 @@ async def test_no_turn_undoes_all_rows(bench, code, how, key):
     assert await bench.stored() == {"rows": ROWS}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("how", "key"), WAYS)
 @on_bench(Typed)
 async def test_a_task_of_the_message_neither_sees_nor_commits_half_an_undo(bench, how, key):

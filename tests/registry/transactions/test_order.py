@@ -58,6 +58,7 @@ KINDS = [
 ]
 
 
+@pytest.mark.long
 @given(st.one_of([st.lists(kind, min_size=4) for kind in KINDS]))
 def test_positions_sort_as_python_does(keys):
     assert sorted(keys, key=lambda key: key_order.position(encode_name(key))) == sorted(keys)

@@ -405,6 +405,7 @@ def test_a_copy_notices_that_etcd_has_forgotten_the_deletion_which_follows_it(tm
     run(main())
 
 
+@pytest.mark.long
 def test_the_keys_of_a_session_disappear_together_even_if_etcd_sends_them_in_parts(tmp_path: Path) -> None:
     async def main() -> None:
         async with stores(tmp_path, nodes=2) as cluster:
@@ -435,6 +436,7 @@ def test_a_transaction_that_etcd_cannot_take_is_refused_as_too_large(tmp_path: P
     run(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("late", ["ticket", "reply"])
 def test_a_session_is_opened_even_if_something_arrives_late(tmp_path: Path, late: str) -> None:
     async def main() -> None:

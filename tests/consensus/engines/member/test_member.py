@@ -108,6 +108,7 @@ def test_a_member_that_starts_late_receives_a_snapshot_and_what_follows() -> Non
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_a_new_member_replays_no_long_history_of_a_small_state(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(member_service, "REPLAYED", 50)
     applied, slice_applied = list[int](), MemberStore._slice_applied
@@ -255,6 +256,7 @@ def test_a_member_leaves_a_replica_whose_disk_hangs() -> None:
     run_virtual(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("timing", [Timing.local(), Timing.lan(), Timing.wan()], ids=["local", "lan", "wan"])
 def test_a_member_keeps_its_session_when_only_its_replica_is_cut_off(timing: Timing) -> None:
     async def main() -> None:
@@ -408,6 +410,7 @@ def test_a_member_cannot_act_under_the_session_of_another_node() -> None:
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_a_member_leaves_a_replica_whose_disk_hangs_although_it_still_answers() -> None:
     """The replica knows the leader, and passes requests on. But it cannot store entries, so it never sends any."""
 

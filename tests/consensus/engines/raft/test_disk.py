@@ -237,6 +237,7 @@ def test_a_follower_whose_disk_stalls_holds_up_nobody() -> None:
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_a_node_whose_disk_hangs_gives_its_names_up_until_the_disk_answers(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -473,6 +474,7 @@ def test_a_snapshot_of_another_version_is_refused_and_nothing_stays_open(
     run_virtual(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("snapshot_after_bytes", [2000, 10**7])
 def test_a_slow_disk_costs_no_session_while_its_node_catches_up(snapshot_after_bytes: int) -> None:
     async def main() -> None:

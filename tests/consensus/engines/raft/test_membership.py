@@ -79,6 +79,7 @@ def test_one_node_founds_a_cluster_and_the_next_two_become_voters() -> None:
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_a_node_that_takes_long_to_join_is_not_called_dead(caplog: pytest.LogCaptureFixture) -> None:
     async def main() -> None:
         world = world_of("abcd")
@@ -229,6 +230,7 @@ def test_a_longer_list_adds_voters_when_its_nodes_are_there() -> None:
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_founders_with_different_lists_found_nothing(caplog: pytest.LogCaptureFixture) -> None:
     """PySyncObj's bug a11: its membership grew unnoticed, which led to two majorities that did not overlap."""
 

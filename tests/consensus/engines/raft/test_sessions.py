@@ -56,6 +56,7 @@ def told_of(store: RaftStore) -> list[tuple[int, bool]]:
     return told
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("holder", ["a", "b"])
 def test_the_session_of_a_node_that_was_killed_ends_after_its_lifetime_and_not_before(holder: str) -> None:
     async def main() -> None:
@@ -77,6 +78,7 @@ def test_the_session_of_a_node_that_was_killed_ends_after_its_lifetime_and_not_b
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_a_new_leader_gives_every_session_its_whole_lifetime_again() -> None:
     async def main() -> None:
         async with World("abcde") as world:
@@ -228,6 +230,7 @@ def test_a_node_that_was_paused_believes_in_nothing_when_it_wakes() -> None:
     run_virtual(main())
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(8))
 def test_the_session_after_a_heal_is_opened_once_and_stays(seed: int) -> None:
     """However long ago the node first requested it: a session reported as open is not lost in the next moment."""
@@ -450,6 +453,7 @@ def test_a_watch_made_when_a_session_is_lost_hears_nothing_from_before() -> None
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_a_node_whose_keepalives_are_slow_keeps_its_session_and_gets_more_time_for_it() -> None:
     async def main() -> None:
         async with World() as world:

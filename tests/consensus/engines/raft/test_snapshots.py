@@ -384,6 +384,7 @@ def test_a_restart_goes_on_from_the_snapshot_and_the_log_behind_it() -> None:
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_a_long_log_is_applied_in_slices_between_which_the_node_lives() -> None:
     async def main() -> None:
         async with World("a") as world:

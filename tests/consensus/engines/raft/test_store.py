@@ -36,6 +36,7 @@ async def increment(store: RaftStore, timeout_s: float = 30.0) -> TxnResult:
     return await store.txn([], [Put(b"n", b"")], timeout_s=timeout_s)
 
 
+@pytest.mark.long
 def test_a_follower_in_the_minority_says_that_nothing_happened_once_it_knows_of_no_leader() -> None:
     async def main() -> None:
         async with World() as world:
@@ -228,6 +229,7 @@ def test_twenty_thousand_transactions_in_one_turn_are_all_done_in_order() -> Non
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_a_flood_that_nobody_answers_ends_in_errors_that_are_true_and_leaves_nothing_behind() -> None:
     async def main() -> None:
         async with World() as world:
@@ -701,6 +703,7 @@ def test_damage_between_two_nodes_reaches_no_replica(lane: StoreChannel) -> None
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_slow_disks_do_not_make_a_node_write_less() -> None:
     """Syncs are shared: a hundred writes take no longer than one."""
 

@@ -358,6 +358,7 @@ def test_a_change_has_succeeded_even_if_the_old_voter_joins_again_immediately(
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_a_voter_that_returns_while_its_removal_waits_for_a_disk_keeps_its_vote() -> None:
     async def main() -> None:
         world, leader = await without_c(World.isolate)

@@ -205,6 +205,7 @@ def test_one_start_on_an_empty_directory_does_not_stop_the_cluster() -> None:
     run_virtual(main())
 
 
+@pytest.mark.long
 def test_a_node_stops_when_the_others_have_lost_what_it_has_committed(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -87,6 +87,7 @@ def test_the_lock_proves_a_death_also_while_a_forked_child_lives(file):
         run(main(parent))
 
 
+@pytest.mark.long
 def test_twenty_nodes_make_one_private_store(file):
     async def main():
         async with start_sql(20, f"sqlite://{file}", Timing.lan()) as c:
