@@ -357,7 +357,10 @@ def test_a_node_that_is_paused_before_any_packet_locks_no_row(place, user, more)
 # Connections
 
 
-@pytest.mark.parametrize(("user", "way"), [*WAYS, ("two logins", "direct")])
+# Two logins take turns. On a busy machine, a turn outlasts the patience of `hurry`, and the server sees two logins overlap.
+@pytest.mark.parametrize(
+    ("user", "way"), [*WAYS, pytest.param("two logins", "direct", marks=pytest.mark.alone)]
+)
 @pytest.mark.parametrize("trouble", ["locked", "without_standby"])
 def test_a_stall_takes_no_more_than_four_connections(place, user, way, trouble):
     async def main():
