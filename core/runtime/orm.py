@@ -62,7 +62,6 @@ class _Check:
         self._manual = False  # the next connection must not commit each statement
         self._used_at = time.monotonic()
         connection.execute_wrappers.insert(0, self._execute)  # Django pops those of users from the end
-        connection.connect = partial(self._connect, connection.connect)
         connection._commit = partial(self._end, connection._commit, commits=True)
         connection._rollback = partial(self._end, connection._rollback, commits=False)
 
@@ -75,11 +74,16 @@ class _Check:
             self._aborted = self._manual = False
         if connection.connection is None:
             self._in_transaction = False
-            return
-        status = self._status()
+        else:
+            self._look(begins=begins, idle_s=self._used_at - before)
+        if connection.connection is None and (self._aborted or self._manual):
+            self._resume()
+
+    def _look(self, *, begins: bool, idle_s: float) -> None:
+        connection, status = self._connection, self._status()
         if self._last_work is None or connection.in_atomic_block or status in _IN_TRANSACTION:
             return
-        if connection.errors_occurred or status == _LOST or (begins and self._used_at - before > IDLE_S):
+        if connection.errors_occurred or status == _LOST or (begins and idle_s > IDLE_S):
             connection.errors_occurred = False
             if not self._works():
                 self._replace(goes_on=not begins)
@@ -96,17 +100,16 @@ class _Check:
         self._manual, self._in_transaction = goes_on and not connection.autocommit, False
         connection.close()
 
-    def _connect(self, connect: Callable[[], None]) -> None:
-        """The statements that set a connection up are no part of an aborted transaction."""
-        goes_on = self._work() is self._last_work
-        aborted, self._aborted = goes_on and self._aborted, False
+    def _resume(self) -> None:
+        """Connect for work that goes on. The statements that set a connection up are no part of an aborted transaction."""
+        aborted, manual, self._aborted, self._manual = self._aborted, self._manual, False, False
         try:
-            connect()
-            if goes_on and self._manual:
+            self._connection.ensure_connection()
+            if manual:
                 self._connection.set_autocommit(False)
-            self._manual = False
+                manual = False
         finally:
-            self._aborted = aborted
+            self._aborted, self._manual = aborted, manual
 
     def _execute(self, execute: Callable[..., object], statement: object, *others: object) -> object:
         if self._aborted:

@@ -207,3 +207,16 @@ def test_a_connection_is_replaced_when_a_message_begins_or_after_an_error_but_no
 def test_the_tests_of_a_project_leave_no_connection_to_their_database(tmp_path, server):
     write(tmp_path, {"shop/tests.py": TESTS}, settings_for(server))
     assert "Ran 7 tests" in output_of("python manage.py test", tmp_path)
+
+
+def test_a_node_may_start_while_a_simple_test_case_forbids_connections(tmp_path):
+    tests = """
+from django.test import SimpleTestCase
+from quorate.django import cluster
+
+class Tests(SimpleTestCase):
+    def test(self):
+        assert cluster.node is not None
+"""
+    write(tmp_path, {"shop/tests.py": tests}, "")
+    assert "Ran 1 test" in output_of("python manage.py test", tmp_path)
