@@ -4,8 +4,8 @@ Its parts are named `<name>` for a value, and `<name>\\0<encoded key>` for a row
 returns a copy, and what is in memory is what will be stored.
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import TYPE_CHECKING, Any, NoReturn
 
 from quorate.core import Codec, QuorateError
@@ -14,7 +14,7 @@ from quorate.registry.records.keys import decode_name, encode_name
 from quorate.registry.routing.done import Done
 from quorate.registry.transactions.journal import Host, Journal
 from quorate.registry.transactions.parts import Changes
-from quorate.registry.transactions.transaction_machine import Transaction
+from quorate.registry.transactions.transaction_machine import Savepoint, Transaction
 
 from .copies import IMMUTABLE, Copies
 
@@ -152,6 +152,12 @@ class PlainView:
 
     def changed(self) -> bool:
         return False
+
+    def block(self, one: Transaction, begin: Callable[[], Savepoint]) -> AbstractContextManager[Savepoint]:
+        return nullcontext(begin())
+
+    def undoing(self, one: Transaction, since: Savepoint | None) -> None:
+        """Only the parts have changed."""
 
     def undone(self, one: Transaction) -> None:
         self.copies.pop(one, None)

@@ -8,7 +8,7 @@ brings that up to date. Otherwise its next `self.state` does.
 
 from asyncio import Task, current_task
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from contextvars import Context
 from dataclasses import dataclass
 from threading import get_ident
@@ -22,7 +22,7 @@ from quorate.registry.models.upgrades import AT_ONCE, plain_state, upgraded_part
 from quorate.registry.transactions import parts
 from quorate.registry.transactions.journal import Host, Journal
 from quorate.registry.transactions.parts import Changes
-from quorate.registry.transactions.transaction_machine import Transaction
+from quorate.registry.transactions.transaction_machine import Savepoint, Transaction
 
 from .awaitables import Done
 from .stored_state import StoredState
@@ -212,6 +212,12 @@ class ModelView:
 
     def changed(self) -> bool:
         return self._own.changed()
+
+    def block(self, one: Transaction, begin: Callable[[], Savepoint]) -> AbstractContextManager[Savepoint]:
+        return nullcontext(begin())
+
+    def undoing(self, one: Transaction, since: Savepoint | None) -> None:
+        """`undone` restores the instance."""
 
     def undone(self, one: Transaction) -> None:
         if self._has_turn(one):
