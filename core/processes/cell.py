@@ -65,19 +65,36 @@ class Gate:
     `lasts_s()` returns for how many more seconds no other process can act in its place.
     """
 
-    __slots__ = ("_check", "_pid", "lasts_s")
+    __slots__ = ("_check", "_kernel", "_pid", "lasts_s")
 
-    def __init__(self, check: Callable[[], bool], pid: Pid, lasts_s: Callable[[], float] = always) -> None:
+    def __init__(
+        self, check: Callable[[], bool], kernel: "Kernel", pid: Pid, lasts_s: Callable[[], float] = always
+    ) -> None:
         self._check = check
+        self._kernel = kernel
         self._pid = pid
         self.lasts_s = lasts_s
 
     def is_open(self) -> bool:
+        """The code that runs next may create tasks. So this also restores the task factory, if the program has replaced it."""
+        kernel = self._kernel
+        factory = kernel.task_factory
+        if factory is not None and kernel.loop.get_task_factory() is not factory.installed:
+            factory.ensure(kernel)
         try:
             return bool(self._check())
         except Exception:
             log.exception("the check whether %s may still run has failed, so it is not resumed", self._pid)
             return False
+
+
+class TaskFinder(Protocol):
+    """The task factory that finds the tasks of gated processes. `servers/dependents.py` implements it."""
+
+    installed: Any
+    kernels: dict["Kernel", None]
+
+    def ensure(self, kernel: "Kernel") -> None: ...
 
 
 class DependentGroup(Protocol):

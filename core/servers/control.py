@@ -173,7 +173,7 @@ class ProcessControl:
         cell = self.cell
         if cell.gate is not None:
             self._lasts_s = cell.gate.lasts_s
-        cell.gate = None if gate is None else Gate(gate, cell.pid, self._lasts_s)
+        cell.gate = None if gate is None else Gate(gate, cell.kernel, cell.pid, self._lasts_s)
         self._wake()
 
     def gate_open(self) -> bool:
@@ -342,6 +342,10 @@ class ProcessControl:
         """As `run`, but returns a future instead of waiting. Raises `CalleeExited` if the process has already exited."""
         if self._ended is not None:
             raise self._ended
+        if (
+            factory := self.cell.kernel.task_factory
+        ) is not None:  # the function passes no gate, which would do this
+            factory.ensure(self.cell.kernel)
         errand = SystemTask(function, self.cell.kernel.loop.create_future(), concurrent=concurrent)
         if self.queued is None:
             self.queued = deque()

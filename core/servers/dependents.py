@@ -7,7 +7,8 @@ is checked before each of their steps. Its threads and commands belong to it too
 stopped after the tasks, which may do that themselves, and after `hand_over` and `terminate`, which may too.
 
 A task factory finds the tasks. It is installed on the event loop while a node has gated processes there. It
-passes all other tasks to the program's own factory, or to `asyncio.Task`.
+puts the gate around the coroutine, and passes that to the program's own factory, which may wrap it in turn. If the program
+sets a factory later, the next check of a `Gate` installs ours around that one.
 
 A gate closes shortly before another process may act in place of this one; `lasts_s()` returns the seconds
 left until then. During this time, code that resumes gets `CancelledError`, so that it can clean up. After
@@ -30,12 +31,14 @@ from typing import Any
 from quorate.core.processes.cell import DEPENDENTS, Cell, Gate, subject_of
 from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.ports import Timer
-from quorate.core.runtime.safe_logger import SubjectLogger
+from quorate.core.runtime.safe_logger import SafeLogger, SubjectLogger
 from quorate.core.scheduling.cleanup import PROGRAM, RELEASE_S, Cleanup, Program, Purpose, Waits
 from quorate.core.scheduling.system_exit import as_error
 from quorate.core.values.pid import KILLED, SHUTDOWN, MonitorRef
 
 from .offshoots import Hooks, Offshoots
+
+log = SafeLogger("quorate.process")
 
 
 class Dependents:
@@ -123,7 +126,8 @@ class Dependents:
         for task, steps in list(self._tasks.items()):
             if not (steps.cancelled or steps.releases):  # a cancellation would interrupt the cleanup
                 steps.cancelled = True
-                task.cancel()
+                if not steps.owed:
+                    task.cancel()
         for cell in list(self._processes):
             if self._owner is not None:
                 self._kernel.unlink(self._owner, cell.pid)  # else its exit would end the owner too
@@ -159,7 +163,8 @@ class Dependents:
     def start(self, steps: Coroutine[Any, Any, Any], create: Callable[..., Any]) -> Any:
         """Create a task that belongs to the process."""
         after = None if self.not_before is None else self.not_before()
-        dependent = DependentSteps(self._gate_of_next(), self._lasts_s, steps, self.program, after)
+        gate = Gate(self._gate_of_next(), self._kernel, self._pid, self._lasts_s)
+        dependent = DependentSteps(gate, steps, self.program, after)
         task = create(dependent)
         self.used = True
         if not task.done():  # an eager task may be done already
@@ -170,7 +175,7 @@ class Dependents:
     def adopt(self, cell: Cell) -> None:
         """Add a process that was just created."""
         kernel = self._kernel
-        cell.set_gate(Gate(self._gate_of_next(), cell.pid, self._lasts_s))
+        cell.set_gate(Gate(self._gate_of_next(), kernel, cell.pid, self._lasts_s))
         self._processes[cell] = None
         self.used = True
         kernel.add_monitor(
@@ -281,7 +286,7 @@ class Dependents:
                     deadline_s,
                 )
             steps.abandoned = True
-            if overdue or not steps.releases:
+            if overdue or not (steps.releases or steps.owed):
                 task.cancel()
         for cell in list(self._processes):
             cell.begin_exit(KILLED)
@@ -319,27 +324,24 @@ class DependentSteps(Coroutine[Any, Any, Any]):
         "_cleanup",
         "_closing",
         "_gate",
-        "_lasts_s",
-        "_owed",
         "_program",
         "_steps",
         "_until",
         "abandoned",
         "cancelled",
+        "owed",
         "releases",
     )
 
     def __init__(
         self,
-        gate: Callable[[], bool],
-        lasts_s: Callable[[], float],
+        gate: Gate,
         steps: Coroutine[Any, Any, Any],
         program: Program,
         after: asyncio.Future[None] | None = None,
     ) -> None:
         self._after = after  # see `Dependents.not_before`
         self._gate = gate
-        self._lasts_s = lasts_s
         self._steps = steps
         self._program = program
         self._cleanup: Cleanup | None = None  # if the gate was closed at an earlier step
@@ -348,13 +350,16 @@ class DependentSteps(Coroutine[Any, Any, Any]):
         purpose = program.purpose(steps)
         self.releases = purpose is Purpose.RELEASE
         # Cancelled before its first step, the rest of an `__aexit__` would never release anything. Without a task of
-        # its own, that step would have been part of the creator's.
-        self._owed = purpose is Purpose.EXIT
+        # its own, that step would have been part of the creator's. The task cancels itself after that step, because
+        # a wrapper that is cancelled before it has begun never awaits this coroutine.
+        self.owed = purpose is Purpose.EXIT
         self.abandoned = False
         self.cancelled = False
 
-    def send(self, value: Any) -> Any:
+    def send(self, value: Any = None) -> Any:
         return self._step(None)
+
+    __next__ = send
 
     def throw(self, kind: Any, value: Any = None, trace: Any = None) -> Any:
         error = value if isinstance(value, BaseException) else kind
@@ -367,7 +372,7 @@ class DependentSteps(Coroutine[Any, Any, Any]):
 
     def _step(self, error: BaseException | None) -> Any:
         try:
-            if self._closing is not None or self.abandoned or not self._gate():
+            if not self._gate.is_open() or self._closing is not None or self.abandoned:
                 return self._behind_gate(error)
             if self._cleanup is not None and self._cleanup.waiting:
                 return self._cleanup.interrupt(error)
@@ -382,9 +387,9 @@ class DependentSteps(Coroutine[Any, Any, Any]):
                 error = asyncio.CancelledError()
             elif error is None and not after.done():
                 return next(after.__await__())
-        if self._owed:
-            self._owed = False
-            if error is not None:
+        if self.owed:
+            self.owed = False
+            if error is not None or self.cancelled:
                 return self._begin_cancelled()
         return self._steps.send(None) if error is None else self._steps.throw(error)
 
@@ -395,14 +400,14 @@ class DependentSteps(Coroutine[Any, Any, Any]):
         return awaited
 
     def _behind_gate(self, error: BaseException | None) -> Any:
-        if self._owed:
-            self._owed = False
+        if self.owed:
+            self.owed = False
             return self._begin_cancelled()
         if self.releases and self._may_release():
             return self._resume(error)
         first = self._cleanup is None
         cleanup = self._cleanup = self._cleanup or Cleanup(self._steps)
-        if self._closing is None and not self.abandoned and self._lasts_s() > 0:
+        if self._closing is None and not self.abandoned and self._gate.lasts_s() > 0:
             if first:
                 _cancel_current_task()  # or a timeout that has just expired would take the error for its own
             return cleanup.interrupt(error)
@@ -423,7 +428,10 @@ class DependentSteps(Coroutine[Any, Any, Any]):
         self._steps.close()
 
     def __await__(self) -> Any:
-        return self._steps.__await__()
+        """A wrapper that awaits this coroutine takes each step through the gate, as a task does."""
+        return self
+
+    __iter__ = __await__
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._steps, name)
@@ -436,75 +444,81 @@ def _cancel_current_task() -> None:
 
 
 class TaskFactory:
-    """The task factory of an event loop with gated processes. `kernels`: those of the nodes that need it."""
+    """Takes the place of a loop's task factory, `inner`. `kernels`: those of the nodes that need it.
 
-    def __init__(self, inner: Callable[..., Any] | None) -> None:
-        self.inner = inner  # the program's own factory, if it has one
-        self.kernels: dict[Kernel, None] = {}
+    anyio cannot work with eager tasks. It recognises asyncio's eager factory by its code, and then calls the task
+    constructor in its closure. So for an eager factory, `installed` is another one, whose constructor finds the tasks.
+    """
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, kernels: dict[Kernel, None]) -> None:
+        self._loop, self.kernels = loop, kernels
+        self.inner: Any = loop.get_task_factory()
+        self.installed: Any = self
+        make_eager = getattr(asyncio, "create_eager_task_factory", None)  # from Python 3.12
+        if make_eager is not None and getattr(self.inner, "__code__", None) is make_eager(None).__code__:
+            constructor = self.inner.__closure__[0].cell_contents
+            self.installed = make_eager(lambda steps, **options: self._create(constructor, steps, options))
+            self.installed._quorate_factory = self
+        loop.set_task_factory(self.installed)
+        Hooks.install(loop)
 
     @staticmethod
     def of(loop: asyncio.AbstractEventLoop) -> "TaskFactory | None":
         """The one that is installed on a loop."""
         installed = loop.get_task_factory()
         factory = getattr(installed, "_quorate_factory", installed)
-        return factory if isinstance(factory, TaskFactory) else None
+        return factory if isinstance(factory, TaskFactory) and factory.installed is installed else None
 
-    def install(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Take the place of the program's factory.
-
-        anyio cannot work with eager tasks. It recognises asyncio's eager factory by its code, and then calls the task
-        constructor in its closure. So an eager factory is replaced by another one, whose constructor finds the tasks.
-        """
-        inner: Any = self.inner
-        make_eager = getattr(asyncio, "create_eager_task_factory", None)  # from Python 3.12
-        if make_eager is None or getattr(inner, "__code__", None) is not make_eager(None).__code__:
-            loop.set_task_factory(self)
-            return
-        constructor = inner.__closure__[0].cell_contents
-        eager = make_eager(lambda steps, **options: _create(constructor, steps, options))
-        eager._quorate_factory = self
-        loop.set_task_factory(eager)
+    @staticmethod
+    def ensure(kernel: Kernel) -> None:
+        """Install one for a node, unless the loop has one."""
+        factory, earlier = TaskFactory.of(kernel.loop), kernel.task_factory
+        if factory is None:
+            factory = TaskFactory(kernel.loop, {} if earlier is None else earlier.kernels)
+            if earlier is not None:
+                log.warning(
+                    "the event loop's task factory was changed while objects run. Quorate has now wrapped the new one. Unless "
+                    "that calls the previous factory, a task that was created in between does not stop with its owner. "
+                    "Set the factory before the node opens"
+                )
+        factory.kernels[kernel], kernel.task_factory = None, factory
 
     def __call__(self, loop: asyncio.AbstractEventLoop, steps: Any, **options: Any) -> Any:
         if self.inner is None:
             options["loop"] = loop
-            return _create(asyncio.Task, steps, options)
-        return _create(partial(self.inner, loop), steps, options)
+            return self._create(asyncio.Task, steps, options)
+        return self._create(partial(self.inner, loop), steps, options)
 
-
-def _create(constructor: Callable[..., Any], steps: Any, options: dict[str, Any]) -> Any:
-    """Create a task. It belongs to the gated process whose context it has, if there is one."""
-    context = options.get("context")
-    owner = DEPENDENTS.get() if context is None else context.get(DEPENDENTS)
-    if owner is None or type(steps) is DependentSteps:
-        return constructor(steps, **options)
-    return owner.start(steps, partial(constructor, **options))
+    def _create(self, constructor: Callable[..., Any], steps: Any, options: dict[str, Any]) -> Any:
+        """Create a task. It belongs to the gated process whose context it has, if there is one."""
+        context = options.get("context")
+        owner = DEPENDENTS.get() if context is None else context.get(DEPENDENTS)
+        # If a later one is installed, it has gated the coroutine already, and calls this one through the program's factory.
+        if owner is None or type(steps) is DependentSteps or self.of(self._loop) not in (self, None):
+            return constructor(steps, **options)
+        return owner.start(steps, partial(constructor, **options))
 
 
 def guard(cell: Cell, gate: Callable[[], bool], lasts_s: Callable[[], float]) -> Dependents:
     """Gate a process that was just created, and everything that it starts (see `start_held`). Call it in the
     process's context, before any of its code runs.
     """
-    kernel = cell.kernel
     dependents = Dependents(cell, gate, lasts_s)
-    cell.gate = Gate(gate, cell.pid, lasts_s)
+    cell.gate = Gate(gate, cell.kernel, cell.pid, lasts_s)
     DEPENDENTS.set(dependents)
     PROGRAM.set(dependents.program)
-    factory = TaskFactory.of(kernel.loop)
-    if factory is None:  # not installed yet, or replaced by the program
-        factory = TaskFactory(kernel.loop.get_task_factory())
-        factory.install(kernel.loop)
-        Hooks.install(kernel.loop)
-    factory.kernels[kernel] = None
+    TaskFactory.ensure(cell.kernel)
     return dependents
 
 
 def release_loop(kernel: Kernel) -> None:
     """Remove the task factory and the hooks from the loop when this node has no gated processes left, unless another node needs it."""
-    factory = TaskFactory.of(kernel.loop)
+    installed = TaskFactory.of(kernel.loop)
+    factory, kernel.task_factory = installed or kernel.task_factory, None
     if factory is not None:
         factory.kernels.pop(kernel, None)
         if not factory.kernels:
-            kernel.loop.set_task_factory(factory.inner)
+            if installed is not None:
+                kernel.loop.set_task_factory(installed.inner)
             if (hooks := Hooks.of(kernel.loop)) is not None:
                 hooks.remove()
