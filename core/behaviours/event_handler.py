@@ -29,6 +29,7 @@ if TYPE_CHECKING:
 
 P = ParamSpec("P")
 E = TypeVar("E")
+OFFER, RETRACT = "add_handler (with a token)", "delete_handler (by its token)"  # from `Events` to a manager
 
 
 class Leaving:
