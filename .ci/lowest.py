@@ -44,7 +44,8 @@ def run(*command: str | Path) -> None:
 def main() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     groups = [project["dependencies"], *project["optional-dependencies"].values()]
-    pins = [pinned(requirement) for group in groups for requirement in group]
+    # An extra may raise the version of a dependency.
+    pins = {pin.partition("==")[0]: pin for group in groups for pin in map(pinned, group)}.values()
     venv.create(PLACE, clear=True, symlinks=True)
     pip = (sys.executable, "-m", "pip", "--python", PYTHON, "--disable-pip-version-check")
     run(*pip, "install", "--quiet", "--no-compile", *pins, *TOOLS, "--editable", ".")

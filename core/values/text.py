@@ -99,7 +99,7 @@ class _Large(str):
 def _has_large_field(value: Any) -> bool:
     if is_dataclass(value) and not isinstance(value, type):
         parts = [getattr(value, field.name, None) for field in fields(value)]
-    elif hasattr(type(value), "__pydantic_fields__"):
+    elif hasattr(type(value), "__pydantic_validator__"):
         parts = list(vars(value).values())
     elif isinstance(value, tuple | set | frozenset):
         parts = list(islice(value, _FIELDS))

@@ -1,5 +1,6 @@
 """What a model declares at any depth, read from pydantic's core schema, and the refusal of types that cannot be stored."""
 
+import re
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Container, Iterator
 from contextlib import suppress
@@ -218,6 +219,11 @@ def _adapter_of_list(hint: Any) -> Any:
     """Pydantic takes no configuration for a dataclass, but passes that of a list on to it."""
     import pydantic  # only programs with a model load it
 
+    if tuple(map(int, re.findall(r"\d+", pydantic.VERSION))) < (2, 12):
+        raise ImportError(
+            f"Durable[{hint.__qualname__}] needs pydantic 2.12 or newer, but {pydantic.VERSION} is installed. Run "
+            "`pip install 'pydantic>=2.12'`, or use a Durable without a model"
+        )
     try:
         adapter = pydantic.TypeAdapter(list[hint], config={"arbitrary_types_allowed": True})
         adapter.rebuild()
