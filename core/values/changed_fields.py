@@ -6,13 +6,17 @@ enum. It runs no validator, and creates only members of the enums that the field
 
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
-from enum import Enum
+from enum import Enum, IntEnum, StrEnum
 from functools import lru_cache, partial
 from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, Union, get_args, get_origin, get_type_hints
 
+from quorate.core.runtime.safe_logger import SafeLogger
+
 from .annotations import is_given
 from .message_types import field_names_of, is_model
+
+log = SafeLogger("quorate.links")
 
 Convert = Callable[[Any], Any]
 
@@ -26,11 +30,8 @@ class ChangedFields:
     def __init__(self, kind: Any) -> None:
         self._names = frozenset(field_names_of(kind) or ())
         self._by_alias = {alias: name for name, some in aliases_of(kind).items() for alias in some}
-        hints = _hints(kind)
-        keeps_values = is_model(kind) and kind.model_config.get("use_enum_values")
-        converters = {} if keeps_values else {name: _converter(hint) for name, hint in hints.items()}
-        self.enums = [(name, convert) for name, convert in converters.items() if convert is not _same]
-        self.plain = [name for name, hint in hints.items() if _is_plain(hint)]
+        self.enums = _enum_fields(kind, lambda _, enum: _to_member(enum))
+        self.plain = [name for name, hint in _hints(kind).items() if _is_plain(hint)]
 
     def rename(self, body: list[Any]) -> None:
         """Give the fields in the body of a message this class's names. Its fourth member has the sender's `former_names`."""
@@ -44,6 +45,35 @@ class ChangedFields:
                         break
         if renamed and len(body) > 2:
             body[2] = [renamed.get(unset, unset) for unset in body[2]]
+
+
+def enum_checks(kind: Any) -> list[tuple[str, Convert]]:
+    """By field, a function that warns once of a plain value in the place of an enum.
+
+    Only the sender can do that. The receiver takes such a value for one from before the enum, and replaces it.
+    """
+    warned: set[str] = set()
+
+    def checker(name: str, enum: type[Enum]) -> Convert:
+        to_member = _to_member(enum)
+
+        def check(value: Any) -> Any:
+            if type(value) is not enum and name not in warned and to_member(value) is not value:
+                warned.add(name)
+                log.warning(
+                    "%(field)s has a plain %(plain)s, which becomes a member of %(enum)s on another node, or after a load. Pass the "
+                    "member, or annotate `%(enum)s | %(plain)s` to keep the plain value. This is logged once.",
+                    {
+                        "field": f"{kind.__qualname__}.{name}",
+                        "plain": type(value).__name__,
+                        "enum": enum.__name__,
+                    },
+                )
+            return value
+
+        return _same if issubclass(enum, IntEnum | StrEnum) else check  # these behave as their values do
+
+    return _enum_fields(kind, checker)
 
 
 def stands_for_value(member: Enum) -> bool:
@@ -68,9 +98,10 @@ def former_names(kind: Any) -> Mapping[str, list[str]]:
 
 def _aliases(kind: Any) -> Iterator[tuple[str, list[str], bool]]:
     hints = _hints(kind)
+    fields = getattr(kind, "model_fields" if is_model(kind) else "__pydantic_fields__", {})
     for name, hint in hints.items():
         for described in (
-            getattr(kind, "__pydantic_fields__", {}).get(name),
+            fields.get(name),
             getattr(getattr(kind, "__dataclass_fields__", {}).get(name), "default", None),
             *getattr(hint, "__metadata__", ()),
         ):
@@ -103,18 +134,30 @@ def _is_plain(hint: Any) -> bool:
     return hint in (*ENUM_VALUES, float, bool, bytes, NoneType, ...)
 
 
-def _converter(hint: Any) -> Convert:
-    """A function that puts members in the place of their values, wherever `hint` allows only an enum."""
+def _enum_fields(kind: Any, at_enum: Callable[[str, type[Enum]], Convert]) -> list[tuple[str, Convert]]:
+    """The `_converter` of each field that declares enums. `at_enum` also gets the field's name."""
+    if is_model(kind) and kind.model_config.get("use_enum_values"):
+        return []
+    converters = ((name, _converter(hint, partial(at_enum, name))) for name, hint in _hints(kind).items())
+    return [(name, convert) for name, convert in converters if convert is not _same]
+
+
+def _to_member(enum: type[Enum]) -> Convert:
+    members = {one.value: one for one in enum if stands_for_value(one)}
+    return lambda value: members.get(value, value) if type(value) in ENUM_VALUES else value
+
+
+def _converter(hint: Any, at_enum: Callable[[type[Enum]], Convert]) -> Convert:
+    """A function that applies `at_enum(enum)` to each part of a value for which `hint` allows only that enum."""
     origin, arguments = get_origin(hint), get_args(hint)
     if origin is None and isinstance(hint, type) and issubclass(hint, Enum):
-        members = {one.value: one for one in hint if stands_for_value(one)}
-        return lambda value: members.get(value, value) if type(value) in ENUM_VALUES else value
+        return at_enum(hint)
     if origin is Annotated:
-        return _converter(arguments[0])
+        return _converter(arguments[0], at_enum)
     if origin in (Union, UnionType):
         choices = [one for one in arguments if one is not NoneType]
-        return _converter(choices[0]) if len(choices) == 1 else _same
-    inner = [_converter(one) for one in arguments if one is not ...]
+        return _converter(choices[0], at_enum) if len(choices) == 1 else _same
+    inner = [_converter(one, at_enum) for one in arguments if one is not ...]
     is_container = getattr(origin, "__module__", None) in ("builtins", "collections.abc")
     return partial(_within, inner) if is_container and any(one is not _same for one in inner) else _same
 

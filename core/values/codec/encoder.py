@@ -12,7 +12,7 @@ from msgpack import ExtType, Packer
 
 from quorate.core.errors import DecodeError, EncodeError, TooLarge
 from quorate.core.values.attachments import ATTACHED_BYTES, OF_INTEREST, detached, has_large
-from quorate.core.values.changed_fields import former_names, stands_for_value
+from quorate.core.values.changed_fields import Convert, enum_checks, former_names, stands_for_value
 from quorate.core.values.declared_errors import own_type
 from quorate.core.values.default_names import default_name
 from quorate.core.values.message_types import MessageTypes, field_names_of, is_model, why_not_whole
@@ -259,6 +259,8 @@ class Encoder:
             code, to_plain = Code.MESSAGE, (_model_to_plain if is_model(kind) else _to_plain)(name, names)
             if former := former_names(kind):
                 to_plain = _with_former_names(to_plain, former)
+            if checks := enum_checks(kind):
+                to_plain = _with_checks(to_plain, checks)
         else:
             return None
         known = encoders[kind] = (int(code), to_plain)
@@ -403,6 +405,16 @@ def _with_former_names(inner: Callable[[Any], Any], former: Mapping[str, list[st
     def to_plain(value: Any) -> list[Any]:
         name, fields, *unset = inner(value)
         return [name, fields, unset[0] if unset else [], former]
+
+    return to_plain
+
+
+def _with_checks(inner: Callable[[Any], Any], checks: Sequence[tuple[str, Convert]]) -> ToPlain:
+    def to_plain(value: Any) -> object:
+        plain = inner(value)
+        for field, check in checks:
+            check(plain[1][field])
+        return plain
 
     return to_plain
 

@@ -1,7 +1,7 @@
 """Two versions of a message type read each other's fields."""
 
 from dataclasses import make_dataclass
-from enum import Enum, IntEnum
+from enum import Enum, IntEnum, StrEnum
 from typing import Annotated, Any, Literal
 
 import pydantic
@@ -74,3 +74,27 @@ def test_a_field_that_may_hold_the_value_keeps_it():
 def test_only_a_plain_field_takes_an_undeclared_enum(hint):
     with pytest.raises(DecodeError, match="no enum"):
         read(model(x=Status)(x=SOLD), model(x=hint))
+
+
+@pytest.mark.parametrize(
+    ("hint", "value", "warnings"),
+    [
+        (Status, "sold", 1),
+        (dict[int, list[Status | None]], {1: [None, SOLD, "sold"]}, 1),
+        (Enum("Mixed", {"SOLD": "sold"}, type=str), "sold", 1),
+        (Status, SOLD, 0),
+        (Status, "no member", 0),
+        (Status | str, "sold", 0),
+        (str, "sold", 0),
+        (Row, 1, 0),
+        (StrEnum("Text", ["sold"]), "sold", 0),
+    ],
+)
+def test_a_sender_is_warned_once_if_its_plain_value_arrives_as_something_else(hint, value, warnings, caplog):
+    kind, exports = dataclass(x=hint), Exports()
+    exports.export(kind, "seat")
+    codec = Codec(exports)
+    for _ in range(2):
+        received = codec.decode(codec.encode(kind(value))).x
+    assert (f"{received}" != f"{value}") == warnings
+    assert caplog.text.count("Seat.x has a plain str") == caplog.text.count(" | str`") == warnings
