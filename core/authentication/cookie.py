@@ -350,6 +350,12 @@ def _assignments(lines: list[bytes], what: str) -> list[bytes]:
             raise CookieError(
                 f"{what} sets {variable.decode()} again, in a command that only a shell can run: set it once, on a line of its own"
             )
+        earlier = {_unwrapped(line) for line in lines[:at] if _variable_of(line) == variable}
+        if earlier - {b"", _unwrapped(lines[at])}:
+            log.warning(
+                "%s sets %s to several values, and only the last one is valid: remove the others. For two cookies, set %s and %s",
+                *(what, variable.decode(), COOKIE_VARIABLE, SECOND_VARIABLE),
+            )
     return [lines[at] for at in last.values()]
 
 

@@ -351,6 +351,20 @@ def test_the_last_assignment_counts(first, encoding, tmp_path):
     assert plain == NEW.encode() and plain in written.replace(b"\0", b"")
 
 
+@pytest.mark.parametrize(("first", "warns"), [(OLD, True), (f'"{NEW}"', False), ("", False)])
+def test_a_cookie_that_a_later_line_replaces_is_reported(first, warns, tmp_path, caplog):
+    from_file(f"QUORATE_COOKIE={first}\nQUORATE_COOKIE={NEW}".encode(), tmp_path)
+    assert ("QUORATE_SECOND_COOKIE" in caplog.text) == warns
+    assert OLD not in caplog.text and NEW not in caplog.text
+
+
+def test_the_advice_for_a_cookie_that_is_an_assignment_keeps_that_cookie(tmp_path):
+    line = f"CLUSTER_SECRET={OLD}".encode()
+    with pytest.raises(CookieError, match="put QUORATE_COOKIE= in front"):
+        from_file(line, tmp_path)
+    assert line in resolve(cookie_file(tmp_path / "c", b"QUORATE_COOKIE=" + line)).each
+
+
 @pytest.mark.parametrize("command", ["declare -x", "readonly", "typeset -r -x"])
 def test_an_assignment_by_a_command_counts(command):
     valid = keys_of(f'QUORATE_COOKIE=change-me\n{command} QUORATE_COOKIE="{NEW}"').each
