@@ -488,6 +488,12 @@ class Shard:
                     async with timeout(self.site.clock, self.site.config.park_s):
                         await self._holder.checkpoint(cargo.encoded())
             if self.lease.valid():
+                if one.stage is Stage.HANDED:
+                    one.log.warning(
+                        "%s goes on after hand_over, because no other node can take its queued messages. If hand_over releases "
+                        "resources, acquire them in take_over, which runs again now",
+                        one,
+                    )
                 await self.resume(SAVED)
                 self.open()
 

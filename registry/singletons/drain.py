@@ -42,6 +42,8 @@ LATE_S = 3.0  # the last voter of a majority waits this long for other nodes to 
 READ_S = 2.0  # for the store to say whether another node can take over
 SAVE_S = 0.0002  # what saving one of many objects takes
 LOOK_EACH_S = 0.00005  # the pause between two looks, for each object: many times what looking takes
+LONG_S = 5.0  # after which work in progress is reported, well before Docker's SIGKILL
+KILL_MARGIN_S = 10.0  # after a drain's deadline, for a late message, the last saves and `close`
 CAST_ROUNDS = 8  # of casts that cause further casts, because that may never end
 LOOKED_AT_ONCE, NAMED_AT_ONCE = 100, 1000  # objects, in one turn of the loop
 
@@ -221,9 +223,18 @@ class Drain:
         return any(item.session != store.session.id for item in store.peek_range(WORKING).value)
 
     async def _watch(self) -> None:
+        began, length_s = self._deadline.began, self._deadline.ends_at - self._deadline.began
+        warns_at = began + LONG_S
         while self._applies():
             if not self._host.finishing or self._rests.is_set():  # otherwise `finish` looks
                 await self._look()
+            if self._worked_at >= warns_at:
+                warns_at = inf
+                log.warning(
+                    "%s still waits for messages or jobs, and may use its whole drain of %.0f s. Allow %.0f s between SIGTERM and "
+                    "SIGKILL, or shorten the drain. An earlier kill loses the states that are not saved yet",
+                    *(self._site.node.name, length_s, length_s + KILL_MARGIN_S),
+                )
             await self._pause()
 
     async def _pause(self) -> None:

@@ -538,3 +538,50 @@ def test_close_takes_the_remaining_time_from_a_drain(kind):
             assert await stage.ask("read") == stage.all_are(["first"])
 
     simulate(main)
+
+
+@long
+@pytest.mark.parametrize(("takes_s", "warnings"), [(4, 0), (9, 1)])
+def test_a_long_drain_says_how_much_time_it_needs_before_sigkill(takes_s, warnings, caplog):
+    async def main():
+        async with crowd("singleton", 2) as stage:
+            await cast_from(FIRST, stage, 1, takes_s)
+            await stop(stage, "last")
+
+    simulate(main)
+    assert caplog.text.count("Allow 40 s between SIGTERM and SIGKILL") == warnings
+
+
+@long
+def test_a_drain_that_uses_all_of_its_time_ends_within_ten_more_seconds():
+    async def main():
+        async with crowd("singleton", 1) as stage:
+            for takes_s in (2, 100):
+                await cast_from(FIRST, stage, 1, takes_s)
+            assert DRAIN_S < await stop(stage, "last") < DRAIN_S + 10
+
+    simulate(main)
+
+
+@long
+@each_kind
+def test_an_instance_that_goes_on_after_hand_over_is_reported(kind, caplog):
+    class Closing(Worker):
+        closed = False
+
+        def hand_over(self):
+            self.closed = True
+            return self.done
+
+        def _note(self, job):
+            self.done.append("closed" if self.closed else job)
+
+    async def main():
+        async with crowd(kind, 1, Closing) as stage:
+            await cast_from(FIRST, stage, 5, 2)
+            await stop(stage, "last")
+            return await stage.call(stage.subjects[0], "read")
+
+    assert (
+        ("closed" in simulate(main)) == ("acquire them in take_over" in caplog.text) == (kind == "singleton")
+    )
