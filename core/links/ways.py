@@ -174,7 +174,12 @@ class Ways:
                     warned = True
                     why = dial_error(peer.address, error, endpoint.config.handshake_s)
                     log.warning(
-                        "%s: %s relays the link to %s, because %s", endpoint.name, via, peer.name, why
+                        "%s: %s relays the link to %s, because %s. If these nodes must stay apart, forbid their link in the topology, "
+                        "or set links=LinkConfig(relay=False)",
+                        endpoint.name,
+                        via,
+                        peer.name,
+                        why,
                     )
             if link.via:
                 await sleep(self._clock, endpoint.config.backoff_max_s)

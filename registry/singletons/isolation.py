@@ -172,7 +172,8 @@ class Isolation:
         if self._machine.isolated:
             log.warning(
                 "%s is isolated: it reaches the store, but %s cannot call it, and it cannot link with any other node. It hands over "
-                "the objects that others call, and keeps its loops and jobs. Check its network, its firewall and the address in its name",
+                "the objects that others call, and keeps its loops and jobs. Check its network, its firewall and the address in its name. "
+                'If the nodes are not meant to reach each other, set topology="none"',
                 site.node.name,
                 caller and caller.node,
             )

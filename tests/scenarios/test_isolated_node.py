@@ -148,6 +148,7 @@ async def test_a_singleton_leaves_with_its_state_and_returns_after_the_heal(sim,
     assert health.live and not health.ready and "no other node" in health.why
     assert [sim.short(one.node) for one in sim.node("n2").members() if one.isolated] == [cut]
     assert f"{sim.full(cut)} is isolated" in caplog.text
+    assert 'topology="none"' in caplog.text and 'topology="none"' in health.why
     await sim.until(lambda: not sim.complaints())
     sim.heal()
     await sim.until(lambda: sim.node(cut).singletons.pid_of(cut), 2 * WITHIN_S)

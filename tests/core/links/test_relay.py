@@ -110,6 +110,7 @@ def test_messages_keep_their_order_through_a_relay_and_on_the_way_back(
             assert len(a.recorder.events) == len(b.recorder.events) == 1
             if not drops:
                 assert f"{c.name} relays the link to {b.name}, because nothing listens" in caplog.text
+                assert "LinkConfig(relay=False)" in caplog.text
                 assert "is direct again" in caplog.text
 
     run_on(loop, main())
