@@ -19,5 +19,6 @@ def refusal(where: str, seal: str) -> str:
     """The message for a node that finds a seal."""
     return (
         f"{where} refuses nodes, because {seal}. Start this node on the new store. To continue here, without what was "
-        "written there, stop the new store's nodes and run `quorate store release` on this one"
+        "written there, stop the new store's nodes and run `quorate store release` on this one. If the copy is a separate cluster "
+        "with its own states, its nodes may keep running"
     )

@@ -99,6 +99,10 @@ async def _seal_copied(source: Source, copied: Contents, where: str) -> None:
         _warn(
             f"the source may still accept nodes: {error}. Start none on it, and run `quorate store seal` on it when you can"
         )
+    else:
+        _warn(
+            "the source now refuses nodes. If the copy is a clone, run `quorate store release` on the source"
+        )
     try:
         is_unchanged = _lasting(await _contents_of(source)) == _lasting(copied)
     except QuorateError as error:

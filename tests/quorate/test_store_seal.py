@@ -64,6 +64,7 @@ def test_a_source_refuses_nodes_until_it_is_released(kind, tmp_path, capsys):
         async with place(kind, tmp_path) as (setting, old):
             await incremented(name, **{setting: old})
             assert await store("copy", old, new) == DONE
+            assert "If the copy is a clone, run `quorate store release`" in capsys.readouterr().err
             _, fence = await incremented(name, timing=TIMING, store=new)
             with pytest.raises(quorate.QuorateError, match=r"copied to .*new\.db.*quorate store release"):
                 async with quorate.Node(name, cookie="a cookie for tests", **{setting: old}) as node:

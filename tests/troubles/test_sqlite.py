@@ -7,6 +7,7 @@ import signal
 import sqlite3
 import subprocess
 import sys
+import tempfile
 from contextlib import asynccontextmanager, closing, contextmanager
 from pathlib import Path
 from types import SimpleNamespace
@@ -297,6 +298,29 @@ def test_a_forked_child_has_none_of_the_files(user):
         await user.check()
 
     run(main())
+
+
+AS_ANOTHER_USER = """
+import asyncio, os, sys
+from quorate.registry.states.sqlite import SqliteStates
+async def main():
+    states = SqliteStates(sys.argv[1])
+    if os.getuid() == 0:
+        os.setuid(65534)
+    await states.read(b"owner", b"key")
+asyncio.run(main())
+"""
+
+
+def test_a_user_who_may_not_open_the_file_is_told_how_to_share_it():
+    with tempfile.TemporaryDirectory() as folder:  # other users cannot enter those of pytest
+        file = Path(folder, "states.db")
+        file.parent.chmod(0o777)
+        file.touch(mode=0)
+        command = [sys.executable, "-c", AS_ANOTHER_USER, file]
+        assert "mode 0660" in subprocess.run(command, capture_output=True, text=True, check=False).stderr
+        file.chmod(0o666)
+        subprocess.run(command, check=True)
 
 
 def test_all_new_files_are_private(user):

@@ -37,6 +37,10 @@ LOCKED_S = 2.0  # for which a statement waits for another writer
 RETRY_S = 0.001  # SQLite's own waits grow to 100 ms, and a busy writer would always come first
 WAL_BYTES = 4 << 20  # above which the -wal is copied into the file
 RESTART = "Stop all of its nodes, and start them again"
+SHARING = (
+    "This user must be allowed to write the file and its folder. To share them between users, stop the nodes, and give both a "
+    "common group: the file with mode 0660, and the folder with 2770"
+)
 MEMORY = Path(":memory:")
 SETTINGS = f"""
 PRAGMA fullfsync = ON;  -- on macOS, a plain fsync leaves the data in the drive's cache
@@ -185,6 +189,8 @@ class SqliteConnection:
                     raise
                 lasting = isinstance(error, PermissionError | FileNotFoundError | NotADirectoryError)
                 text = f"{error.strerror}: {error.filename or self._path}"
+                if isinstance(error, PermissionError):
+                    text += f". {SHARING}"
                 raise DatabaseProblem(text, in_doubt=self._database is not None, lasting=lasting) from error
 
     def _attempt(self, work: Work[T]) -> T:
