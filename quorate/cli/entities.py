@@ -164,6 +164,7 @@ def _print_entity(found: dict[str, Any] | None, kind: str, key: str, json: bool)
         output.print_json(found)
     else:
         facts = {name: found[name] for name in ("class", "key", "partition", "owner")}
+        facts["owner"] = found["owner"] or "none at present; an idle entity gets one with its next message"
         facts["running"] = {True: f"yes, with the fence {found['fence']}", False: "no"}.get(
             found["running"], "unknown"
         )

@@ -59,7 +59,8 @@ class EntityResult(Generic[R_co]):
 class EntityInfo:
     """One entity, as `Entities.show` has found it.
 
-    `owner` is the node that owns its partition, and `fence` is None unless it is `running`. `state` is the last one that was saved, under
+    `owner` is the node that owns its partition. It is None during a takeover, and for an idle partition, until its next message.
+    `fence` is None unless it is `running`. `state` is the last one that was saved, under
     the `state_version` in `version`: the checkpoint, or a dict with the values and tables of a `Durable`. Beyond 4 MiB, `omitted` counts
     the values and rows that are left out. If this node cannot decode the state, `error` says why, and `state` has only values that JSON has.
     A model is shown as it is stored: as plain data by the names of its fields, without empty tables.

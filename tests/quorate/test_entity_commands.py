@@ -147,7 +147,8 @@ def test_the_database_alone_answers_and_says_what_it_cannot_know(url, typed):
                 "shop.Chat", "--delete", "7", "--yes", code=UNREACHABLE
             )
         assert re.search(r"shop.Chat +6 +0", await typed())
-        assert re.search(r"running +no", await typed("shop.Chat", "--show", "('a', 1)"))
+        idle = await typed("shop.Chat", "--show", "('a', 1)")
+        assert re.search(r"owner +none .*next message\s+running +no", idle)
         assert "no running node" in await typed("shop.Chat", "--delete", "7", "--yes", code=FAILED)
 
     run(main())
