@@ -25,3 +25,8 @@ def second(tmp_path):
 @pytest.fixture
 def third(tmp_path):
     return unpacked("fd751cf4", tmp_path / "third")
+
+
+@pytest.fixture
+def fourth(tmp_path):
+    return unpacked("71e70bd0", tmp_path / "fourth")

@@ -94,11 +94,11 @@ EXPORTS = [Books, Line, Size, Plain, Shared, Cart, Order, poll, yearly, quorate.
 
 
 @asynccontextmanager
-async def shop(setup, folder, server):
+async def shop(setup, folder, server, exports=EXPORTS):
     """A real node. `server` is the address of PostgreSQL."""
     places = {"folder": folder / setup, "database": f"{server}&schema={setup}"}
     store, states = (one and one.format(**places) for one in SETUPS[setup])
-    settings = {"store": store, "states": states, "cookie": "only for released data", "exports": EXPORTS}
+    settings = {"store": store, "states": states, "cookie": "only for released data", "exports": exports}
     POLLED.clear()
     BACKEND.started.clear()
     if store == "raft":

@@ -45,8 +45,7 @@ async def disk_with(files):
 
 
 @asynccontextmanager
-async def stopped_cluster(directories, **settings):
-    exports = [*EXPORTS, Note, Scripted]
+async def stopped_cluster(directories, exports=(*EXPORTS, Note, Scripted), **settings):
     async with Simulation(nodes=list(directories), exports=exports, start=False, **settings) as sim:
         for name, files in directories.items():
             await fill(sim.disk(name), files)

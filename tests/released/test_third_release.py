@@ -1,6 +1,7 @@
 """What fd751cf4 has stored opens, whole: on Raft, in SQLite and in PostgreSQL."""
 
 import subprocess
+from contextlib import contextmanager
 from decimal import Decimal
 from functools import partial
 
@@ -29,11 +30,17 @@ def test_a_backup_has_what_was_saved(third, tmp_path):
 
 @pytest.fixture
 def server(setup, third):
-    if not setup.startswith("postgresql"):
+    with server_with(third / "shop" / setup) as address:
+        yield address
+
+
+@contextmanager
+def server_with(folder):
+    """Yields the address of a PostgreSQL with the dump in this folder, if there is one."""
+    if not (dump := folder / "dump.sql").exists():
         yield None
         return
     with servers.folder() as sockets, servers.postgres(sockets) as address:
-        dump = third / "shop" / setup / "dump.sql"
         command = [servers.program("psql"), "--no-psqlrc", "-v", "ON_ERROR_STOP=1", "-f", dump, address]
         subprocess.run(command, check=True, capture_output=True)
         yield address

@@ -8,11 +8,13 @@ it has been checked in, except to add to it.
 import asyncio
 import io
 import json
+import os
 import shutil
 import subprocess
 import sys
 import tarfile
 import tempfile
+import traceback
 from pathlib import Path
 
 HERE = Path(__file__).parent
@@ -33,7 +35,9 @@ def main(commit):
             for path in sorted((tree / OUT).rglob("*")):
                 if path.is_file() and path.name != "lock":
                     data = path.read_bytes()
-                    assert folder.encode() not in data, f"{path} has a path of this machine"
+                    for local in (f"{tree.parent}/", str(HERE.parents[1]), sys.prefix):
+                        for form in (local, local.encode().hex()):  # a dump has the second
+                            assert form.encode() not in data, f"{path} has a path of this machine"
                     entry = tarfile.TarInfo(str(path.relative_to(tree / OUT)))
                     entry.size = len(data)
                     archive.addfile(entry, io.BytesIO(data))
@@ -45,16 +49,37 @@ def write_here():
 
     assert Path(quorate.__file__).is_relative_to(Path.cwd()), f"{quorate.__file__} is not the release"
     OUT.mkdir()
+    if hasattr(quorate, "Table"):
+        hide_the_folder()
     if hasattr(quorate, "Durable"):
         facts = simulate(with_every_record, limit_s=None)
         asyncio.run(on_a_real_node("voters", "voters"))
         asyncio.run(on_a_real_node("sqlite", f"sqlite://{OUT}/sqlite/states.db"))
         if hasattr(quorate, "Pool"):
             facts |= of_the_shop()
+        if hasattr(quorate, "Table"):
+            of_the_bank()
     else:
         facts = simulate(of_the_first_release)
         simulate(without_snapshots)
     (OUT / "facts.json").write_text(json.dumps(facts, indent=1))
+
+
+def hide_the_folder():
+    """Since 0.4.0, a store has tracebacks, and the paths of SQLite files. Have them say /app for the working directory."""
+    from quorate import state_stores
+    from quorate.consensus.engines.sql.sqlite import SqliteLog
+    from quorate.registry.states.sqlite import SqliteStates
+
+    def hidden(text):
+        return text.replace(str(Path.cwd()), "/app")
+
+    formatted, absolute = traceback.format_exception, state_stores._absolute
+    traceback.format_exception = lambda *args, **more: list(map(hidden, formatted(*args, **more)))
+    state_stores._absolute = lambda address: hidden(absolute(address))
+    SqliteLog.where = SqliteStates.where = property(
+        lambda self: hidden(vars(self)["where"]), lambda self, where: vars(self).update(where=where)
+    )
 
 
 def keep(sim, cluster):
@@ -218,15 +243,82 @@ def of_the_shop():
             return await fill(node) | {"runner": BACKEND.started[0]}
 
     facts = {}
-    with servers.folder() as sockets, servers.postgres(sockets) as server:
+    with servers.folder() as sockets, servers.postgres(sockets):
+        server = without_path(sockets)
         for setup in SETUPS:
             (folder := OUT / "shop" / setup).mkdir(parents=True)
             facts[setup] = asyncio.run(write(setup))
             if setup.startswith("postgresql"):
-                dump = [servers.program("pg_dump"), "--no-owner", "--inserts", "--schema", setup, server]
-                lines = subprocess.check_output(dump, text=True).splitlines(keepends=True)
-                (folder / "dump.sql").write_text("".join(one for one in lines if one[0] != "\\"))
+                dump(server, folder)
     return facts
+
+
+def dump(server, folder):
+    from tests import servers
+
+    command = [servers.program("pg_dump"), "--no-owner", "--inserts", "--schema", folder.name, server]
+    lines = subprocess.check_output(command, text=True).splitlines(keepends=True)
+    (folder / "dump.sql").write_text("".join(one for one in lines if one[0] != "\\"))
+
+
+def of_the_bank():
+    """As `of_the_shop`, with backups of the tables. Also a simulated cluster, a store whose states have moved, and a sealed one."""
+    from quorate import cli
+    from quorate.jepsen_like import Simulation, simulate
+    from tests import servers
+
+    from . import bank
+    from .shop import CENTURY_S, SETUPS, shop
+
+    async def simulated():
+        async with Simulation(exports=bank.FORMER) as sim:
+            await sim.start("n1", bank.fill_former(sim.node("n1")))
+            for name in sim.names:
+                sim.kill(name)
+                sim.configure(name, exports=bank.EXPORTS)
+            for name in sim.names:
+                sim.restart(name)
+            await sim.run_for(15)
+            await sim.start("n1", bank.fill(sim.node("n1"), bank.SLEEP_S))
+            for name in sim.names:
+                sim.kill(name)
+            keep(sim, "bank/cluster")
+
+    async def write(setup, folder, *order):
+        (folder / setup).mkdir(parents=True)
+        async with shop(setup, folder, server, bank.FORMER) as node:
+            await bank.fill_former(node)
+        async with shop(setup, folder, server, bank.EXPORTS) as node:
+            await bank.fill(node, CENTURY_S)
+            if order:
+                await asyncio.to_thread(command, *order)
+
+    async def write_all():
+        move = "states", "move", "coordination", "--store", f"sqlite://{OUT}/moved/sqlite/store.db"
+        await asyncio.gather(
+            write("sqlite", OUT / "moved", *move), *(write(one, OUT / "bank") for one in SETUPS)
+        )
+
+    def command(*words):
+        assert cli.main(list(words)) == 0
+
+    bank.CLOSED, os.environ["QUORATE_COOKIE"] = True, "only for released data"
+    simulate(simulated, limit_s=None)
+    with servers.folder() as sockets, servers.postgres(sockets):
+        server = without_path(sockets)
+        asyncio.run(write_all())
+        for setup in ("postgresql", "postgresql_states"):
+            dump(server, OUT / "bank" / setup)
+        command("backup", "--store", f"{server}&schema=postgresql", "--out", f"{OUT}/bank/postgresql.backup")
+    command("backup", "--store", f"sqlite://{OUT}/bank/sqlite/store.db", "--out", f"{OUT}/bank/sqlite.backup")
+    shutil.copytree(OUT / "bank/sqlite", OUT / "sealed/sqlite")
+    command("store", "seal", f"sqlite://{OUT}/sealed/sqlite/store.db")
+
+
+def without_path(sockets):
+    """An address of the server that a cluster may record."""
+    os.environ["PGHOST"] = str(sockets)
+    return "postgresql://test@/postgres?sslmode=disable"
 
 
 if __name__ == "__main__":
