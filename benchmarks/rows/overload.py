@@ -4,6 +4,7 @@ import asyncio
 import random
 import time
 from collections import Counter
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -21,9 +22,14 @@ TICK_S, ACCEPTED_S = 0.005, 0.2  # a worker accepts requests each tick, and only
 AT_A_TURN = 100  # requests, as many as a server of asyncio accepts. The others wait for the next turn
 
 
-class Room(quorate.Durable, name="room"):
+@dataclass
+class Count:
+    n: int = 0
+
+
+class Room(quorate.Durable[Count], name="room"):
     def add(self) -> None:
-        self.state["n"] = self.state.get("n", 0) + 1
+        self.state.n += 1
 
 
 async def join(host: Host, options: dict[str, Any]) -> None:
@@ -127,7 +133,7 @@ def rows() -> list[Row]:
                 Figure(f"{title}: growth of a worker", "MB"),
                 Figure(f"{title}: lost sessions", "", Target(most=0, absolute=True)),
             ],
-            f'{WORKERS} workers with only `store="postgresql://..."`. The capacity is the writes of {CLIENTS} clients on each, '
+            f'{WORKERS} workers with only `store="postgresql://..."`, and a class with a model. The capacity is the writes of {CLIENTS} clients on each, '
             f"as the mean of {CAPACITY_S:g} s before and after the burst. In the burst, the workers begin {TIMES:g} times as many calls for {BURST_S:g} s, without waiting for replies, and {AFTERWARDS:g} times "
             f"as many for {AFTER_S:g} s. A worker begins at most {AT_A_TURN} in a turn of its loop, so it may offer fewer. "
             f"A normal call succeeds within {NORMAL_S:g} s.",
@@ -135,7 +141,7 @@ def rows() -> list[Row]:
             rounds=1,
         )
         for name, title, keys in [
-            ("overload-keys", "Overload of 200 keys", 200),
-            ("overload-key", "Overload of one key", 1),
+            ("overload-keys", "Overload of 200 keys with a model", 200),
+            ("overload-key", "Overload of one key with a model", 1),
         ]
     ]

@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import sqlite3
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -34,6 +35,17 @@ class Account(quorate.Durable, name="account"):
         return int(balance)
 
 
+@dataclass
+class Balance:
+    balance: int = 0
+
+
+class TypedAccount(quorate.Durable[Balance], name="typed account"):
+    def add(self, amount: int) -> int:
+        self.state.balance += amount
+        return self.state.balance
+
+
 async def open_accounts(host: Host, first: int, end: int, step: int = 1) -> None:
     def add(key: int) -> Awaitable[int]:
         return host.node.entity(Account, key).within(LIMIT_S).call(Account.add, 0)
@@ -56,6 +68,12 @@ async def write(
         return (ref.once(next(keys)) if keyed else ref).call(Account.add, 1)
 
     return await rate([partial(add, _share(one, clients, entities)) for one in own], seconds)
+
+
+async def write_one_key(host: Host, clients: int, seconds: float) -> float:
+    return await rate(
+        [lambda: host.node.entity(TypedAccount, 0).call(TypedAccount.add, 1)] * clients, seconds
+    )
 
 
 async def update(host: Host, url: str, own: list[int], clients: int, seconds: float, rows: int) -> float:
@@ -131,10 +149,18 @@ async def without_voters(
     return nodes
 
 
-async def _durable_without_voters(
-    site: Site, store: Callable[[Site], Awaitable[str]], clients: int, entities: int = ENTITIES
-) -> Round:
-    return writers(site, await without_voters(site, store, [Account]), clients, entities)
+async def _durable_without_voters(site: Site, store: Callable[[Site], Awaitable[str]], clients: int) -> Round:
+    return writers(site, await without_voters(site, store, [Account]), clients)
+
+
+async def _one_key(site: Site, clients: int) -> Round:
+    shares = spread(await without_voters(site, postgres.start, [Account, TypedAccount]), clients)
+
+    async def total() -> float:
+        work = [node.run(write_one_key, len(own), site.size.round_s) for node, own in shares]
+        return sum(await asyncio.gather(*work))
+
+    return total
 
 
 async def _sqlite_updates(site: Site) -> Round:
@@ -196,9 +222,10 @@ def rows() -> list[Row]:
         ),
         Row(
             "postgres-one-key",
-            [Figure("PostgreSQL: `Durable` writes, 64 clients on one key", "/s", Target(least=3))],
-            "As `postgres-writes`, but all clients add to the same entity, or to the same row.",
-            partial(_durable_without_voters, store=postgres.start, clients=64, entities=1),
+            [Figure("PostgreSQL: `Durable[Model]` writes, 64 clients on one key", "/s", Target(least=3))],
+            "As `postgres-writes`, but all clients add to the same entity, or to the same row. The class has a model, so its queued calls "
+            "share commits.",
+            partial(_one_key, clients=64),
             {peer: partial(_updates, clients=64, rows=1)},
         ),
         Row(
