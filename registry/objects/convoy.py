@@ -1,4 +1,4 @@
-"""Lets the queued messages of a `Durable` share a commit.
+"""Lets the queued messages of a `Durable` with a model share a commit.
 
 When a message has run and its reply waits for the save, the calls and casts behind it *run ahead*: each as its own transaction, in the
 same turn of the loop. So their saves reach the store together. Then each in turn becomes the message in progress, and ends as if it had
@@ -11,7 +11,6 @@ it sends, and the tasks that it starts, wait for those changes, and are dropped 
 
 from asyncio import CancelledError, Future
 from collections import deque
-from contextlib import nullcontext
 from functools import partial
 from types import CoroutineType
 from typing import Any
@@ -24,9 +23,7 @@ from quorate.core.scheduling.withheld import Withheld
 from quorate.core.servers.inline_cell import InlineServerCell
 from quorate.core.servers.invocation import invoke_traced
 from quorate.core.values.text import safe_repr
-from quorate.registry.models.copies import detached
 from quorate.registry.transactions.journal import STALLED, Journal
-from quorate.registry.transactions.outputs import behind_writes
 
 AHEAD_LIMIT = 100  # messages behind the first
 
@@ -44,7 +41,7 @@ class ConvoyCell(InlineServerCell):
     def run(self, budget: int) -> int:
         handled = super().run(budget)
         if self.mailbox and type(self.driver) is Withheld:
-            handled += self.context.run(self._run_ahead, self.driver)
+            handled += self.context.run(self._run_ahead)
         return handled
 
     def _following(self) -> Steps | None:
@@ -56,30 +53,27 @@ class ConvoyCell(InlineServerCell):
     def _is_marked(self, item: object) -> bool:
         return type(item) is Request and hasattr(self._plain.get(item.method), "_quorate_runs_ahead")
 
-    def _run_ahead(self, last: Withheld) -> int:
+    def _run_ahead(self) -> int:
         """Returns the number of messages that have run."""
         server: Any = self.server
         journal: Journal = server._quorate_journal
+        if not journal.typed:
+            return 0
         assert self.control is not None and self.control.dependents is not None
         dependents, now, first = self.control.dependents, self.kernel.clock.monotonic, self._current
-        if not journal.typed and (dependents or self.reentrant_calls() or server._quorate_jobs):
-            return 0  # what that code sends leaves immediately, so it would overtake the casts that are held
         until, started, ahead = now() + TURN_S, len(dependents), deque[Any]()
         self._ahead, dependents.not_before = ahead, partial(self._after_writes, journal)
+        journal.runs_ahead = True
         try:
-            with nullcontext() if journal.typed else behind_writes(journal, detached):
-                while self._has_follower() and journal.machine.may_run_ahead():
-                    if not journal.typed:  # it may be an attribute that the next message changes
-                        last.value = detached(last.value)
-                    request = self._next_item()
-                    ahead.append((request, outcome := self._outcome_of(request)))
-                    if type(outcome) is Withheld:
-                        last = outcome
-                    elif not isinstance(outcome, CallRejected):
-                        break
-                    if len(dependents) > started or len(ahead) >= AHEAD_LIMIT or now() > until:
-                        break
+            while self._has_follower() and journal.machine.may_run_ahead():
+                request = self._next_item()
+                ahead.append((request, outcome := self._outcome_of(request)))
+                if type(outcome) is not Withheld and not isinstance(outcome, CallRejected):
+                    break
+                if len(dependents) > started or len(ahead) >= AHEAD_LIMIT or now() > until:
+                    break
         finally:
+            journal.runs_ahead = False
             self._current, self._ahead, dependents.not_before = first, ahead or None, None
         return len(ahead)
 

@@ -132,6 +132,8 @@ class Durable(Singleton[Any], Generic[Model]):
     * `cast`, `send`, `send_after`, `publish` and `retire` take effect with the commit.
     * While a message has changes, a call raises `RuntimeError`, unless its method is `@idempotent`.
     * `run`, jobs, tasks and `@reentrant` methods read what is committed. They change it in a `quorate.transaction()`.
+    * Queued calls and casts of `def` methods share a commit, and fail together with it. So such a method may see changes that are
+      not durable yet; its messages, publications and tasks wait for them. Use an `async def` method to act outside.
     * Arguments and replies are copies, also on one node.
     * `upgrade(self, old)` gets the stored fields as plain data in `old.state`, and changes or returns them.
 
@@ -155,9 +157,8 @@ class Durable(Singleton[Any], Generic[Model]):
 
     * A caller never learns of a change that is not durable. While the store is away, the reply waits. That includes a reply
       through `caller()`, which commits the changes of its own call so far.
-    * Queued calls and casts of `def` methods share a commit, and fail together with it. So such a method may see changes that are
-      not durable yet; its messages, publications and tasks wait for them. An `async def` method begins after the commits of earlier
-      messages, so use that to act outside. Without a model, nothing is shared beside jobs, tasks or `@reentrant` calls.
+    * A method begins when earlier commits are durable, with the exceptions above. `run`, jobs, tasks and `@reentrant` calls run beside
+      other code, so they `await quorate.commit()` between reading the state and acting outside.
     * A generator's changes are saved before each item (see `yields_unsaved`). If its stream is closed between a change and the next
       `yield`, it has 30 s to get there. After that, the object starts again from the store.
     * An earlier owner cannot overwrite a later one. If the store refuses a write for good, the object crashes, and starts
@@ -556,8 +557,8 @@ def _saving(method: Method, *, own: bool = False) -> Method:
 
     def saving_plainly(server: Durable[Any], /, *args: Any, **kwargs: Any) -> Any:
         journal, kept = server._quorate_journal or server._quorate_loaded(), server._quorate_kept
-        if journal.machine.turns or (kept is not None and kept.follows()):
-            return saving(server, *args, **kwargs)  # only a task can wait for the turn, and knows its callers
+        if journal.must_wait() or (kept is not None and kept.follows()):
+            return saving(server, *args, **kwargs)  # only a task can wait, and knows its callers
         if journal.typed:
             args, kwargs = detached_arguments(journal, args, kwargs)
         return handle_plainly(journal, method, server, args, kwargs, told)
@@ -627,7 +628,7 @@ def _keyed(name: str, method: Method) -> Method:
         server: Durable[Any], token: bytes, first: float | None, /, *args: Any, **kwargs: Any
     ) -> Any:
         journal, kept = server._quorate_loaded(), server._quorate_kept
-        if journal.machine.turns or (kept is not None and kept.is_busy()):
+        if journal.must_wait() or (kept is not None and kept.is_busy()):
             return keyed(server, token, first, *args, **kwargs)
         if journal.typed:
             args, kwargs = detached_arguments(journal, args, kwargs)

@@ -62,7 +62,7 @@ def _once(method: Method) -> Method:
         journal = mail.journal
         # An object sends itself its effects outside, so these do not run ahead of a commit.
         is_own = (attempt.shard, attempt.entity) == (journal.owned.name, journal.key)
-        if is_own or server._quorate_dormant or journal.machine.turns:
+        if is_own or server._quorate_dormant or journal.must_wait():
             return deliver(server, *fields)
         return handle_eagerly(journal, mail.receiver.answer, attempt, method, server)
 

@@ -26,8 +26,8 @@ async def transaction() -> AsyncGenerator[None, None]:
         async with quorate.transaction():
             self.state.offset = offset
 
-    The block is handled like a message. It waits for its turn, other messages wait for it, and an error undoes it. When it has
-    ended, its changes are durable. Read `self.state` inside the block: what was read before is a copy, which must not be changed.
+    The block is handled like a message. It waits for its turn and for earlier commits, other messages wait for it, and an error undoes it.
+    When it has ended, its changes are durable. Read `self.state` inside the block: what was read before is a copy, which must not be changed.
 
     Inside a message or another block of the same task, an error undoes the block alone, and the outer one commits. In another task that a message has
     started, it waits for the end of that message, for at most 30 s.
@@ -62,6 +62,7 @@ async def transaction() -> AsyncGenerator[None, None]:
         if one.phase is Phase.WAITING:
             await (_turn if outer is call else _turn_after_parent)(journal, one)
         one.task = current_task()
+        await journal.earlier_commits(one)
         with _occupying(journal.host.pid), journal.host.occupied_by(one.task):
             try:
                 yield

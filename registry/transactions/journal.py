@@ -113,6 +113,7 @@ class Journal:
         "_due",
         "_due_aside",
         "_next_write",
+        "_pause",
         "_timer",
         "_token",
         "clock",
@@ -126,6 +127,7 @@ class Journal:
         "owned",
         "parts",
         "retired",
+        "runs_ahead",
         "saved_at",
         "typed",
         "view",
@@ -148,6 +150,10 @@ class Journal:
         self.closed = False
         self.retired: ClaimLost | None = None  # nothing is saved any more
         self.saved_at: float | None = None
+        self.runs_ahead = False  # see `objects/convoy.py`
+        self._pause: Transaction | None = (
+            None  # keeps the turn from later writers while readers wait to begin
+        )
         self._token: Loaded
         self._due: bytes | None = None  # the part `DUE` as of the last commit
         self._due_aside: bytes | None = None  # that of the rows aside. The store gets the earlier one
@@ -286,7 +292,7 @@ class Journal:
     # The steps of a transaction, for `messages.py`
 
     def begin(self, kind: Kind, serves: tuple[Transaction, ...] = ()) -> Transaction:
-        """Begin the transaction of the running code. If it is `WAITING`, await `turn`. Call `end` in any case."""
+        """Begin the transaction of the running code. Await `turn` and `earlier_commits`. Call `end` in any case."""
         one = Transaction(kind, serves)
         RUNNING.set((ref(self), one))
         if self.typed and kind is EXCLUSIVE:
@@ -305,6 +311,42 @@ class Journal:
             finally:
                 del self._awaited_turns[one]
             self.view.began()
+
+    def must_wait(self) -> bool:
+        """Whether a `def` method cannot begin now."""
+        machine = self.machine
+        if machine.turns or (self.typed and machine.background in machine.unsaved):
+            return True
+        return bool(machine.writes) and not self.runs_ahead and machine.is_saving()
+
+    async def earlier_commits(self, one: Transaction) -> None:
+        """Wait until the commits that it would see are durable, so that its code may act outside. Raises as `written` does.
+
+        Without a model, `@reentrant` calls see the changes of each other, so no wait would help them.
+        """
+        machine = self.machine
+        if self.typed and machine.background in machine.unsaved:  # of a stream that yields unsaved
+            self.write(machine.background)
+        if one.kind is EXCLUSIVE:
+            if machine.failure is not None or (machine.writes and machine.is_saving()):
+                await self.written()
+        elif self.typed:
+            if self._pause is not None and not machine.is_saving():
+                await sleep(0)  # earlier readers are about to begin
+            while machine.failure is not None or machine.is_saving():
+                await (self._written_in_pause() if self._pause is None else self.written())
+
+    async def _written_in_pause(self) -> None:
+        """It does not wait for the turn, whose holder may wait for the reader."""
+        self._pause = pause = Transaction(EXCLUSIVE)
+        self.machine.ask_turn(pause)
+        try:
+            await self.written()
+            while self.machine.is_saving():
+                await self.written()
+        finally:
+            self._pause = None
+            self.end(pause)
 
     def refuse_turn(self, one: Transaction, error: CallError) -> None:
         """Fail a message that waits for its turn."""

@@ -66,15 +66,18 @@ async def handle(
     """
     one, replies = begun or journal.begin(EXCLUSIVE), True
     try:
-        if one.phase is STALLED:
-            one.phase = OPEN
-        if not journal.typed:
-            return await work()
-        one.task = current_task()
+        if journal.typed:
+            one.task = current_task()
         if one.phase is Phase.WAITING:
             _refuse_cycle(journal)
             await journal.turn(one)
             await journal.require_kept(one)
+        if one.phase is STALLED:
+            one.phase = OPEN
+        else:
+            await journal.earlier_commits(one)
+        if not journal.typed:
+            return await work()
         try:
             try:
                 result = await work()
@@ -116,7 +119,7 @@ def handle_plainly(
     kwargs: Mapping[str, Any],
     told: Told,
 ) -> Any:
-    """`handle` for a `def` method, which needs no task. Only its reply waits. Nothing else may have the turn."""
+    """`handle` for a `def` method, which needs no task. Only its reply waits. First ask `Journal.must_wait`."""
     one, machine, answer = journal.begin(EXCLUSIVE), journal.machine, None
     try:
         result = call_method(method, server, args, kwargs)
@@ -140,7 +143,7 @@ def handle_plainly(
             one.phase, rest = STALLED, handle(journal, partial(_rest, journal, undo), told, begun=one)
             one.unbegun += (undo, rest)
             return rest
-        result, answer = None, _after_error(journal, one, error, told, contained=True, unseen=True)
+        result, answer = None, _after_error(journal, one, error, told, contained=True)
         if answer is None:
             journal.end(one)
             raise
@@ -251,18 +254,9 @@ def _refuse_cycle(journal: Journal) -> None:
 
 
 def _after_error(
-    journal: Journal,
-    one: Transaction,
-    error: BaseException,
-    told: Told,
-    *,
-    contained: bool,
-    unseen: bool = False,
+    journal: Journal, one: Transaction, error: BaseException, told: Told, *, contained: bool
 ) -> BaseException | None:
-    """Apply the table. Returns what to raise after the commit, or None if the transaction is aborted.
-
-    If its changes are `unseen` by other code, they do not spoil the writes of earlier messages.
-    """
+    """Apply the table. Returns what to raise after the commit, or None if the transaction is aborted."""
     declared = isinstance(error, CallRejected) or expected_in(error, told) is not None
     if isinstance(error, Exit) and journal.typed:
         try:
@@ -273,8 +267,6 @@ def _after_error(
     if isinstance(error, Exit) or (declared and not journal.typed):
         return error
     journal.view.detached(error)
-    if unseen and journal.machine.writes and not journal.typed:
-        journal.undo(one)
     journal.abort(one)
     if declared:
         return error

@@ -1,10 +1,9 @@
 """What a transaction sends to other processes.
 
-With a model, casts wait for its commit, and calls must not precede it. Without, casts wait only for the commits of earlier messages.
+With a model, casts wait for its commit, and calls must not precede it. Without, both leave immediately.
 """
 
-from collections.abc import Callable, Generator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping, Sequence
 from contextvars import Context, copy_context
 from dataclasses import dataclass
 from functools import partial
@@ -16,7 +15,7 @@ from quorate.core.scheduling.output_gate import OUTPUT_GATE
 
 from .journal import Journal, running_journal
 from .messages import detached_arguments
-from .transaction_machine import Effects, Transaction
+from .transaction_machine import Transaction
 
 
 @dataclass(slots=True, eq=False)
@@ -77,39 +76,6 @@ class TransactionGate:
 
 
 GATE = TransactionGate()
-
-
-@dataclass(slots=True)
-class _WritesGate:
-    """See `OutputGate`. Tasks and processes inherit it, so it gives up its `journal` at the end."""
-
-    journal: Journal | None
-    copy: Callable[[Any], Any]
-
-    def holds(
-        self, to: object, send: Callable[..., object], args: Sequence[Any], kwargs: Mapping[str, Any]
-    ) -> bool:
-        if (journal := self.journal) is None or journal.host.pid != CURRENT_PID.get():
-            return False
-        args, kwargs = self.copy(detached_arguments(journal, args, kwargs))
-        journal.when_written(Effects([_Held(journal, to, partial(send, *args, **kwargs), copy_context())]))
-        return True
-
-    def calling(
-        self, to: object, method: object, args: tuple[Any, ...], kwargs: dict[str, Any]
-    ) -> tuple[tuple[Any, ...], dict[str, Any]]:
-        return args, kwargs
-
-
-@contextmanager
-def behind_writes(journal: Journal, copy: Callable[[Any], Any]) -> Generator[None, None, None]:
-    """In a class without a model, hold a copy of each cast until the writes are durable that are under way when it is sent."""
-    token = OUTPUT_GATE.set(gate := _WritesGate(journal, copy))
-    try:
-        yield
-    finally:
-        gate.journal = None
-        OUTPUT_GATE.reset(token)
 
 
 def _receiver(to: object) -> object:

@@ -169,6 +169,10 @@ class TransactionMachine:
             if one in self.unsaved:
                 self.unsaved[heir] = self.unsaved.pop(one)
 
+    def is_saving(self) -> bool:
+        """Whether a write under way has a part of the user."""
+        return any(part[0] for write in self.writes for part in write.changes)
+
     def may_run_ahead(self) -> bool:
         """Whether another message may run before the writes under way have ended. It would fail with them, so none follows a large one."""
         if not self.writes or self.turns or self.failure is not None or self.life is not Life.LIVING:

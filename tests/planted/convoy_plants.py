@@ -23,12 +23,12 @@ def read_before_its_commit():
 
 
 def a_read_waits_for_the_commit_that_it_has_seen():
-    from tests.registry.transactions.support import Untyped, on_bench
+    from tests.registry.transactions.support import Typed, on_bench
     from tests.registry.transactions.test_convoy import add, cents, queued
 
     replied = []
 
-    @on_bench(Untyped)
+    @on_bench(Typed)
     async def main(bench):
         bench.database.down = True
         write, read = await queued(bench, add, cents)

@@ -1,4 +1,4 @@
-"""The queued messages of an object share a commit, and nothing that they have seen gets out before it."""
+"""The queued messages of an object with a model share a commit, and nothing that they have seen gets out before it."""
 
 import asyncio
 
@@ -9,7 +9,7 @@ from quorate.jepsen_like import simulate
 from tests.quorate.integrations.test_otel import Spans
 from tests.registry.states.support import Database, cluster, find, owner
 
-from .support import Ear, Refusal, Typed, Untyped, numbered, on_bench
+from .support import Ear, Purse, Refusal, Typed, Untyped, numbered, on_bench
 
 both = pytest.mark.parametrize("kind", [Typed, Untyped])
 
@@ -69,19 +69,17 @@ def limit_writes(database, limit_bytes):
     database.save = save
 
 
-@both
 @pytest.mark.parametrize("keyed", [False, True])
-@on_bench()
-async def test_queued_calls_share_a_commit(bench, kind, keyed):
+@on_bench(Typed)
+async def test_queued_calls_share_a_commit(bench, keyed):
     for _ in range(1 + keyed):
         assert await outcomes(await queued(bench, *[add] * 64, keyed=keyed)) == list(range(1, 65))
     assert len(bench.database.written) == 1
     assert await bench.stored() == {"cents": 64}
 
 
-@both
-@on_bench()
-async def test_a_long_backlog_is_saved_in_commits_of_a_limited_size(bench, kind):
+@on_bench(Typed)
+async def test_a_long_backlog_is_saved_in_commits_of_a_limited_size(bench):
     bench.database.down = True
     calls = await queued(bench, *[add] * 300)
     await asyncio.sleep(0.5)
@@ -91,13 +89,12 @@ async def test_a_long_backlog_is_saved_in_commits_of_a_limited_size(bench, kind)
     assert len(bench.database.written) == 3
 
 
-@both
-@on_bench()
-async def test_deliveries_of_outboxes_share_a_commit(bench, kind):
+@on_bench(Typed)
+async def test_deliveries_of_outboxes_share_a_commit(bench):
     opened, credit = asyncio.Event(), numbered(add)
     busy = bench.do(lambda _: opened.wait())
-    pay = numbered(lambda self: bench.ref.after_save(kind.plain, credit))
-    await asyncio.gather(*(bench.node.entity(kind, key).call(kind.plain, pay) for key in range(10)))
+    pay = numbered(lambda self: bench.ref.after_save(Typed.plain, credit))
+    await asyncio.gather(*(bench.node.entity(Typed, key).call(Typed.plain, pay) for key in range(10)))
     await asyncio.sleep(0.5)
     opened.set()
     await busy
@@ -149,12 +146,12 @@ async def test_nothing_acts_outside_on_an_unsaved_change(bench, kind, way, store
     await outcomes(calls)
     saved = await bench.stored()
     assert bool(saved) == (stored or way == "keyed coroutine")
-    assert sum(shipped + await ear.call(Ear.heard)) == saved.get("cents", 0)
+    before_the_repeat = kind is Untyped and not stored  # it had not begun, so the next start handles it first
+    assert sum(shipped + await ear.call(Ear.heard)) == (0 if before_the_repeat else saved.get("cents", 0))
 
 
-@both
-@on_bench()
-async def test_all_fail_with_their_commit_and_later_calls_go_on(bench, kind):
+@on_bench(Typed)
+async def test_all_fail_with_their_commit_and_later_calls_go_on(bench):
     bench.database.down = True
     calls = await queued(bench, add, cents, refuse, add)
     later = bench.do(add, how="plain")
@@ -190,17 +187,18 @@ async def test_a_message_that_is_too_large_fails_no_other(bench, kind):
     assert await bench.stored() == {"cents": 3}
 
 
-@on_bench(Untyped)
+@on_bench(Typed)
 async def test_messages_that_are_too_large_together_are_saved_one_by_one(bench):
     limit_writes(bench.database, 1000)
-    calls = await queued(bench, *[lambda self, name=name: put(self, name, "x" * 600) for name in "abc"])
+    calls = await queued(
+        bench, *[lambda self, key=key: self.state.rows.update({key: [1] * 600}) for key in range(3)]
+    )
     assert await outcomes(calls) == [None] * 3
-    assert list(await bench.stored()) == list("abc")
+    assert list((await bench.stored())["rows"]) == [0, 1, 2]
 
 
-@both
-@on_bench()
-async def test_a_later_message_cannot_change_a_reply_or_a_cast_that_waits(bench, kind):
+@on_bench(Typed)
+async def test_a_later_message_cannot_change_a_reply_or_a_cast_that_waits(bench):
     ear, seen = await bench.node.start(Ear), []
 
     def note(self):
@@ -226,9 +224,8 @@ async def test_a_task_does_not_overtake_the_cast_of_a_message(bench):
 
 
 @pytest.mark.long
-@both
-@on_bench()
-async def test_only_so_many_run_ahead_and_a_kill_fails_only_those(bench, kind):
+@on_bench(Typed)
+async def test_only_so_many_run_ahead_and_a_kill_fails_only_those(bench):
     bench.database.down, pids = True, []
     calls = await queued(bench, add, *[lambda self: pids.append(self.pid)] * 110)
     assert len(pids) == 100
@@ -237,12 +234,12 @@ async def test_only_so_many_run_ahead_and_a_kill_fails_only_those(bench, kind):
     assert await outcomes(calls) == [quorate.CalleeExited] * 101 + [None] * 10
 
 
-class Counter(quorate.Durable):
+class Counter(quorate.Durable[Purse]):
     drop_late_calls = True
 
     def add(self):
-        self.state["n"] = self.state.get("n", 0) + 1
-        return self.state["n"]
+        self.state.cents += 1
+        return self.state.cents
 
     async def pause(self):
         await asyncio.sleep(0.5)
@@ -287,7 +284,7 @@ def spans():
     return Spans()
 
 
-@on_bench(Untyped)
+@on_bench(Typed)
 async def test_traced_calls_share_a_commit_and_their_spans_last_until_it(bench, spans):
     spans.trace(bench.node)
     bench.database.down = True
