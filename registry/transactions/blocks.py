@@ -42,15 +42,15 @@ async def transaction() -> AsyncGenerator[None, None]:
         )
     outer, running = journal.current(), RUNNING.get()
     if outer is not None and outer.task is current_task() and outer is journal.writer():
-        savepoint = journal.savepoint(outer)
-        try:
-            yield
-        except BaseException as error:
-            if not isinstance(error, Exit):
-                journal.undo(outer, savepoint)
-            raise
-        finally:
-            journal.machine.release(savepoint)
+        with journal.view.block(outer, partial(journal.savepoint, outer)) as savepoint:
+            try:
+                yield
+            except BaseException as error:
+                if not isinstance(error, Exit):
+                    journal.undo(outer, savepoint)
+                raise
+            finally:
+                journal.machine.release(savepoint)
         return
     journal.view.changes(None)
     call = outer if outer is not None and outer.kind is not EXCLUSIVE else None

@@ -94,6 +94,13 @@ class View(Protocol):
         """Whether the transaction that has the turn has changed anything in place since `changes`."""
         ...
 
+    def block(self, one: Transaction, begin: Callable[[], Savepoint]) -> AbstractContextManager[Savepoint]:
+        """Surrounds an inner block and its undo. It calls `begin`."""
+        ...
+
+    def undoing(self, one: Transaction, since: Savepoint | None) -> None:
+        """The parts are about to be taken back."""
+
     def undone(self, one: Transaction) -> None: ...
 
     def ended(self, one: Transaction) -> None: ...
@@ -417,6 +424,7 @@ class Journal:
 
     def undo(self, one: Transaction, since: Savepoint | None = None) -> None:
         """Take its work back. It stays open."""
+        self.view.undoing(one, since)
         self._undone(one, self.machine.undo(one, since))
 
     async def prepare_undo(self, one: Transaction, error: BaseException) -> None:
@@ -438,6 +446,7 @@ class Journal:
 
     def abort(self, one: Transaction) -> None:
         """See `TransactionMachine.abort`."""
+        self.view.undoing(one, None)
         self._undone(one, self.machine.abort(one))
 
     def _undone(self, one: Transaction, undos: list[Effect]) -> None:

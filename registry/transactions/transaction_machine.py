@@ -65,6 +65,7 @@ class Transaction:
     edits: int = 0  # since its last commit, other than marks
     before_write: Effect | None = None  # called if changes for it are saved before it is over
     retires: bool = False  # its commit deletes the object
+    failed: bool = False  # it was undone in a class with a model, so its tasks may change nothing any more
     eager: bool = False  # it runs a coroutine without a task
     unbegun: tuple[Coroutine[Any, Any, Any], ...] = ()  # to close if it never goes on after `STALLED`
     task: object = None  # that runs it
