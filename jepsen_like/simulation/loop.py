@@ -471,6 +471,9 @@ class SimLoop(asyncio.BaseEventLoop):
             if _GROUP not in context:
                 context.run(_GROUP.set, here)
             group = context.get(_GROUP)
+        elif _GROUP not in copy_context():
+            with acting_for(here):
+                return self.create_task(coro, **options)
         if group is here:
             task: asyncio.Task[T] = super().create_task(coro, **options)
         else:  # not even an eager task may start now: its process may be paused
