@@ -13,10 +13,11 @@ import os
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from contextvars import Context
 from typing import TYPE_CHECKING, Any
+from weakref import WeakKeyDictionary
 
 from .safe_logger import SafeLogger
 
@@ -38,18 +39,21 @@ class Commands:
         self.unswept = False
         self.kills = False  # the reaper sends SIGKILL
         self._known: dict[Process, bool] = {}  # and whether it has got SIGTERM
+        self._interrupted: WeakKeyDictionary[Process, Callable[[], bool]] = WeakKeyDictionary()
+        # The programs that the reaper has found running, each with the result of its `interrupted`.
+        self.stopped: list[tuple[str, bool]] = []
         self._told = False  # the reaper has sent SIGTERM
         self._killed_at: float | None = None
 
-    def add(self, pid: int) -> None:
-        """Add a child of this process that has just been started."""
+    def add(self, pid: int, interrupted: Callable[[], bool]) -> None:
+        """Add a new child of this process. At its stop, `interrupted` says whether the code that has started it was still at work."""
         import psutil
 
         for dead in [one for one in list(self._known) if not _lives(one)]:
             self._known.pop(dead, None)
         with suppress(psutil.Error):
             if _sees_own_processes() and (process := psutil.Process(pid)).ppid() == os.getpid():
-                self._known[process] = False
+                self._known[process], self._interrupted[process] = False, interrupted
         self.unswept = True
 
     def running(self) -> bool:
@@ -69,6 +73,8 @@ class Commands:
             children = [one for one in table.children.get(process, ()) if one not in found]
             found.update(dict.fromkeys(children))
             queue += children
+        if not self._told:
+            self._note_stopped(found)
         for process in found:
             with suppress(psutil.Error):
                 told = self._known.setdefault(process, False)
@@ -91,6 +97,16 @@ class Commands:
             )
         self._told, self._killed_at = False, None
         return True
+
+    def _note_stopped(self, found: "Collection[Process]") -> None:
+        import psutil
+
+        pids = {one.pid for one in found}
+        for process in found:
+            with suppress(psutil.Error):
+                if process.ppid() not in pids:
+                    interrupted = self._interrupted.get(process)
+                    self.stopped.append((process.name(), interrupted is not None and interrupted()))
 
 
 def marked(environment: Mapping[Any, Any] | None, sets: Iterable[Commands]) -> dict[Any, Any]:

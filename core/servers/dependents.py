@@ -26,7 +26,7 @@ what the code holds, in the same task or in one of its own (see `scheduling/clea
 import asyncio
 from collections.abc import Callable, Coroutine
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 from quorate.core.processes.cell import DEPENDENTS, Cell, Gate, subject_of
 from quorate.core.processes.kernel import Kernel
@@ -107,7 +107,7 @@ class Dependents:
         """Let tasks and processes created from now on run while the gate is open. This is the default."""
         if self._stopped and self._offshoots is not None:  # they were spared for a hook, but the stop is off
             self._offshoots.changed = None
-            self._offshoots.stop(self._kernel.loop, kill=True)
+            self._offshoots.stop(self._kernel, self._logger(), self._who(), kill=True)
             self._offshoots = None
         self._gate_now = self._gate
         self._stopped = self._hook_began = False
@@ -197,9 +197,9 @@ class Dependents:
 
     def _stop_commands(self, offshoots: Offshoots) -> None:
         if not self._gate():
-            offshoots.stop(self._kernel.loop, kill=True)
+            offshoots.stop(self._kernel, self._logger(), self._who(), kill=True)
         elif not (self._tasks or self._processes):
-            offshoots.stop(self._kernel.loop, everything=not self._hook_follows())
+            offshoots.stop(self._kernel, self._logger(), self._who(), everything=not self._hook_follows())
 
     def _hook_follows(self) -> bool:
         """Whether `hand_over` or `terminate` is still to come."""
@@ -214,6 +214,9 @@ class Dependents:
         return bool(self._tasks or self._processes) or (
             self._offshoots is not None and self._offshoots.awaited
         )
+
+    def _who(self) -> str:
+        return f"{self._pid} ({self._label})"
 
     def _logger(self) -> SubjectLogger:
         return self._kernel.summaries.about("quorate.process", subject_of(self._pid, self), self._label)
@@ -295,9 +298,8 @@ class Dependents:
             else:
                 cell.abandon()
         if (offshoots := self._offshoots) is not None:
-            who = f"{self._pid} ({self._label})"
             everything = not (overdue and self._hook_follows())
-            offshoots.abandon(self._kernel, logger, who, overdue=overdue, everything=everything)
+            offshoots.abandon(self._kernel, logger, self._who(), overdue=overdue, everything=everything)
             if offshoots.awaited:  # the killed commands, for a moment. `_check` follows
                 self._gate_now = _closed
                 return
@@ -452,7 +454,7 @@ class TaskFactory:
 
     def __init__(self, loop: asyncio.AbstractEventLoop, kernels: dict[Kernel, None]) -> None:
         self._loop, self.kernels = loop, kernels
-        self.inner: Any = loop.get_task_factory()
+        self.inner = cast("Any", loop.get_task_factory())
         self.installed: Any = self
         make_eager = getattr(asyncio, "create_eager_task_factory", None)  # from Python 3.12
         if make_eager is not None and getattr(self.inner, "__code__", None) is make_eager(None).__code__:

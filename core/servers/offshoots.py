@@ -71,7 +71,9 @@ class Offshoots:
             self._of_threads = self._of_threads or Commands()
             return [self._commands, self._of_threads]
 
-    def stop(self, loop: asyncio.AbstractEventLoop, *, everything: bool = True, kill: bool = False) -> None:
+    def stop(
+        self, kernel: Kernel, log: SubjectLogger, who: str, *, everything: bool = True, kill: bool = False
+    ) -> None:
         """Send SIGTERM or SIGKILL to all commands, or only to those that threads have started."""
         commands = self._commands if everything else self._of_threads
         if not (everything or self.awaited):  # it is only done so that the threads can end
@@ -80,7 +82,7 @@ class Offshoots:
             return
         if (kill and not commands.kills) if commands in self._ending else commands.unswept:
             commands.kills, self._ending[commands] = kill, None
-            Hooks.reaper_of(loop).end(commands, partial(self._ended, commands))
+            Hooks.reaper_of(kernel.loop).end(commands, partial(self._ended, commands, log, who))
 
     def abandon(
         self, kernel: Kernel, log: SubjectLogger, who: str, *, overdue: bool, everything: bool = True
@@ -96,10 +98,11 @@ class Offshoots:
         calls = list(self.threads)
         for call in calls:
             call.abandoned = True
-        self.stop(kernel.loop, everything=everything, kill=True)
+        self.stop(kernel, log, who, everything=everything, kill=True)
         if queued := [call for call in calls if call.waits]:
             log.warning(
-                "%d queued calls in threads, such as %s, are dropped, because %s has stopped. Wait for them in `terminate`",
+                "%d queued calls in threads, such as %s, are dropped, because %s has stopped. Await them where you queue them, or "
+                "raise exit_deadline_s. If they may run beside the next owner, queue them with the executor's own `submit`",
                 len(queued),
                 queued[0].name(),
                 who,
@@ -121,7 +124,7 @@ class Offshoots:
         """For a part: stop the commands, and call `then` when nothing is left, or the exit deadline has passed."""
 
         def look() -> None:
-            self.stop(kernel.loop)
+            self.stop(kernel, log, who)
             if not self.awaited:
                 self.changed = None
                 timer.cancel()
@@ -131,14 +134,23 @@ class Offshoots:
             self.abandon(kernel, log, who, overdue=True)
             look()
 
-        self.stop(kernel.loop)
+        self.stop(kernel, log, who)
         if self.awaited:
             self.changed, timer = look, kernel.clock.call_later(kernel.config.exit_deadline_s, give_up)
         else:
             then()
 
-    def _ended(self, commands: Commands) -> None:
+    def _ended(self, commands: Commands, log: SubjectLogger, who: str) -> None:
         del self._ending[commands]
+        stopped, commands.stopped = commands.stopped, []
+        for program, interrupted in dict.fromkeys(stopped):
+            (log.info if interrupted else log.warning)(
+                "the command %r was ended, because %s has started it, and has stopped. If other code still needs it, start it "
+                "in a task of no owner: `asyncio.create_task(start(), context=contextvars.Context())`. Otherwise you can "
+                "end it and wait for it yourself, in a `finally` block or in `terminate`",
+                program,
+                who,
+            )
         if self.changed is not None:
             self.changed()
 
@@ -321,12 +333,20 @@ def _sets_of_command() -> list[Commands]:
     return [one for home in homes for one in home.sets(in_thread=call is not None)]
 
 
+def _interruption() -> Callable[[], bool]:
+    """Returns a check whether a stop has found the running code still at work. If not, that code has left its command for later use."""
+    if (call := _THREAD.own_call()) is not None:
+        return lambda: call.runs
+    task = asyncio.current_task()
+    return lambda: task is not None and task.cancelling() > 0
+
+
 async def _start_command(start: Callable[..., Any], *args: Any, **options: Any) -> Any:
     if sets := _sets_of_command():
         options["env"] = marked(options.get("env"), sets)
     transport, protocol = await start(*args, **options)
     for one in sets:
-        one.add(transport.get_pid())
+        one.add(transport.get_pid(), _interruption())
     return transport, protocol
 
 
@@ -337,7 +357,7 @@ def _hooked(init: Callable[..., None]) -> Callable[..., None]:
             options["env"] = marked(options.get("env"), sets)
         init(self, *args, **options)
         for one in sets:
-            one.add(self.pid)
+            one.add(self.pid, _interruption())
         if (call := _THREAD.own_call()) is not None and call.abandoned:  # during the start
             self.kill()
 

@@ -18,7 +18,7 @@ from quorate.core import GenServer, start_held
 from tests.core.conftest import Play
 from tests.core.nodes import LOOPS
 from tests.core.servers.test_control import Gate
-from tests.core.servers.test_dependents import begin, held
+from tests.core.servers.test_dependents import begin, held, tasks
 from tests.support import turns
 
 pytestmark = pytest.mark.skipif(os.name != "posix", reason="the commands are those of a shell")
@@ -102,16 +102,44 @@ async def reaped():
 @pytest.mark.parametrize("family", FAMILIES)
 @pytest.mark.parametrize("way", [by_shell, by_exec, in_a_thread, in_an_executor])
 def test_a_command_ends_with_its_descendants(real, watch, caplog, way, family):
+    left_running = family in ("orphan", "own session")
+
     async def main(node, world):
         control, one = held(node), watch()
         await control.run(lambda _: begin(way(FAMILIES[family].format(one.path))))
         await one.started()
+        if left_running:
+            await tasks[-1]
         await control.dependents.ended()
         assert not one.lives() and not control.dependents
         await reaped()
 
     real.one(main)
-    assert caplog.text == ""
+    assert [one.partition(",")[0] for one in caplog.messages] == [
+        "the command 'sleep' was ended"
+    ] * left_running
+
+
+@pytest.mark.parametrize("cured", [False, True])
+@pytest.mark.parametrize("threaded", [False, True])
+def test_the_end_of_a_shared_command_is_reported_with_a_cure_that_works(real, caplog, threaded, cured):
+    async def start():
+        popen = partial(subprocess.Popen, ["cat"], stdin=subprocess.PIPE)
+        return await asyncio.to_thread(popen) if threaded else popen()
+
+    async def first_use(_):
+        return await (asyncio.create_task(start(), context=contextvars.Context()) if cured else start())
+
+    async def main(node, world):
+        control = held(node)
+        with await control.run(first_use) as helper:
+            await control.dependents.ended()
+            assert (helper.poll() is None) == cured
+
+    real.one(main)
+    assert ["'cat' was ended" in one and "task of no owner" in one for one in caplog.messages] == [True] * (
+        not cured
+    )
 
 
 def test_commands_of_others_are_left_alone(real, watch):
@@ -273,9 +301,9 @@ def test_queued_calls_that_are_dropped_are_counted(real, caplog):
 
         def queue(_):
             loop = asyncio.get_running_loop()
-            return [loop.run_in_executor(pool, lambda: (begun.set(), free.wait()))] + [
-                loop.run_in_executor(pool, calls.append, number) for number in range(3)
-            ]
+            first = loop.run_in_executor(pool, lambda: (begun.set(), free.wait()))
+            pool.submit(calls.append, "of no owner")
+            return [first] + [loop.run_in_executor(pool, calls.append, number) for number in range(3)]
 
         with ThreadPoolExecutor(1) as pool:
             futures = await control.run(queue)
@@ -288,10 +316,11 @@ def test_queued_calls_that_are_dropped_are_counted(real, caplog):
             finally:
                 free.set()
             await asyncio.gather(*futures, return_exceptions=True)
-        assert not calls
+        assert calls == ["of no owner"]
 
     real.one(main)
     assert "3 queued calls in threads, such as list.append, are dropped" in caplog.text
+    assert "the executor's own `submit`" in caplog.text
 
 
 def test_a_cancelled_call_that_has_not_begun_is_not_waited_for(real):
