@@ -37,7 +37,7 @@ from quorate.core.errors import (
     RemoteError,
     TooLarge,
 )
-from quorate.core.processes.crash_report import message_of, texts
+from quorate.core.processes.crash_report import hint_at_values, message_of, texts
 from quorate.core.processes.exits import is_reason
 from quorate.core.processes.status import ALIVE, ServerStatus
 from quorate.core.runtime.safe_logger import SafeLogger
@@ -426,13 +426,14 @@ class GenEvent(GenServer, Generic[E], behaviour=True):
         except BaseException as failure:  # noqa: BLE001 -- `format_status` may raise anything; nothing is shown then
             status = ServerStatus(reason=error)
             shown = {"state": f"(format_status raised {type(failure).__name__}: nothing is shown)"}
-        last_message = message_of(status, None if in_hook else message)
+        handled = None if in_hook else message
+        last_message = message_of(status, handled)
         log.error(
             "handler %r of %s raised %s and was removed; last message: %s",
             entry.id,
             self._quorate_cell.describe(),
             safe_repr(status.reason),
-            last_message,
+            last_message + hint_at_values(status, handled),
             exc_info=error if status.reason is error else None,
             extra={
                 "quorate": {

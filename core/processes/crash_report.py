@@ -46,11 +46,12 @@ def report_crash(cell: Cell, error: BaseException) -> None:
     handling = "" if status.message is None else f"; last message: {message}"
     parent_info = cell.kernel.parents.get(cell.pid.serial)
     cell.log().error(
-        "process %s crashed: %s%s%s",
+        "process %s crashed: %s%s%s%s",
         cell.describe(),
         safe_repr(status.reason),
         handling,
         shown[:2000],
+        "" if state is None else hint_at_values(status, cell.last_message()),
         exc_info=error if status.reason is error else None,
         extra={
             "quorate": {
@@ -141,11 +142,24 @@ def texts(state: Mapping[str, Any]) -> dict[str, str]:
 
 def message_of(status: ServerStatus, handled: object) -> str:
     """The message for a crash report. Its values may be secret, so they are shown only if `format_status` has chosen them."""
-    if status.arguments_shown or status.message is not handled or handled is None:
+    if not _hides_values(status, handled):
         return _message(status.message)
     if type(handled) is Request:
         return _message(outline_of_call(handled.method, handled.args, handled.kwargs))
     return _message(outline(handled))
+
+
+def hint_at_values(status: ServerStatus, handled: object) -> str:
+    """The end of a crash report in which `message_of` has left values out."""
+    if not _hides_values(status, handled) or (
+        type(handled) is Request and not (handled.args or handled.kwargs)
+    ):
+        return ""
+    return "; to log the message's values, return status.show_arguments() from format_status"
+
+
+def _hides_values(status: ServerStatus, handled: object) -> bool:
+    return handled is not None and status.message is handled and not status.arguments_shown
 
 
 def outline(value: object) -> str:

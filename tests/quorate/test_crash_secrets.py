@@ -122,3 +122,4 @@ def test_a_crash_shows_what_was_called_but_no_value(act, shown, caplog):
 
 def test_a_server_can_ask_for_the_values(caplog):
     assert f"login({SECRET!r})" in log_of(call(Showing, "login", SECRET), caplog)
+    assert "show_arguments" not in caplog.text

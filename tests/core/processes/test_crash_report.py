@@ -111,7 +111,8 @@ def test_the_record_of_a_crash_says_who_crashed_why_and_in_which_state(
         }
         assert record.getMessage() == (
             f"process {ref.pid} 'clerk' (Counter) crashed: ValueError('on purpose'); "
-            f"last message: {method.__name__}(<str>); state: n=3, heard=[]"
+            f"last message: {method.__name__}(<str>); state: n=3, heard=[]; "
+            "to log the message's values, return status.show_arguments() from format_status"
         )
 
     play.one(main)
