@@ -231,6 +231,12 @@ class BackgroundNode(SyncClient):
         """From now on, use only private nodes."""
         from .private_nodes import TESTS
 
+        if type(self) is BackgroundNode:  # not the node of `quorate.django`
+            log.warning(
+                "in Django's tests, quorate.start() gives each test an empty store in memory, and runs no loops, jobs or "
+                "pools. If a test needs those or the real store, call quorate.start() in its module or in conftest.py. To get "
+                "private stores without this warning, use the application quorate.django"
+            )
         self._isolated = True
         self._had_test_environment = launchers.has_test_environment()
         self._discard()

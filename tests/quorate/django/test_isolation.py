@@ -106,6 +106,7 @@ def test_each_test_has_its_own_entities_and_no_jobs(tmp_path, set_up, command):
     output = output_of(command, tmp_path)
     assert "Ran 7 tests" in output or " passed" in output
     assert "the loop runs" not in output and "Traceback" not in output and "are gone" not in output
+    assert ("call quorate.start() in its module or in conftest.py" in output) == (set_up == "start")
     assert not list(tmp_path.glob("*.quorate*"))
 
 
