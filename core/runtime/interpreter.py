@@ -214,9 +214,13 @@ def _handle_records(fd: int, fields: Mapping[str, object]) -> None:
 
 
 class Parent:
-    """The child's side. The parent's SIGTERM raises `SystemExit` in the main thread (not within `with`), and sets `terminated`."""
+    """The child's side. The parent's SIGTERM raises `SystemExit` in the main thread (not within `with`), and sets `terminated`.
+
+    Any other SIGTERM is ignored. It is logged if there is a `stop_hint`, which tells its sender what to do instead.
+    """
 
     def __init__(self) -> None:
+        self.stop_hint = ""
         # A parent of an earlier release passes no third one. It starts this code if the files have changed under it.
         channel, log, *self._wanted = map(int, os.environ.pop(PASSED).split())
         for fd in (channel, log, *self._wanted):
@@ -229,7 +233,7 @@ class Parent:
         self._handler = _Forwarder(log, self)
         self._lock = threading.Lock()
         self._shields, self._main_thread = 0, threading.get_ident()
-        self._owes_exit = self.terminated = False
+        self._owes_exit = self._owes_warning = self.terminated = False
         FORK_GUARD.add(channel)  # which also gives a fork the default for SIGTERM
         sys.argv[:], self._levels, self._disabled = self.receive()
 
@@ -273,19 +277,21 @@ class Parent:
             self._socket.sendall(frame)
 
     def __enter__(self) -> None:
-        """Put off the exception for SIGTERM, which would leave half a message."""
+        """Put off the reaction to SIGTERM, which would leave half a message."""
         if threading.get_ident() == self._main_thread:
             self._shields += 1
 
     def __exit__(self, *_: object) -> None:
         if threading.get_ident() == self._main_thread:
             self._shields -= 1
-            self._exit_if_owed()
+            self._react()
 
     def _terminate(self, *_: object) -> None:
-        if not (self.terminated or self._is_wanted()):
+        if self._is_wanted():
+            self._owes_warning = bool(self.stop_hint)
+        elif not self.terminated:
             self._owes_exit = self.terminated = True
-            self._exit_if_owed()
+        self._react()
 
     def _is_wanted(self) -> bool:
         try:
@@ -295,7 +301,15 @@ class Parent:
             return isinstance(error, BlockingIOError)
         return False
 
-    def _exit_if_owed(self) -> None:
+    def _react(self) -> None:
+        if self._owes_warning and not self._shields:
+            self._owes_warning = False
+            logging.getLogger("quorate.process").warning(
+                "process %d ignores a SIGTERM that its node has not sent, so that a service that is stopping can finish "
+                "its work. %s",
+                os.getpid(),
+                self.stop_hint,
+            )
         if self._owes_exit and not self._shields:
             self._owes_exit = False
             raise SystemExit(128 + signal.SIGTERM)

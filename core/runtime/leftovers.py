@@ -3,7 +3,7 @@
 It compares all objects that the function can reach, and runs none of their code. It follows functions, classes and modules unless
 they belong to a library (`libraries.py`). Whatever it cannot compare counts as changed.
 A library may call further code of the application, such as the receiver of a signal. So the values in all the application's modules are
-compared too, as far as that is possible.
+compared too, as far as that is possible. Of a library, only the variables that the application's code names are compared.
 """
 
 import gc
@@ -54,6 +54,7 @@ class Leftovers:
             and (name.partition(".")[0] == package or not is_installed(file))
             and _is_followed(name)
         }
+        self._settings: dict[tuple[ModuleType, str], object] = {}
         self._before = self._reached()
         self._found = ""
 
@@ -77,6 +78,10 @@ class Leftovers:
         for (name, old), (other, new) in zip_longest(self._before, self._reached(), fillvalue=("", self)):
             if old is not new and not (type(old) is type(new) is int and old == new):
                 return f"changes {name or other}"
+        for (module, name), old in self._settings.items():
+            new = vars(module).get(name)
+            if new is not old and not (callable(new) or type(new) is ModuleType):  # those are lazy imports
+                return f"changes {module.__name__}.{name}"
         return self.unseen
 
     def _reached(self) -> list[Reached]:
@@ -107,13 +112,20 @@ class Leftovers:
         self.unseen = unseen
         return reached
 
+    def _note_settings(self, module: object, names: tuple[str, ...]) -> None:
+        if type(module) is ModuleType and not _is_followed(module.__name__):
+            for name in names:
+                self._settings.setdefault((module, name), vars(module).get(name))
+
     def _parts(self, name: str, value: Any) -> Iterator[Reached]:
         kind = type(value)
         parts: list[object] = []
         if kind is FunctionType:
             parts = [vars(value).get("__wrapped__")]
             if _is_followed(value.__globals__.get("__name__")):
-                yield from _used_by(value.__code__, value.__globals__)
+                for used in _used_by(value.__code__, value.__globals__):
+                    self._note_settings(used[1], value.__code__.co_names)
+                    yield used
                 parts += [value.__defaults__, value.__kwdefaults__, value.__closure__, *_own(vars(value))]
         elif issubclass(kind, type):
             if _is_followed(vars(value).get("__module__")):

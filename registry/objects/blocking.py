@@ -99,7 +99,7 @@ class Worker:
         self._child: Child | None = None
         self._use: Use | None = None
         self._left = ""  # what the last run has left in its fork
-        self._told = False
+        self._told = self._told_of_forks = False
         self._globals = ReadGlobals(function)
         self._loaded: dict[str, bytes] = {}  # the digests of the child's globals after its imports
         self._warned: set[str] = set()
@@ -141,6 +141,13 @@ class Worker:
     def _is_needed(self, child: Child, location: Location) -> bool:
         """Whether the child of a frequent job has to stay for the next run."""
         if isinstance(child, Fork) and not self._left:
+            if not self._told_of_forks:
+                self._told_of_forks = True
+                log_about(self._node, self._server.name, self._server.fence).info(
+                    "each run of the job %s is a new fork, so what a run sets inside a library is gone in the next one. "
+                    "Set that at import, or in each run",
+                    self._server.name,
+                )
             return False
         why = f"it {self._left}" if self._left else self._node.lowlevel.templates.refusal(location)
         if why and not self._told and self._node.runtime.start_child is None:
@@ -283,6 +290,8 @@ def be_template() -> None:
 def main(parent: ToParent | None = None) -> None:
     """The child's side. A simulation passes its own `parent`."""
     parent = parent or Parent()
+    if isinstance(parent, Parent):
+        parent.stop_hint = "To end only this job or loop, use `quorate pause`, or SIGKILL"
     run = Run(*parent.receive())
     try:
         function = _function_of(parent.load(Location(*run.location)))

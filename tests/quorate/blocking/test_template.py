@@ -80,6 +80,7 @@ def test_jobs_share_one_import_and_hold_no_process_between_their_runs(programs):
     node = programs.start("main.py", "one", "two")
     assert len({*runs(node, "one", 2), *runs(node, "two", 2)}) == 4
     node.says(r"two runs in \d+ for two.job, time 2")
+    node.says("each run of the job two.job is a new fork.* Set that at import")
     until(lambda: len(family(node)) == 3)  # the template, and its guard and backstop
     assert len(set(re.findall(r"imports \w+ (\d+)", node.output()))) == 2  # the node and the template
     assert node.output().count("imports") == 4
@@ -87,6 +88,20 @@ def test_jobs_share_one_import_and_hold_no_process_between_their_runs(programs):
     node.terminate()
     assert node.wait(90) == 0 and not any(one.is_running() for one in left)
     assert not re.search("Traceback|keeps its process", node.output())
+
+
+def test_a_sigterm_from_elsewhere_is_logged_with_the_way_to_end_a_job(programs):
+    job = """
+    import signal
+    @quorate.every(1.1)
+    def job():
+        signal.raise_signal(signal.SIGTERM)
+        say("goes on")
+    """
+    programs.write(main=MAIN, app=HEAD + job)
+    node = programs.start("main.py", "app")
+    node.says("ignores a SIGTERM .* use `quorate pause`, or SIGKILL")
+    node.says("goes on")
 
 
 def test_a_job_keeps_the_process_in_which_it_has_left_something(programs):
