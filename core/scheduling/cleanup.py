@@ -63,12 +63,14 @@ class Link(NamedTuple):
 class Program:
     """The program that a gated class is part of. It tells the program's own code from that of libraries."""
 
-    __slots__ = ("_kind", "clock", "closing")
+    __slots__ = ("_kind", "before_step", "clock", "closing")
 
     def __init__(self, kind: type, clock: Clock) -> None:
         self._kind = kind
         self.clock = clock
         self.closing = False  # code that is being closed runs now, so nothing that it starts may run
+        # Called in each task of the process, before each step. Its result is called after that step.
+        self.before_step: Callable[[], Callable[[], None] | None] | None = None
 
     def is_library(self, frame: FrameType) -> bool:
         return is_library(package := _package(frame), frame.f_code.co_filename) and not self._is_own(package)

@@ -373,6 +373,7 @@ class DependentSteps(Coroutine[Any, Any, Any]):
                 error.__traceback__ = None  # it leads to this frame, which has the error
 
     def _step(self, error: BaseException | None) -> Any:
+        after_step = None if self._program.before_step is None else self._program.before_step()
         try:
             if not self._gate.is_open() or self._closing is not None or self.abandoned:
                 return self._behind_gate(error)
@@ -381,6 +382,9 @@ class DependentSteps(Coroutine[Any, Any, Any]):
             return self._resume(error)
         except SystemExit as leaving:
             raise as_error(leaving) from leaving
+        finally:
+            if after_step is not None:
+                after_step()
 
     def _resume(self, error: BaseException | None) -> Any:
         if self._after is not None:
