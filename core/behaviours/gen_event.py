@@ -47,7 +47,7 @@ from quorate.core.servers.replies import CallerError, for_the_caller
 from quorate.core.values.pid import NORMAL, SHUTDOWN, Down, Exit, ExitSignal, HandlerGone, Pid
 from quorate.core.values.text import exception_parts, safe_repr
 
-from .event_handler import EventHandler
+from .event_handler import OFFER, RETRACT, EventHandler
 
 log = SafeLogger("quorate.process")
 
@@ -71,12 +71,13 @@ _NOTHING = object()
 class _Entry:
     """One handler in the list of its manager."""
 
-    __slots__ = ("handler", "id", "owner", "waits")
+    __slots__ = ("handler", "id", "owner", "token", "waits")
 
     def __init__(self, id: str, handler: EventHandler[Any], owner: Pid | None) -> None:
         self.id = id
         self.handler = handler
         self.owner = owner
+        self.token: object = None  # of the call that has added it
         self.waits = {
             hook
             for hook in ("handle_event", "handle_info")
@@ -107,7 +108,9 @@ class GenEvent(GenServer, Generic[E], behaviour=True):
     @classmethod
     def _quorate_set_methods(cls, methods: dict[str, Callable[..., Any]]) -> None:
         own = {name: inspect.getattr_static(cls, name) for name in _CALLABLE}
-        super()._quorate_set_methods(methods | own)
+        super()._quorate_set_methods(
+            methods | own | {OFFER: cls._quorate_offer, RETRACT: cls._quorate_retract}
+        )
 
     @property
     def _handlers(self) -> dict[str, _Entry]:
@@ -152,6 +155,18 @@ class GenEvent(GenServer, Generic[E], behaviour=True):
             raise CallRejected(_raised_for_caller(error, f"the handler {id!r} could not be added")) from None
         self._put(_Entry(id, handler, owner))
         return id
+
+    async def _quorate_offer(self, token: object, *args: Any) -> str:
+        """`add_handler` for a caller that retracts the handler if it is cancelled."""
+        added: Any = self.add_handler(*args)
+        id: str = await added if isawaitable(added) else added  # a subclass may override it
+        if (entry := self._handlers.get(id)) is not None and entry.token is None:
+            entry.token = token
+        return id
+
+    async def _quorate_retract(self, token: object) -> None:
+        for entry in [one for one in self._handlers.values() if one.token == token]:
+            await self._take_out(entry, NORMAL, NORMAL)
 
     async def delete_handler(self, id: str, reason: object = NORMAL) -> Any:
         """Remove a handler, and return the result of its `terminate(reason)`. Raises `NoHandler`."""
