@@ -148,6 +148,7 @@ class AvailableNames:
         if mine is not None and mine.pid == asked.pid:
             held = self._held[key]
             held.asked = asked
+            held.wished(asked, self._abandon)
             if metadata != mine.metadata:
                 self._replicator.update(mine, metadata=metadata)
             return held.claim
@@ -158,7 +159,12 @@ class AvailableNames:
         held = Held(Claim(asked.term, asked.pid, 0, None, 0, key), asked)
         self._claims.setdefault(asked.pid.serial, {})[held.claim] = None
         self._add(key, held, metadata)
+        held.wished(asked, self._abandon)
         return held.claim
+
+    def _abandon(self, held: Held) -> None:
+        """Give up a claim that was won only for callers that are cancelled."""
+        self._unregister(held.claim.key, held.claim)
 
     async def register_free(
         self, wanted: Sequence[tuple[bytes, RegistrationRequest]], timeout_s: float | None
@@ -188,6 +194,9 @@ class AvailableNames:
         self._replicator.add(key, held.claim.pid, metadata, generation)
 
     async def unregister(self, key: bytes, only: Claim | None, timeout_s: float | None) -> bool:
+        return self._unregister(key, only)
+
+    def _unregister(self, key: bytes, only: Claim | None) -> bool:
         held = self._held.get(key)
         if held is not None and only in (None, held.claim):
             self._replicator.remove(self._own.names[key])

@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextvars import Context
 from dataclasses import dataclass
+from functools import partial
 from inspect import isawaitable
 from typing import ClassVar
 
@@ -117,6 +118,18 @@ class Held:
     unreturned: Callable[[], bool] | None = (
         None  # whether it was won for a standby's call that has yet to return it
     )
+    wishes: int = 0  # how often calls have asked for it, without those that were cancelled
+
+    def wished(self, asked: RegistrationRequest, give_up: Callable[["Held"], object]) -> None:
+        """A call has won the claim, or has found that its process has it. It is given up if all such calls are cancelled."""
+        self.wishes += 1
+        if asked.call is not None:
+            asked.call.if_cancelled(partial(self._cancelled, give_up))
+
+    def _cancelled(self, give_up: Callable[["Held"], object]) -> None:
+        self.wishes -= 1
+        if not self.wishes:
+            give_up(self)
 
 
 def report_lost(

@@ -9,7 +9,18 @@ from dataclasses import dataclass
 from typing import Generic, Literal, TypeVar
 
 from quorate.consensus import VALUE_LIMIT_BYTES, KeyValue
-from quorate.core import Codec, ConfigError, DecodeError, EncodeError, GenServer, Pid, TooLarge, record, split
+from quorate.core import (
+    Backlog,
+    Codec,
+    ConfigError,
+    DecodeError,
+    EncodeError,
+    GenServer,
+    Pid,
+    TooLarge,
+    record,
+    split,
+)
 from quorate.registry.errors import ClaimLost
 from quorate.registry.records.keys import NAMES, WANTS, decode_name, encode_name, qualified
 
@@ -56,6 +67,33 @@ class Entry:
 Resolver = Callable[[object, Entry, Entry], Entry]
 
 
+class RegistrationCall:
+    """One call of `register` or `register_many`. If it is cancelled, it gives up what it has won, and what it wins later."""
+
+    __slots__ = ("_cancelled", "_undos")
+
+    def __init__(self) -> None:
+        self._undos: list[Callable[[], object]] | None = []
+        self._cancelled = False
+
+    def in_progress(self) -> bool:
+        return self._undos is not None
+
+    def if_cancelled(self, undo: Callable[[], object]) -> None:
+        if self._undos is not None:
+            self._undos.append(undo)
+        elif self._cancelled:
+            undo()
+
+    def cancel(self, backlog: Backlog) -> None:
+        undos, self._undos, self._cancelled = self._undos, None, True
+        if undos:
+            backlog.add(lambda undo: undo(), undos)
+
+    def end(self) -> None:
+        self._undos = None
+
+
 @record(frozen=True, slots=True)
 class RegistrationRequest:
     """A requested registration: `pid` under the name `term`. See `Registry.register` for the rest."""
@@ -67,6 +105,7 @@ class RegistrationRequest:
     resolve_conflict: Resolver | None = None
     merge: Callable[[], Awaitable[object]] | None = None
     waits: Callable[[], bool] | None = None  # for a standby: whether its call is still in progress
+    call: RegistrationCall | None = None
 
 
 def scope_of(name: object, scope: Scope | None) -> Scope:

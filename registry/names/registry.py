@@ -20,6 +20,7 @@ from typing import Any, Generic, NamedTuple, Self, TypedDict, TypeVar, Unpack, o
 from quorate.consensus import Cached, NoQuorum, OutcomeUnknown, Overloaded, Store, StoreStopped
 from quorate.core import (
     BackgroundTasks,
+    Backlog,
     ConfigError,
     GenServer,
     LinkConfig,
@@ -42,7 +43,18 @@ from .available import AvailableNames
 from .bulk import BulkRegistration, Prepared
 from .claim import Claim
 from .name_ref import Address, NameRef, NameRouter, Names
-from .registration import Entry, Name, OnLost, RegistrationRequest, Resolver, Scope, key_of, scope_of, term_of
+from .registration import (
+    Entry,
+    Name,
+    OnLost,
+    RegistrationCall,
+    RegistrationRequest,
+    Resolver,
+    Scope,
+    key_of,
+    scope_of,
+    term_of,
+)
 from .strong import RETRY_S, StrongNames
 
 S = TypeVar("S", bound=GenServer)
@@ -118,6 +130,7 @@ class Registry:
         self._router = NameRouter(node, self._scopes, tasks)
         self.groups = Groups(node, self._replicator, tasks)
         self._starting: dict[Address, asyncio.Event] = {}  # by `whereis_or_start`
+        self._undoing = Backlog(node.runtime.clock, SLICE)  # what cancelled calls have won
 
     def in_namespace(self, namespace: str) -> Self:
         """For `Node.namespace`."""
@@ -144,6 +157,9 @@ class Registry:
 
         With `wait`, the process is a standby: the call returns when it has got the name, however long another process has it
         or there is no majority. Each operation of the store may take `timeout_s` seconds (default: the store's).
+
+        If the call is cancelled, as by `asyncio.timeout`, the process does not get the name. A registration that is under way
+        is undone, so others may see it for a moment. A process that had the name before keeps it.
 
         With the store in a database, a node that has just started believes an owner only when that renews its session. If the
         owner was killed, the call waits for the end of that session, and gets the name.
@@ -174,13 +190,15 @@ class Registry:
         never with `wait`), `EncodeError`, `TooLarge`, `ConfigError`.
         """
         _check_options(on_lost, resolve_conflict, merge)
-        (scope, key), asked = self._request(name, scope, process, metadata, on_lost, resolve_conflict, merge)
+        call = RegistrationCall()
+        (scope, key), asked = self._request(
+            call, name, scope, process, metadata, on_lost, resolve_conflict, merge
+        )
         names = self._scopes[scope]
-        if not wait:
-            return await names.register(key, asked, timeout_s)
-        waiting = True
-        asked = replace(asked, waits=lambda: waiting)
         try:
+            if not wait:
+                return await names.register(key, asked, timeout_s)
+            asked = replace(asked, waits=call.in_progress)
             while not names.watchers.closed:
                 with names.watchers.expect(key) as changed:
                     local_cell(self._kernel, process)
@@ -190,12 +208,16 @@ class Registry:
                         await changed.wait()
                     except (NoQuorum, OutcomeUnknown, Overloaded, ClaimLost):
                         await sleep(self._kernel.clock, RETRY_S)
+        except (asyncio.CancelledError, GeneratorExit):
+            call.cancel(self._undoing)
+            raise
         finally:
-            waiting = False
+            call.end()
         raise StoreStopped(f"{self._node.name} has stopped; nothing was registered")
 
     def _request(
         self,
+        call: RegistrationCall,
         name: object,
         scope: Scope | None,
         process: Ref[Any] | Pid,
@@ -210,7 +232,9 @@ class Registry:
                 'resolve_conflict and merge are for scope="available"; a strong name has no conflicts'
             )
         bound = None if merge is None else partial(merge, Ref(self._kernel, pid), self._router.ref(address))
-        return address, RegistrationRequest(term_of(name), pid, metadata, on_lost, resolve_conflict, bound)
+        return address, RegistrationRequest(
+            term_of(name), pid, metadata, on_lost, resolve_conflict, bound, call=call
+        )
 
     async def register_or_get(
         self, name: object, process: Ref[S], **options: Unpack[Options]
@@ -284,19 +308,26 @@ class Registry:
         """Register many names, each given as `(name, process)` or `(name, process, metadata)`. This is not atomic.
 
         Returns, for each of them, the claim or the error that `register` would raise. Once there is no majority, the remaining
-        strong names get `NoQuorum` without being tried.
+        strong names get `NoQuorum` without being tried. If the call is cancelled, the names that it has won are given up.
         """
         _check_options(on_lost, resolve_conflict, merge)
+        call = RegistrationCall()
 
         def prepare(name: object, process: Ref[Any] | Pid, metadata: object = None) -> Prepared:
             try:
-                return self._request(name, scope, process, metadata, on_lost, resolve_conflict, merge)
+                return self._request(call, name, scope, process, metadata, on_lost, resolve_conflict, merge)
             except ConfigError:
                 raise
             except QuorateError as error:
                 return error
 
-        return await BulkRegistration(self._scopes, itertools.starmap(prepare, names), timeout_s).run()
+        try:
+            return await BulkRegistration(self._scopes, itertools.starmap(prepare, names), timeout_s).run()
+        except (asyncio.CancelledError, GeneratorExit):
+            call.cancel(self._undoing)
+            raise
+        finally:
+            call.end()
 
     async def compare_and_set(self, entry: Entry, metadata: object) -> bool:
         """Replace the metadata of a name, unless its owner or metadata has changed since `entry` was read. Returns whether it did.

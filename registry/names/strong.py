@@ -308,6 +308,7 @@ class StrongNames:
         Raises `NotLocal` and `ClaimLost` if that ends meanwhile.
         """
         held = self._held[key]
+        held.wished(asked, self._abandon)
         claim = held.claim
         value = encode_record(self._codec, claim.pid, asked.metadata, held.attempt)
         put = Put(key, value, claim.session_id)
@@ -563,11 +564,20 @@ class StrongNames:
         held = self._held[key] = Held(claim, asked, attempt, unreturned=asked.waits)
         if lost is not None and lost.claim.pid == pid:
             held.unreturned = None
+            held.wishes += 1  # the process is told, so no cancellation takes the claim away
             del self._to_regain[key]
             reachable("names: a lost name is regained")
             self._node.kernel.send(pid, ClaimRegained(claim.name, fence, claim))
         self._owners.setdefault(pid.serial, {})[key] = claim
+        held.wished(asked, self._abandon)
         return claim
+
+    def _abandon(self, held: Held) -> None:
+        """Give up a claim that was won only for callers that are cancelled."""
+        key = held.claim.key
+        if self._to_regain.get(key) is held:
+            del self._to_regain[key]
+        self._give_up(key, held.claim)
 
     def _forget(self, key: bytes, claim: Claim) -> bool:
         """End a claim. Returns False if it had ended before."""

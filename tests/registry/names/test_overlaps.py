@@ -247,7 +247,7 @@ class Manager(GenServer):
             await self.registry.register("x", self.worker)
 
 
-def test_a_registration_that_is_interrupted_because_its_caller_takes_too_long_to_exit_has_its_owner() -> None:
+def test_a_registration_that_is_interrupted_because_its_caller_takes_too_long_to_exit_is_undone() -> None:
     async def main() -> None:
         async with Names() as names:
             worker = names.sleeper("a")
@@ -255,9 +255,7 @@ def test_a_registration_that_is_interrupted_because_its_caller_takes_too_long_to
             delayed(names, "a", before_s=10.0)
             names.nodes["a"].exit(manager.pid, "shutdown")
             await names.clock.pass_time(12.0)
-            assert [claim.pid for claim in names["a"].claims()] == [worker]
-            names.nodes["a"].exit(worker, "kill")
-            await names.clock.pass_time(1.0)
+            assert not names["a"].claims()
             assert names.backend.machine.get(key_of("x")) is None
 
     run(main())
