@@ -315,7 +315,11 @@ class RealNetwork:
         for listening in sockets:
             _tune(listening)  # inherited by the connections that it accepts
             FORK_GUARD.add(listening.fileno())
-        await server.start_serving()
+        try:
+            await server.start_serving()
+        except BaseException:
+            server.close()
+            raise
         return RealServer(server, chosen)
 
     async def create_connection(
