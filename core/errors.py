@@ -9,7 +9,7 @@ QuorateError
 ├── Busy                    the receiver's queue is full: wait and send again
 ├── DecodeError             bytes from a peer or a file are invalid
 ├── CallError               a call gave no result
-│   ├── CallTimeout         no reply in time: the outcome is unknown
+│   ├── CallTimeout         no reply in time: the outcome is unknown, unless the call was withdrawn
 │   │   └── CallRefused     (also a Busy) the callee is overloaded; nothing happened
 │   ├── NoProcess           there is no such process; nothing happened
 │   ├── NodeDown            the link to the node was lost: the outcome is unknown
@@ -151,8 +151,9 @@ class StoreError(QuorateError):
 class OutcomeUnknown(StoreError):
     """A request was sent, but no reply arrived. It may or may not have happened, or may still happen.
 
-    The store raises this class itself. `except OutcomeUnknown` also catches the errors of a call whose outcome is always
-    unknown: `CallTimeout`, `CalleeExited`, and any `NodeDown` but `NotConnected`. `except StoreError` does not catch those.
+    The store raises this class itself. `except OutcomeUnknown` also catches the errors of a call whose outcome may be
+    unknown: any `CallTimeout`, `CalleeExited`, and any `NodeDown` but `NotConnected`. `except StoreError` does not catch those.
+    A `CallTimeout` has the `outcome` "no" if its call was refused or withdrawn.
     """
 
     __module__ = "quorate.consensus.errors"  # as above
@@ -161,7 +162,7 @@ class OutcomeUnknown(StoreError):
 
 
 class _CaughtByOutcome(type):
-    """The metaclass of call errors that are an `OutcomeUnknown` if, and only if, their `outcome` is "unknown".
+    """The metaclass of call errors that are an `OutcomeUnknown` if their `outcome` is "unknown", or they are timeouts.
 
     Inheritance cannot say that. It would make a timeout a `StoreError`, and `NotConnected`, which is a `NodeDown`, an
     `OutcomeUnknown`. `except` ignores `__subclasscheck__`, and looks only at the method resolution order.
@@ -169,7 +170,8 @@ class _CaughtByOutcome(type):
 
     def mro(cls) -> list[type]:
         order = super().mro()
-        if next(vars(kind)["outcome"] for kind in order if "outcome" in vars(kind)) != "unknown":
+        outcome = next(vars(kind)["outcome"] for kind in order if "outcome" in vars(kind))
+        if outcome != "unknown" and CallTimeout not in order:
             return [kind for kind in order if kind is not OutcomeUnknown]
         if OutcomeUnknown not in order:
             order.insert(order.index(CallError) + 1, OutcomeUnknown)
@@ -184,14 +186,19 @@ class CallError(QuorateError):
 
 
 class CallTimeout(CallError, metaclass=_CaughtByOutcome):
-    """No reply in time. The outcome is unknown: the callee may still carry out the call, unless this is a `CallRefused`."""
+    """No reply in time. The outcome is unknown: the callee may still carry out the call.
+
+    The `outcome` is "no" for a `CallRefused`, and for a call that still waited for an owner or a link, which is withdrawn.
+    """
 
 
 class CallRefused(CallTimeout, Busy):
     """The callee gets more calls than it can serve, so this one was not sent. Nothing happened: call again later, or less often.
 
     Refusals begin when a method's queue has grown for 1 to 2 s, and calls would no longer finish within their timeouts. From then on,
-    the queue is kept short until the overload ends. A call without a timeout is never refused. This is no `OutcomeUnknown`.
+    the queue is kept short until the overload ends. A call without a timeout is never refused.
+
+    A clause that catches the timeout of a call also catches its refusal. That includes `OutcomeUnknown` and `OwnerTimeout`.
     """
 
     outcome: ErrorOutcome = "no"

@@ -336,7 +336,10 @@ class LoopThread:
             return asyncio.run_coroutine_threadsafe(work, self._loop)
 
     def run(self, work: Coroutine[Any, Any, R]) -> R:
-        """Run a coroutine and return its result. Raises `RuntimeError` if the thread has ended, or ends meanwhile."""
+        """Run a coroutine and return its result. Raises `RuntimeError` if the thread has ended, or ends meanwhile.
+
+        If the wait is interrupted, as by Ctrl-C or a signal handler that raises, the coroutine is cancelled.
+        """
         with _closed_on_error(work):
             self.require_other_thread()
             require_real_threads()  # the process may have been patched since
@@ -347,6 +350,9 @@ class LoopThread:
             if not self._ended:
                 raise
             raise RuntimeError(_CLOSED_IN_CALL) from None
+        except BaseException:
+            future.cancel()
+            raise
 
     async def await_(self, work: Coroutine[Any, Any, R]) -> R:
         """`run` for a caller on any event loop, also on this one."""
@@ -523,7 +529,8 @@ class Connection:
     def __enter__(self) -> SyncClient:
         self._thread = LoopThread()
         try:
-            return SyncClient(self._thread.run(self.__aenter__()), self._thread)
+            # Not `run`: after an interruption, a second cancellation would cut the cleanup short.
+            return SyncClient(self._thread.submit(self.__aenter__()).result(), self._thread)
         except BaseException:
             self._thread.end()
             raise

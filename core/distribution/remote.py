@@ -243,6 +243,8 @@ class RemoteProcesses:
         full = peer.lane.send_signal(
             payload, sender.serial if sender else 0, receiver, attachments, when_full
         )
+        if type(peer.lane) is AwaitedLane and isinstance(caller, PendingCall):
+            caller.withdraw = peer.lane.withdrawal()
         if node:
             self._tell_forwarded(peer, node, creation, reply_id)
         elif full and caller is None and when_full is WhenFull.WAIT:  # a caller waits anyway
@@ -277,6 +279,8 @@ class RemoteProcesses:
             self.kernel.codec.encode_call(args, kwargs)  # its error names the argument
             raise
         peer.lane.send_signal(payload, current_sender(), 0, attachments)
+        if type(peer.lane) is AwaitedLane:
+            pending.withdraw = peer.lane.withdrawal()
 
     def link(self, source: Pid, target: Pid) -> None:
         peer, gone = self._living(target)

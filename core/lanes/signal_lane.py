@@ -1,6 +1,7 @@
 """How signals are sent to a peer, and where they wait while there is no link."""
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Protocol
 
 from quorate.core.errors import Busy, TooLarge
@@ -72,7 +73,8 @@ class AwaitedLane:
         self._peer = peer
         self._limit_bytes = limit_bytes or limits.message_limit_bytes
         self._high_bytes = limits.high_water_bytes
-        self._signals: list[Outgoing] = []
+        self._signals: dict[int, Outgoing] = {}  # by number
+        self._last = 0
         self._bytes = [0, 0]  # of small and of large signals, which a link queues separately
         self._waiting: list[tuple[int, int | None, Callable[[], object]]] = []
         self._lane: SignalLane | None = None
@@ -110,7 +112,8 @@ class AwaitedLane:
             raise Busy(
                 f"There is no link to {self._peer} yet, and {sum(self._bytes)} bytes wait for it, so the message was not sent."
             )
-        self._signals.append(Outgoing(payload, size, sender, receiver, attachments))
+        self._last += 1
+        self._signals[self._last] = Outgoing(payload, size, sender, receiver, attachments)
         self._bytes[large] += size + HELD_BYTES
         return self._bytes[large] >= high and when_full is not WhenFull.REPLY
 
@@ -121,6 +124,16 @@ class AwaitedLane:
             callback()
         else:
             self._waiting.append((sender, receiver, callback))
+
+    def withdrawal(self) -> Callable[[], bool]:
+        """Return a function that takes the latest signal back, and says whether that was still waiting."""
+        return partial(self._withdraw, self._last)
+
+    def _withdraw(self, number: int) -> bool:
+        signal = self._signals.pop(number, None)
+        if signal is not None:
+            self._bytes[signal.size > FRAME_BYTES] -= signal.size + HELD_BYTES
+        return signal is not None
 
     def is_full(self) -> bool:
         """Whether the signals that wait take as much memory as the high water mark allows."""
@@ -141,10 +154,10 @@ class AwaitedLane:
         the loss is noticed.
         """
         self._lane = lane
-        signals, self._signals = self._signals, []
+        signals, self._signals = self._signals, {}
         self._pass_on_waiting()
         try:
-            for one in signals:
+            for one in signals.values():
                 lane.send_signal(one.payload, one.sender, one.receiver, one.attachments, WhenFull.ADMITTED)
         except TooLarge as error:
             return error

@@ -2,6 +2,9 @@
 
 The caller's node decides the outcome of a call. The first of these events does: the reply, the deadline, the loss of
 the link, or the exit of the caller. A later reply is dropped, and never reaches a mailbox.
+
+A call that still waits for an owner or a link is withdrawn when its caller gives up. If a call starts a process for a caller
+that is cancelled, the start is undone.
 """
 
 import asyncio
@@ -121,17 +124,36 @@ class Request:
 class _Over:
     """Replaces the future of a call that is over."""
 
+    def __init__(self, *, cancelled: bool) -> None:
+        self._cancelled = cancelled
+
     def done(self) -> bool:
         return True
 
+    def cancelled(self) -> bool:
+        return self._cancelled
 
-_OVER = cast("asyncio.Future[Any]", _Over())
+
+_OVER = cast("asyncio.Future[Any]", _Over(cancelled=False))
+_CANCELLED = cast("asyncio.Future[Any]", _Over(cancelled=True))
+Undo = Callable[["PendingCall", Any], object]
 
 
 class PendingCall:
     """The caller's side of a call. Its future is resolved once."""
 
-    __slots__ = ("forget", "future", "method", "number", "outer", "passage", "target", "waiter")
+    __slots__ = (
+        "forget",
+        "future",
+        "method",
+        "number",
+        "outer",
+        "passage",
+        "target",
+        "undo",
+        "waiter",
+        "withdraw",
+    )
 
     def __init__(self, future: "asyncio.Future[Any]", method: str, target: object) -> None:
         self.future = future
@@ -142,6 +164,8 @@ class PendingCall:
         self.number = 0  # its key in `Deadlines.of_processes`
         self.outer: PendingCall | None = None  # gets the reply from this one, and is awaited in its place
         self.passage: Passage | None = None
+        self.withdraw: Callable[[], bool] | None = None  # takes the call back, unless it has been sent
+        self.undo: Undo | None = None  # gets the call and its result, if the caller is cancelled
 
     def ticket(self, here: Pid) -> Ticket | None:
         call = self.outer or self
@@ -157,6 +181,9 @@ class PendingCall:
             if self.waiter is not None:
                 waking, serial = self.waiter
                 waking[serial] = self
+        elif self.undo is not None and self.future.cancelled():
+            undo, self.undo = self.undo, None
+            undo(self, value)
 
     def fail(self, error: Exception) -> None:
         if self.passage is not None:
@@ -170,23 +197,38 @@ class PendingCall:
                 waking, serial = self.waiter
                 waking[serial] = self
 
-    def close(self) -> None:
+    def close(self, *, cancelled: bool = False) -> None:
         """Drop the future and the call's number, because the caller has stopped waiting without a result.
 
         An exception in a future whose traceback refers back to that future would be freed late.
         """
+        future, self.future = self.future, _CANCELLED if cancelled else _OVER
+        if not self._withdrawn() and cancelled and self.undo is not None:
+            if future.done() and not future.cancelled() and future.exception() is None:
+                self.reply(future.result())
+            return  # a later reply still has to find the call
         counts = self.passage is not None and self.passage.outlives_caller(self.forget)
         if self.forget is not None and not counts:
             self.forget()
-        self.future = _OVER
 
     def expire(self, timeout_s: float) -> None:
-        self._raise(
-            CallTimeout(
-                f"no reply to {self.method} from {self.target} within {timeout_s:g} s, so the outcome is unknown; "
-                "the call may still be carried out"
+        late = f"no reply to {self.method} from {self.target} within {timeout_s:g} s"
+        if self._withdrawn():
+            error = CallTimeout(
+                f"{late}; the call still waited on this node and was withdrawn, so nothing happened"
             )
-        )
+            self._raise(error.with_outcome("no"))
+        else:
+            self._raise(CallTimeout(f"{late}, so the outcome is unknown; the call may still be carried out"))
+
+    def _withdrawn(self) -> bool:
+        withdraw, self.withdraw = self.withdraw, None
+        if withdraw is None or not withdraw():
+            return False
+        self.undo = None
+        if self.passage is not None:
+            self.passage.end(served=False)
+        return True
 
 
 # -- deadlines --------------------------------------------------------------------------------------------
@@ -269,8 +311,8 @@ class Deadlines:
                         call.future.exception()  # or asyncio logs that it was never retrieved
                     raise
             return await call.future
-        except BaseException:
-            call.close()
+        except BaseException as error:
+            call.close(cancelled=not isinstance(error, Exception))
             raise
         finally:
             if pid is not None:

@@ -79,7 +79,7 @@ class _Keyed(Rule):
         # After `NoProcess`, the object is removed or this node stops. A cycle would form again.
         if isinstance(error, CallTimeout | NoProcess | CallCycle) and not isinstance(error, CallRefused):
             return False
-        return isinstance(error, OutcomeUnknown) or (error.outcome == "no" and failures > 1)
+        return failures > 1 if error.outcome == "no" else isinstance(error, OutcomeUnknown)
 
 
 IDEMPOTENT: Rule = _Idempotent(REPEATS)
@@ -93,7 +93,8 @@ async def repeat(
     """Make attempts until one succeeds, the rule allows no more, or the time is over.
 
     `attempt` gets the seconds that are left, and whether it is a repeat. The last error is raised. If that says that nothing
-    happened, but an earlier outcome is unknown, the earlier error is raised, with the last one as its cause.
+    happened, but an earlier outcome is unknown, the earlier error is raised, with the last one as its cause. A timeout
+    stays a `CallTimeout` then, with an unknown outcome.
     """
     until = math.inf if timeout_s is None else clock.monotonic() + timeout_s
     left_s, failures, again = timeout_s, 0, False
@@ -110,6 +111,10 @@ async def repeat(
             refused = is_refusal(error) or (again and error.outcome == "no")
             if not again or (left_s is not None and left_s <= 0):
                 if refused and doubt is not None:
+                    if type(error) is CallTimeout:
+                        raise CallTimeout(
+                            f"no reply within {timeout_s:g} s, so the outcome is unknown. The call could not be repeated after: {doubt}"
+                        ) from error
                     raise doubt from error
                 raise
             if not refused:

@@ -21,6 +21,7 @@ from quorate.core import (
     BackgroundTasks,
     Busy,
     CalleeExited,
+    CallRefused,
     CallTimeout,
     Code,
     DecodeError,
@@ -68,6 +69,10 @@ CLOSE_S = 1.0  # for them, when the node closes
 SLICE = 200  # of them, sent in one turn of the loop
 RETRY_S = 0.2  # before an owner that has refused a call, or cannot be reached, is tried again
 _NO_SERIAL = 2**63 - 1
+
+
+class OwnerRefused(CallRefused, OwnerTimeout):
+    """The refusal of a call by name, which programs for 0.3.0 catch as its timeout."""
 
 
 class NameRef(Ref[S_co]):
@@ -233,7 +238,10 @@ class NameRouter:
                 if owner is None or (left_s is not None and left_s <= 0):
                     raise self._no_owner(address, timeout_s, refusal)
             overload, way = self.kernel.overload, (owner.node, "", request.method)
-            passage = await overload.admit(owner, way, left_s, owner) if overload.watching else None
+            try:
+                passage = await overload.admit(owner, way, left_s, owner) if overload.watching else None
+            except CallRefused as error:
+                raise OwnerRefused(*error.args) from None
             try:
                 return await self._ask(address, owner, request, left_s, passage)
             except (NoProcess, NotConnected) as error:
@@ -425,6 +433,8 @@ class NameRouter:
         except NotConnected:
             raise
         except (NodeDown, CallTimeout) as error:
+            if error.outcome == "no":
+                raise OwnerTimeout(*error.args).with_outcome("no") from None
             raise _unknown(address, "compare_and_set", error) from error
         if isinstance(answer, bool):
             return answer

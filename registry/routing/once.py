@@ -23,7 +23,6 @@ from quorate.core import (
     canonical,
     method_name,
 )
-from quorate.core.errors import CallRefused
 from quorate.core.goals import reachable
 from quorate.core.servers.late_calls import Variant
 from quorate.core.servers.repeats import KEYED, repeat
@@ -107,9 +106,9 @@ class OnceRef(Ref[S_co]):
 
         try:
             kind, body = await repeat(kernel.clock, KEYED, limit_s, attempt)
-        except CallRefused:
-            raise
         except CallTimeout as error:
+            if error.outcome == "no":
+                raise
             raise self._unknown(name, str(error)) from None
         except OutcomeUnknown as error:
             why = str(error) if error.__cause__ is None else f"{error}; then {error.__cause__}"

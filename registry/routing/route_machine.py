@@ -125,7 +125,7 @@ class Route:
 
         Then even a call to an owner on this node has to pass its `Delivery`, which refuses them from then on.
         """
-        self._held: list[RoutedMessage] = []  # they get their sequences when they are sent
+        self._held: dict[object, RoutedMessage] = {}  # by body; they get their sequences when they are sent
         # By sequence: returned unhandled. They are sent again before those in `_held`.
         self._bounced: dict[int, RoutedMessage] = {}
         # By sequence: the bodies of calls that were sent and have no reply yet.
@@ -151,10 +151,10 @@ class Route:
     # Messages of this node
 
     def send(self, body: object, *, call: bool) -> list[Effect]:
-        """A process of this node (or one that uses this node's proxy) sends a message."""
+        """A process of this node (or one that uses this node's proxy) sends a message. No two bodies are equal."""
         if self.phase is Phase.DIRECT:
             return [self._send(body, call)]
-        self._held.append(RoutedMessage(0, body, call))
+        self._held[body] = RoutedMessage(0, body, call)
         self.waiting_bytes += self._weigh(body)
         return []
 
@@ -165,6 +165,13 @@ class Route:
         self._in_flight[self._sequence] = body
         return self._sequence
 
+    def take_back(self, body: object, sequence: int = 0) -> bool:
+        """Remove a message that is held, or was returned with this sequence. Returns False if it does not wait here."""
+        if (self._held.pop(body, None) or self._bounced.pop(sequence, None)) is None:
+            return False
+        self.waiting_bytes -= self._weigh(body)
+        return True
+
     def refuse_all(self, failure: Failure) -> list[Fail]:
         """Fail the messages that wait."""
         return [Fail(message, failure) for message in self._take_waiting()]
@@ -174,8 +181,8 @@ class Route:
         refused = [message for message in self._bounced.values() if message.call]
         for message in refused:
             del self._bounced[message.sequence]
-        refused += [message for message in self._held if message.call]
-        self._held = [message for message in self._held if not message.call]
+        refused += [message for message in self._held.values() if message.call]
+        self._held = {body: message for body, message in self._held.items() if not message.call}
         self.waiting_bytes -= sum(self._weigh(message.body) for message in refused)
         return [Fail(message, failure) for message in refused]
 
@@ -297,7 +304,7 @@ class Route:
 
     def _take_waiting(self) -> list[RoutedMessage]:
         """Remove all messages that wait, and return them in order."""
-        waiting = [self._bounced[sequence] for sequence in sorted(self._bounced)] + self._held
+        waiting = [self._bounced[sequence] for sequence in sorted(self._bounced)] + [*self._held.values()]
         self._bounced.clear()
         self._held.clear()
         self.waiting_bytes = 0

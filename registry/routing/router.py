@@ -49,6 +49,7 @@ from quorate.core.scheduling.tracing import CALL, CAST
 from quorate.core.servers.late_calls import call_until
 from quorate.core.servers.ref import checked_timeout
 from quorate.core.servers.repeats import IDEMPOTENT, repeat
+from quorate.core.values.declared_errors import also_remote, rebuilt
 from quorate.registry.errors import DoesNotStart, SingletonOverloaded
 from quorate.registry.logs import log_about
 from quorate.registry.records.directory import Directory
@@ -461,7 +462,22 @@ class SingletonProxy:
         if effects and type(effects[0]) is Send:  # the usual case, which changes nothing else
             self._send(effects[0])
         else:
+            self._waits(pending)
             self.perform(effects)
+
+    def _waits(self, pending: PendingMessage, sequence: int = 0) -> None:
+        """A call waits in the route only as long as its caller does."""
+        if type(caller := pending.caller) is PendingCall:
+            if caller.future.done():
+                self.route.take_back(pending, sequence)
+            else:
+                caller.withdraw = partial(self._withdraw, pending, sequence)
+
+    def _withdraw(self, pending: PendingMessage, sequence: int) -> bool:
+        """Runs outside `submit`, because the caller's error depends on the result."""
+        if withdrawn := self.route.take_back(pending, sequence):
+            self.router.transport.submit(self.perform, ())
+        return withdrawn
 
     def report_lost_links(self) -> None:
         """Notify the route of links that were lost. This must come before any other event, but need not be at once."""
@@ -484,7 +500,9 @@ class SingletonProxy:
             known = route.sent(message.sequence) if message.call else None
             pending = known or PendingMessage(None, None)
             pending.content = message.body
-            self.perform(route.bounced(RoutedMessage(message.sequence, pending, message.call)))
+            effects = route.bounced(RoutedMessage(message.sequence, pending, message.call))
+            self._waits(pending, message.sequence)
+            self.perform(effects)
         elif isinstance(item, Flushed):
             self.perform(route.flushed(item.token, item.owner, item.torn, alive=item.alive))
             # Calls have moved there, perhaps without a message from here.
@@ -564,6 +582,8 @@ class SingletonProxy:
         pending: PendingMessage = effect.message.body
         message = RoutedMessage(effect.message.sequence, pending.content, effect.message.call)
         transport = self.router.transport
+        if type(pending.caller) is PendingCall:
+            pending.caller.withdraw = None  # a cycle of references
         try:
             transport.send(effect.owner.host, self.name, Envelope(transport.pid, effect.owner.fence, message))
         except (EncodeError, TooLarge) as error:
@@ -579,12 +599,12 @@ class SingletonProxy:
                 )
 
     def _unsendable(self, content: object, error: Exception) -> Exception:
-        """The error for a call that could not be sent. It is the same whether or not the call has waited for an owner."""
+        """The error for a call that could not be sent. Programs for 0.3.0 catch it as a `RemoteError`."""
         try:
             pack_content(self.router.codec, content)
         except (EncodeError, TooLarge) as refusal:  # as from `_accept`
-            return refusal
-        # Only the link has refused it. Programs for 0.3.0 catch this class.
+            return rebuilt(also_remote(type(refusal)), refusal.args, vars(refusal))
+        # Only the link has refused it.
         return RemoteError(*exception_parts(error)).with_outcome("no")
 
     def _fail(self, effect: Fail) -> None:

@@ -261,7 +261,7 @@ def test_the_first_call_with_an_argument_that_cannot_be_sent_fails_like_later_on
     def failure():
         with pytest.raises((quorate.EncodeError, quorate.TooLarge)) as raised:
             cart.call(Cart.echo, value)
-        return type(raised.value), str(raised.value), raised.value.outcome
+        return type(raised.value).__name__, str(raised.value), raised.value.outcome
 
     first = failure()
     assert cart.call(Cart.echo, 1) == 1

@@ -248,7 +248,7 @@ def test_calls_wait_while_no_link_with_the_owner_can_be_made() -> None:
             with pytest.raises(CallTimeout, match=f"there is no link with its owner {singles.full('a')}"):
                 await late
             singles.wire.unreachable.clear()
-            assert await answered(singles, ref) == 4
+            assert await answered(singles, ref) == 3  # the late call was withdrawn
             assert await call == 2
 
     run(main())
