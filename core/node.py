@@ -14,6 +14,7 @@ import contextvars
 import math
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
+from functools import partial
 from types import TracebackType
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, TypeVarTuple, cast, overload
 
@@ -34,6 +35,7 @@ from .processes.calls import DownCallback, PendingCall
 from .processes.config import ProcessConfig
 from .processes.crash_report import describe_process
 from .processes.kernel import Kernel
+from .processes.orphans import serve_orphans, stop_orphan
 from .processes.process import Process, spawn
 from .processes.status import ProcessInfo
 from .processes.tasks.multicall import NodeResults
@@ -152,6 +154,7 @@ class ProcessNode:
         self._remote.open(kernel, self._start_exported)
         Tasks(kernel).serve()
         Sys(kernel).serve()
+        serve_orphans(kernel)
         self._applications = Applications(kernel, self, self.application_failed)
         if links is not None:
             self._remote.reach = links.reach
@@ -250,7 +253,7 @@ class ProcessNode:
     async def start_on(
         self, node: str, server: Callable[P, S], /, *args: P.args, **kwargs: P.kwargs
     ) -> Ref[S]:
-        """Start an exported server class on another node.
+        """Start an exported server class on another node. If the caller is cancelled, the server exits with "shutdown".
 
         Raises `RemoteError` if its `__init__` raised there, `ConfigError` if the class is not exported on this node, and
         otherwise the errors of `Ref.call`.
@@ -275,8 +278,10 @@ class ProcessNode:
         if node == self.name:
             started = self._start_exported(name, args, kwargs)
             return started if isinstance(started, Pid) else await started
+        call = PendingCall(kernel.loop.create_future(), f"the start of {name}", node)
+        call.undo = partial(stop_orphan, kernel)
         pid = await kernel.deadlines.wait_for(
-            PendingCall(kernel.loop.create_future(), f"the start of {name}", node),
+            call,
             self._config.call_timeout_s,
             lambda pending: self._remote.start(node, name, args, kwargs, pending),
         )

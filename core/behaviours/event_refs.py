@@ -11,14 +11,18 @@ Both are values without state: only the manager knows which handlers it has. To 
 export the classes of its handlers on both nodes (`node.export(Recent)`).
 """
 
+import asyncio
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, overload
 
-from quorate.core.errors import CallError, HandlerExists, NoHandler, RemoteError
+from quorate.core.errors import CallError, HandlerExists, NoHandler, NotCallable, QuorateError, RemoteError
+from quorate.core.scheduling.output_gate import ungated
+from quorate.core.servers.late_calls import Variant
 from quorate.core.servers.ref import Ref
 from quorate.core.values.pid import Pid
 
-from .event_handler import EventHandler
+from .event_handler import OFFER, RETRACT, EventHandler
 from .gen_event import GenEvent
 
 P = ParamSpec("P")
@@ -78,7 +82,7 @@ class Events(Generic[E]):
         """Add the handler `kind(*args, **kwargs)`. Its id is the name of its class.
 
         Raises `HandlerExists`, `RemoteError` if its `__init__` raises, and `CalleeExited` if `__init__`
-        raises `Exit`.
+        raises `Exit`. If the caller is cancelled, the handler is removed again.
         """
         return await self._add(kind, args, kwargs, None)
 
@@ -91,8 +95,19 @@ class Events(Generic[E]):
     async def _add(
         self, kind: Callable[..., H], args: tuple[Any, ...], kwargs: dict[str, Any], id: str | None
     ) -> "HandlerRef[H]":
-        asked = self.ref.call(GenEvent.add_handler, kind, args, kwargs, id, self._owner)
-        return HandlerRef(self, await _answer(asked))
+        ref: Any = self.ref
+        kernel, handler = self.ref._kernel, (kind, args, kwargs, id, self._owner)
+        token = f"{kernel.name}/{kernel.creation}/{kernel.new_id()}"
+        try:
+            return HandlerRef(self, await _answer(ref.call(Variant(OFFER), token, *handler)))
+        except (asyncio.CancelledError, GeneratorExit):
+            with suppress(QuorateError, RuntimeError), ungated():  # the loop may be closed
+                ref.cast(Variant(RETRACT), token)  # now, so that it precedes the caller's next attempt
+            raise
+        except NotCallable as error:
+            if error.method != OFFER:
+                raise
+        return HandlerRef(self, await _answer(ref.call(GenEvent.add_handler, *handler)))  # on a node of 0.4.0
 
     def handler(self, kind: type[H], id: str | None = None) -> "HandlerRef[H]":
         """The address of a handler, by its class, or by its id if it was added with one. Does not check that

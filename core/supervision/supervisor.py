@@ -25,10 +25,12 @@ import logging
 import math
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from typing import Any, ClassVar, get_args
 
 from quorate.core.errors import CalleeExited, ChildStartFailed, ConfigError, NoSuchChild, SupervisorError
+from quorate.core.processes.calls import PendingCall
 from quorate.core.processes.exits import is_reason
 from quorate.core.processes.status import ALIVE
 from quorate.core.runtime.safe_logger import SafeLogger
@@ -92,6 +94,14 @@ class _Again:
     _quorate_internal: ClassVar[bool] = True
 
     key: Key
+
+
+@dataclass(frozen=True, slots=True)
+class _Discard:
+    """A message to a supervisor: the caller that has added this child was cancelled."""
+
+    key: Key
+    spec: ChildSpec
 
 
 class Supervisor(GenServer):
@@ -192,7 +202,7 @@ class Supervisor(GenServer):
 
     async def start_child(self, spec: ChildSpec) -> Pid:
         """Add a child after all others, and start it. Only for callers on the same node, because code cannot
-        be sent.
+        be sent. If the caller is cancelled, the child is stopped and removed again.
 
         Raises `ChildStartFailed`, `ChildExists`, and `SupervisorError` if the spec does not fit this supervisor.
         """
@@ -200,7 +210,14 @@ class Supervisor(GenServer):
         if wrong is not None:
             raise CallRejected(SupervisorError(f"{wrong}; nothing happened"))
         key = self._new_key(spec)
+        request = self._quorate_cell.current_request()
+        if request is not None and type(request.caller) is PendingCall:
+            request.caller.undo = partial(self._undo_start, _Discard(key, spec))
         return await self._asked_to_start(key, lambda tree: tree.add(spec.rule(key)))
+
+    def _undo_start(self, discard: _Discard, call: PendingCall, _: object) -> None:
+        if call.method == "start_child":  # another method of a subclass may have kept the pid
+            self._quorate_cell.accept_first(discard)  # before the caller's next attempt
 
     async def restart_child(self, id: str) -> Pid:
         """Start a stopped child. Raises `ChildStartFailed`, `ChildRunning`, `NoSuchChild`."""
@@ -261,6 +278,8 @@ class Supervisor(GenServer):
             return self._begin()
         if type(message) is _Again:
             return self._again(message.key)
+        if type(message) is _Discard:
+            return self._discard(message.key, message.spec)
         return super().handle_info(message)
 
     async def handle_exit(self, signal: ExitSignal) -> None:
@@ -288,6 +307,14 @@ class Supervisor(GenServer):
         self._begun = True
         if self._ready is not None and not self._ready.done() and self._quorate_cell.state == ALIVE:
             self._ready.set_result(None)
+
+    async def _discard(self, key: Key, spec: ChildSpec) -> None:
+        tree = self._the_tree()
+        if key in tree.rows and tree.row(key).rule.spec is spec:
+            tree.terminate(key)
+            await self._carry_out()
+            if key in tree.rows:
+                tree.delete(key)
 
     async def _again(self, key: Key) -> None:
         error = self._failures.pop(key, None)

@@ -136,13 +136,14 @@ class TaskCell(BodyCell):
     is lost.
     """
 
-    __slots__ = ("__weakref__", "_reply")
+    __slots__ = ("__weakref__", "_reply", "owner")
 
     def __init__(
         self, kernel: "Kernel", pid: Pid, context: Context, label: str, reply: Caller | None
     ) -> None:
         super().__init__(kernel, pid, context, label)
         self._reply = reply
+        self.owner: Pid | None = None
 
     def accept(self, message: object) -> None:
         if type(message) is Request:
@@ -199,6 +200,7 @@ def start_task(
     kernel.adopt(cell)
     cell.begin(result if asyncio.iscoroutine(result) else awaiting(result))
     if owner is not None:
+        cell.owner = owner
         kernel.link(cell, owner)  # if the owner is dead, the task exits before its first line
     return cell
 

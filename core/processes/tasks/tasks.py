@@ -9,10 +9,11 @@ from typing import Any, Literal, ParamSpec, TypeVar, TypeVarTuple, cast, overloa
 from weakref import WeakValueDictionary
 
 from quorate.core.errors import CalleeExited, CallTimeout, DecodeError, NotCallable, QuorateError, RemoteError
-from quorate.core.processes.calls import Origin, Request
+from quorate.core.processes.calls import Origin, PendingCall, Request
 from quorate.core.processes.kernel import Kernel
 from quorate.core.processes.local_names import node_itself
-from quorate.core.scheduling.call_context import current_process
+from quorate.core.processes.orphans import stop_orphan
+from quorate.core.scheduling.call_context import current_call_chain, current_process
 from quorate.core.values.address import NodeName
 from quorate.core.values.pid import SHUTDOWN, Pid
 from quorate.core.values.text import exception_parts
@@ -218,9 +219,13 @@ class Tasks:
     ) -> Pid:
         kernel, name, there = self._kernel, self._kernel.exports.name_of(fn), node_itself(self._node)
         number = kernel.remote.expect(self._node, outcome) if outcome is not None else 0
+        call = PendingCall(kernel.loop.create_future(), _START, there)
+        if not number:  # a number lets the task be stopped without the reply
+            call.undo = partial(stop_orphan, kernel)
+        # The task's arguments come first, so that an `EncodeError` names them by their own positions.
+        request = Request(_START, (*args, name, owner, number), kwargs, call, current_call_chain())
         try:
-            # The task's arguments come first, so that an `EncodeError` names them by their own positions.
-            pid = await kernel.call(there, _START, (*args, name, owner, number), kwargs, timeout_s)
+            pid = await kernel.wait_for(call, timeout_s, lambda _: kernel.request(there, request))
         except BaseException as error:
             if outcome is not None and outcome.forget is not None:
                 outcome.forget()
@@ -301,6 +306,8 @@ class Tasks:
         """Stop a task whose caller has stopped waiting for its start."""
         cell = started.get(request.args)
         if cell is not None:
+            if cell.owner is not None:
+                self._kernel.unlink(cell, cell.owner)  # or the caller would exit with it
             cell.begin_exit(SHUTDOWN)
 
 
