@@ -4,15 +4,17 @@ The checkpoint stays in the store, so that the deploy can be rolled back. A mark
 The mark is saved in the same write as the copy:
 
     \\0checkpoint    INHERITED or OWN, then the digest of the checkpoint that was taken, if any
+    \\0uncopied      in place of a mark: the digest of a checkpoint that `take_over` had not copied when the state began
 
-A `Durable` may also make checkpoints of its own, and gets those at each start. Releases up to 0.3 stored no mark. So if a state
-without a mark has a checkpoint, only the code of its class tells whether that was copied, or is its own.
+A `Durable` may also make checkpoints of its own, and gets those at each start. The mark says so before the first one is stored.
+
+Releases up to 0.4 have left states with a checkpoint, but no mark. That checkpoint is either their own, or was copied long ago.
+The class can say which, by `own_checkpoints` or by defining `hand_over`. Otherwise `take_over` gets it, and must not change the state.
 """
 
+from asyncio import Lock
 from collections.abc import Awaitable, Callable
 from hashlib import blake2b
-from inspect import isfunction, unwrap
-from types import CodeType
 from typing import Any
 
 from msgpack import ExtType, packb, unpackb
@@ -24,27 +26,19 @@ from quorate.registry.transactions.journal import Journal
 
 from .singleton import Singleton
 
-MARK = b"\0checkpoint"
+MARK, UNCOPIED = b"\0checkpoint", b"\0uncopied"
 INHERITED, OWN = b"-", b"+"  # who has written any other checkpoint: a `Singleton`, or the `Durable`
 LARGE = (
     b"large"  # in place of a digest. Such a state is only on a disk, and the store has an older checkpoint
 )
-
-
-def makes_checkpoints(kind: type[Singleton[Any]]) -> bool:
-    """Whether a class defines `hand_over`, or one of its methods mentions `checkpoint`."""
-    members = {name: one for base in reversed(kind.__mro__) for name, one in vars(base).items()}
-    methods = [unwrap(one) for name, one in members.items() if isfunction(one) and name != "checkpoint"]
-    codes = [method.__code__ for method in methods if isfunction(method)]
-    for code in codes:
-        codes += [inner for inner in code.co_consts if isinstance(inner, CodeType)]
-    return kind._quorate_hands_over or any("checkpoint" in code.co_names for code in codes)
+# Short, because callers see only the beginning of a failed start's error.
+CURE = "In the class, set own_checkpoints = True if it makes checkpoints, or own_checkpoints = False if it was a Singleton"
 
 
 class Conversion:
     """One start of a `Durable` that has a checkpoint. Create it before the state is changed."""
 
-    def __init__(self, server: Singleton[Any], journal: Journal, *, has_own: bool) -> None:
+    def __init__(self, server: Singleton[Any], journal: Journal, *, has_own: bool | None) -> None:
         self._server = server
         self._journal = journal
         self._has_own = has_own
@@ -58,6 +52,8 @@ class Conversion:
             await begin(None)
         elif mark.startswith(OWN) or (not mark and self._has_run and self._has_own):
             await begin(checkpoint)
+        elif not mark and self._has_run and self._has_own is None:
+            await self._pass_in_doubt(checkpoint, begin)
         elif not mark and self._has_run:
             self._warn(
                 "has a stored state, so its old checkpoint counts as copied, and take_over gets None from now on. "
@@ -67,6 +63,41 @@ class Conversion:
             await begin(None)
         else:
             await self._convert(checkpoint, begin, mark)
+
+    async def _pass_in_doubt(self, checkpoint: object, begin: Callable[[object], Awaitable[None]]) -> None:
+        """Raises `RuntimeError` before anything is saved that may be a second copy."""
+        journal, server, one = self._journal, self._server, self._journal.current()
+        assert one is not None
+        if type(server).take_over is Singleton.take_over:
+            return
+        if journal.parts.get(UNCOPIED) == self._digest:
+            raise RuntimeError(f"self.state may or may not contain the old checkpoint. {CURE}")
+        since = journal.savepoint(one)
+
+        def require_unchanged() -> None:
+            if (
+                server._quorate_checkpoint_at is not None
+            ):  # `take_over` has replaced or deleted the checkpoint
+                return
+            work = journal.machine.work_of(one)
+            before = since.before if work is since.work else work.before
+            if any(part[0] and journal.parts.get(part) != data for part, data in before.items()):
+                raise RuntimeError(f"take_over may have copied its checkpoint twice, and is undone. {CURE}")
+
+        one.before_write = require_unchanged
+        try:
+            try:
+                await begin(checkpoint)
+            finally:  # `Exit` commits too
+                journal.collect(one)
+                require_unchanged()
+        finally:
+            one.before_write = None
+            journal.machine.release(since)
+        if server._quorate_checkpoint_at is None:
+            journal.host.warn(
+                f"has got a checkpoint in take_over that self.state may already contain. {CURE}"
+            )
 
     async def _convert(
         self, checkpoint: object, begin: Callable[[object], Awaitable[None]], mark: bytes
@@ -87,6 +118,13 @@ class Conversion:
             journal.change(MARK, INHERITED + self._digest)
         elif self._has_own:  # it stays in memory
             journal.change(MARK, None)
+        elif self._has_own is None:
+            journal.change(MARK, None)
+            journal.machine.change_with_next(UNCOPIED, self._digest)
+            journal.host.warn(
+                f"has not copied its old checkpoint into self.state in take_over. If self.state changes and no new checkpoint "
+                f"follows, its next start is refused. {CURE}"
+            )
         else:
             journal.machine.change_with_next(MARK, INHERITED + self._digest)
             self._warn(
@@ -104,14 +142,37 @@ def mark_of(journal: Journal) -> bytes:
     return upcoming or journal.parts.get(MARK) or b""
 
 
-async def before_own_checkpoint(journal: Journal, state: object) -> None:
-    """Record that the next start has to get this checkpoint, even if it equals the old one. Raises as `StoredState.save` does."""
-    mark = mark_of(journal)
-    taken = mark[1:]
+def own_mark(journal: Journal, state: object) -> bytes:
+    """The mark by which the next start gets this checkpoint, even if it equals the old one."""
+    taken = mark_of(journal)[1:]
     if taken and taken == _digest(journal.codec.encode(state, "checkpoint", limited=False)):
         taken = b""
-    if mark != OWN + taken:
-        await journal.save_apart({MARK: OWN + taken})
+    return OWN + taken
+
+
+async def save_mark(journal: Journal, mark: bytes) -> None:
+    """An empty mark deletes it. Raises as `StoredState.save` does."""
+    if mark != mark_of(journal):
+        await journal.save_apart({MARK: mark or None, UNCOPIED: None})
+
+
+async def make_checkpoint(
+    journal: Journal, order: Lock, state: object, store: Callable[[object], Awaitable[None]]
+) -> None:
+    """Call `store` for a checkpoint of the `Durable` itself, when its mark is durable."""
+    if journal.machine.failure is not None and not mark_of(journal)[1:]:
+        await store(state)  # in `terminate` after a crash, when no mark can be saved
+        return
+    if order.locked() or not mark_of(journal).startswith(OWN):  # the program may change it during the wait
+        failed = "cannot be stored, so nothing was stored"
+        data = journal.codec.encode(state, "checkpoint", limited=False, stored=True, failed=failed)
+        state = journal.codec.decode(data, limited=False)
+    async with order:
+        if state is not None:
+            await save_mark(journal, own_mark(journal, state))
+        await store(state)
+        if state is None and mark_of(journal) == OWN:
+            await save_mark(journal, b"")
 
 
 def verbatim(data: bytes | None) -> object:

@@ -3,7 +3,7 @@
 The store has everything that a caller was told. So nothing has to be handed over, parked or reconciled.
 """
 
-from asyncio import Future, Task
+from asyncio import Future, Lock, Task
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import contextmanager, suppress
 from functools import partial, wraps
@@ -60,7 +60,7 @@ from quorate.registry.transactions.parts import LIFE, VERSION
 from quorate.registry.transactions.transaction_machine import Transaction
 
 from .awaitables import Awaited, Done, WithModel, coroutine_function
-from .conversion import Conversion, before_own_checkpoint, makes_checkpoints, mark_of, verbatim
+from .conversion import Conversion, make_checkpoint, mark_of, own_mark, save_mark, verbatim
 from .convoy import ConvoyCell
 from .former_arguments import former_digests
 from .kept_replies import KeptReplies, KeyedCaller
@@ -175,7 +175,13 @@ class Durable(Singleton[Any], Generic[Model]):
     once_limit: ClassVar[int] = 100_000
     """While an object keeps so many keys, it refuses calls with new ones."""
 
-    _quorate_checkpoints: ClassVar[bool] = False  # see `makes_checkpoints`
+    own_checkpoints: ClassVar[bool | None] = None
+    """Says what a checkpoint is if no stored record does. A warning or an error asks for it.
+
+    True: the class has made it, so `take_over` gets it at each start. False: it is from the class's time as a `Singleton`, so
+    `take_over` gets it only until the object has a state. A class with `hand_over` always counts as True.
+    """
+
     _quorate_cell_kind = DurableCell
     _quorate_model: ClassVar[object] = None  # in a generic base, it may have type variables
     _quorate_schema: ClassVar[Schema | None] = None
@@ -186,12 +192,16 @@ class Durable(Singleton[Any], Generic[Model]):
     _quorate_has_rows = False  # for its reminders, without a model. Each start decides that
     _quorate_mail: Mail | None = None
     _quorate_kept: KeptReplies | None = None
+    _quorate_checkpoint_order: Lock | None = None
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
         cls._quorate_starts_plainly = False
         cls._quorate_checkpoint_version = 0  # `state_version` is that of `state`
-        cls._quorate_checkpoints = makes_checkpoints(cls)
+        if cls.own_checkpoints not in (None, True, False):
+            raise TypeError(
+                f"{cls.__qualname__}.own_checkpoints must be True or False, not {cls.own_checkpoints!r:.100}"
+            )
         for setting in ("once_for_s", "once_limit"):
             if type(value := getattr(cls, setting)) not in (int, float) or not value > 0:
                 raise TypeError(f"{cls.__qualname__}.{setting} must be a number over 0, not {value!r:.100}")
@@ -248,11 +258,12 @@ class Durable(Singleton[Any], Generic[Model]):
 
     async def checkpoint(self, state: Any) -> None:
         """See `Singleton.checkpoint`. It is separate from `self.state`, and `take_over` gets it at each start."""
-        journal = self._quorate_journal
-        if state is not None and journal is not None and (mark_of(journal) or not self._quorate_checkpoints):
-            self._quorate_host().states(self.fence)  # raises `ClaimLost`
-            await before_own_checkpoint(journal, state)
-        await super().checkpoint(state)
+        if (journal := self._quorate_journal) is None:
+            await super().checkpoint(state)
+            return
+        self._quorate_host().states(self.fence)  # raises `ClaimLost`
+        order = self._quorate_checkpoint_order = self._quorate_checkpoint_order or Lock()
+        await make_checkpoint(journal, order, state, super().checkpoint)
 
     def _quorate_saved_at(self) -> float | None:
         return None if self._quorate_journal is None else self._quorate_journal.saved_at
@@ -323,7 +334,9 @@ class Durable(Singleton[Any], Generic[Model]):
         async def begin() -> None:
             take_over, conversion = super(Durable, self)._quorate_take_over, None
             if state is not None and unmarked(state) is not None and not takes_back:
-                conversion = Conversion(self, journal, has_own=self._quorate_checkpoints)
+                conversion = Conversion(
+                    self, journal, has_own=self._quorate_hands_over or self.own_checkpoints
+                )
             await self._quorate_upgrade(journal)
             if has_reminders or adopted:
                 own = self._quorate_state_reminders()
@@ -467,7 +480,7 @@ class Durable(Singleton[Any], Generic[Model]):
         ):  # otherwise no caller was told of these changes
             await journal.written()
             if self._quorate_hands_over and state is not None and mark_of(journal):
-                await before_own_checkpoint(journal, state)
+                await save_mark(journal, own_mark(journal, state))
         if self.state_version and not self._quorate_host().key:
             # A singleton's version moves with it, so that a node with an older class can refuse the move.
             if type(state) is LastSave:

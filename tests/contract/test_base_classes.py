@@ -42,6 +42,16 @@ class ConvertsInSteps(Converts):
         super().take_over(state)
 
 
+class HasConverted(Converts):
+    own_checkpoints = False
+
+
+class ConvertsAndSaves(Converts):
+    async def take_over(self, state):
+        super().take_over(state)
+        await self.state.save()
+
+
 class Forgets(DurableProbe):
     take_over = quorate.Singleton.take_over
 
@@ -54,6 +64,10 @@ class ConvertsAtFirstWrite(DurableProbe):
         if self.old is not None:
             self.state["words"], self.old = self.old, None
         super()._put(word)
+
+
+class SaysThatItConvertsLate(ConvertsAtFirstWrite):
+    own_checkpoints = False
 
 
 class KeepsBoth(Checkpoints, quorate.Durable):
@@ -149,32 +163,81 @@ async def test_after_a_rollback_only_a_new_checkpoint_is_passed(stage, writes, c
 @on_stage(Probe)
 async def test_a_checkpoint_that_take_over_does_not_copy_lasts_until_the_first_write(stage, caplog):
     await stage.tell("save", "old")
-    rebase(stage, ConvertsAtFirstWrite)
+    rebase(stage, SaysThatItConvertsLate)
     await stage.deploy("stopped")
     await two_more_starts(stage, ["old"])
     assert "has not copied its old checkpoint" in caplog.text
+
+
+async def is_refused_until_the_class_decides(stage, undecided, decided, words):
+    rebase(stage, undecided)
+    await stage.deploy("stopped")
+
+    async def is_refused(one):
+        with pytest.raises(quorate.CallError, match=r"own_checkpoints = True.*own_checkpoints = False"):
+            await stage.call(one, "read")
+
+    await stage.each(is_refused)
+    rebase(stage, decided)
+    await stage.deploy("stopped")
+    await two_more_starts(stage, words)
+
+
+@pytest.mark.long
+@on_stage(Probe)
+async def test_a_checkpoint_that_may_have_been_copied_later_is_neither_passed_nor_dropped(stage):
+    await stage.tell("save", "old")
+    rebase(stage, ConvertsAtFirstWrite)
+    await stage.deploy("stopped")
+    await stage.tell("save", "new")
+    await is_refused_until_the_class_decides(
+        stage, ConvertsAtFirstWrite, SaysThatItConvertsLate, ["old", "new"]
+    )
 
 
 class LeavesNoMark(DurableProbe):
     """Stores what a conversion by release 0.3 has left: a checkpoint, and a later state."""
 
     async def _commit(self):
-        await self.checkpoint(["stale"])
+        await quorate.Singleton.checkpoint(self, ["stale"])
 
 
 @pytest.mark.long
 @pytest.mark.slow
+@pytest.mark.parametrize("style", [ConvertsWithOldMethod, ConvertsAndSaves])
 @on_stage(LeavesNoMark)
-async def test_a_state_without_a_mark_counts_as_converted(stage, caplog):
+async def test_a_checkpoint_without_a_mark_is_not_copied_over_a_state(stage, style):
     await stage.tell("save", "old")
-    rebase(stage, Converts)
-    await stage.deploy("stopped")
-    await two_more_starts(stage, ["old"])
-    assert caplog.text.count("counts as copied") == len(stage.subjects)
+    await is_refused_until_the_class_decides(stage, style, HasConverted, ["old"])
+
+
+class KeepsBothWithoutMark(KeepsBoth):
+    async def _commit(self):
+        await quorate.Singleton.checkpoint(self, self.words)
+
+
+class CountsStarts(KeepsBothByHelper):
+    def take_over(self, state):
+        super().take_over(state)
+        self.state["starts"] = self.state.get("starts", 0) + 1
+
+
+class SaysThatItKeepsBoth(CountsStarts):
+    own_checkpoints = True
 
 
 @pytest.mark.long
-@on_stage(KeepsBoth, KeepsBothByHelper)
+@pytest.mark.parametrize("style", [KeepsBothByHelper, SaysThatItKeepsBoth])
+@on_stage(KeepsBothWithoutMark)
+async def test_a_durable_gets_its_own_checkpoint_of_an_earlier_release(stage, style):
+    await stage.tell("save", "old")
+    rebase(stage, style)
+    await stage.deploy("stopped")
+    await two_more_starts(stage, ["old"])
+
+
+@pytest.mark.long
+@on_stage(KeepsBoth, CountsStarts)
 async def test_a_durable_gets_its_own_checkpoint_at_each_start(stage):
     await two_more_starts(stage, [])
     await stage.deploy("killed")
