@@ -1,53 +1,63 @@
-"""`AssignedTable`: what `self.state` shows of a dict that was assigned to a `Table` field, until the next commit.
+"""`AssignedRows`: shows a dict that was assigned to a `Table` field as a table, until the next commit.
 
-A commit compares the rows that the program can still reach. Reference counts do not tell a loop over the keys of a dict, which
-reaches no row, from a variable, which reaches all. A loop over this table refers to the dict, and a variable to the table.
+The dict keeps the rows, so the program may use either of them. A loop over the table's keys does not refer to the dict. So after
+a commit, such a loop keeps no row in memory.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import filterfalse
 from typing import Any
 
-from .table import Table
+from .rows import Rows
 
 
-class AssignedTable(Table[Any, Any]):
-    """Nothing else may refer to `rows`. They are neither copied nor checked, because the commit does that in slices."""
+class AssignedRows(Rows):
+    """The keys are encoded only when their order is needed, because the commit does that in slices."""
 
-    __slots__ = ("_rows",)
+    __slots__ = ("_keys", "_sorted", "mapping")
 
-    def __init__(self, rows: dict[Any, Any]) -> None:
-        self._rows = rows
+    def __init__(self, mapping: dict[Any, Any]) -> None:
+        super().__init__()
+        self.mapping = mapping
+        self._sorted = Rows()
+        self._keys: dict[Any, None] = {}  # of `_sorted`
 
-    def __getitem__(self, key: Any) -> Any:
-        return self._rows[key]
+    def count(self) -> int:
+        return len(self.mapping)
 
-    def __setitem__(self, key: Any, value: Any) -> None:
-        self._rows[key] = value
+    def has(self, key: object) -> bool:
+        return key in self.mapping
 
-    def __delitem__(self, key: Any) -> None:
-        del self._rows[key]
+    def get(self, key: object) -> Any:
+        return self.mapping[key]
 
-    def __contains__(self, key: object) -> bool:
-        return key in self._rows
+    def put(self, key: object, row: object) -> None:
+        self.mapping[key] = row
 
-    def __iter__(self) -> Iterator[Any]:
-        return iter(self._rows)
-
-    def __reversed__(self) -> Iterator[Any]:
-        return reversed(self._rows.keys())
-
-    def __len__(self) -> int:
-        return len(self._rows)
-
-    def popitem(self) -> tuple[Any, Any]:
-        return self._rows.popitem()
+    def delete(self, key: object) -> None:
+        del self.mapping[key]
+        if key in self._keys:
+            self._drop(key)
 
     def clear(self) -> None:
-        self._rows.clear()
+        self.mapping.clear()
+        self.sorted()
 
+    def in_order(self, *, backwards: bool) -> Iterator[Any]:
+        return self.sorted().in_order(backwards=backwards)
 
-def drop_rows(mapping: object) -> None:
-    """Take the rows out of an assigned table that the program has let go of. Its keys stay, for the loops that are under way."""
-    if isinstance(mapping, Table) and type(mapping) in (Table, AssignedTable):
-        for key in mapping:
-            mapping[key] = None
+    def prepare(self, items: Iterable[tuple[Any, Any]]) -> None:
+        for key, row in items:
+            self._sorted.put(key, row)
+            self._keys[key] = None
+
+    def sorted(self) -> Rows:
+        """Ordinary rows with the keys of the dict. Only the rows that were prepared are up to date."""
+        for key in list(filterfalse(self.mapping.__contains__, self._keys)):
+            self._drop(key)
+        self.prepare((key, None) for key in filterfalse(self._keys.__contains__, self.mapping))
+        return self._sorted
+
+    def _drop(self, key: object) -> None:
+        del self._keys[key]
+        self._sorted.delete(key)

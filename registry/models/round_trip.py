@@ -1,7 +1,7 @@
 """Compares a changed value with what a later load would return, so that a restart never changes what the program sees.
 
-Two differences are harmless, and are removed from memory: an equal value of the declared type (0 in a `Decimal` field), and one
-object at two places, which becomes two objects. Any other difference fails the message.
+An equal value of the declared type (0 in a `Decimal` field) replaces the one in memory. One object at two places is left to
+`sharing.py`. Any other difference fails the message.
 """
 
 from collections import deque
@@ -20,15 +20,16 @@ _CONTAINERS = (list, dict, tuple, set, frozenset, deque)
 
 
 class RoundTrip:
-    """The comparisons of one commit. The objects of the `unchanged` fields and rows keep their places."""
+    """The comparisons of one commit. `shares` tells whether an object was found twice, or also in the `unchanged` values."""
 
-    __slots__ = ("_plain", "_seen", "_unchanged", "replacements")
+    __slots__ = ("_plain", "_seen", "_unchanged", "replacements", "shares")
 
     def __init__(self, unchanged: list[Snapshot], plain: Callable[[Any], Any]) -> None:
         self._unchanged = unchanged
         self._seen: set[int] = set()
         self._plain = plain
         self.replacements = 0
+        self.shares = False
 
     def settled(self, value: Any, loaded: Any) -> Any:
         """The object to keep: `value`, mended in place, or else `loaded`. Raises `Unstorable`."""
@@ -44,9 +45,13 @@ class RoundTrip:
         shared = not fixed and id(value) in self._seen
         self._seen.add(id(value))
         mend = self._fields(value, loaded, shape) if shape else self._members(value, loaded)
-        if shared or (mend and fixed):
-            self.replacements += 1
+        self.shares |= shared
+        if mend and shared:  # the two places declare different types
             return loaded
+        if mend and fixed:  # the program may refer to the other members
+            if not shape:
+                return tuple.__new__(kind, (dict(enumerate(value)) | dict(mend)).values())
+            value, mend = loaded, [*attributes(value, shape).items(), *mend]
         for at, one in mend:
             if shape:
                 assign(value, shape, at, one)

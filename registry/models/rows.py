@@ -1,14 +1,17 @@
 """The rows of a `Table`: those in memory, laid over those that are stored. It only reads the stored ones."""
 
 from bisect import bisect_left, bisect_right, insort
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from enum import Enum
 from heapq import merge
+from itertools import filterfalse
 from threading import RLock
 from typing import Any, Protocol
 
 from quorate.registry.records.key_order import position
 from quorate.registry.records.keys import encode_name
+
+from .snapshot import Snapshot
 
 RECENT = 250  # rows that a scan reads before it drops those that are not needed
 
@@ -27,6 +30,8 @@ def _plain_key(key: Any) -> object:
 class Source(Protocol):
     """The stored rows of a table, by their encoded keys."""
 
+    is_live: bool  # it belongs to a field of a state
+
     def stored(self) -> Collection[bytes]: ...
 
     def in_order(self) -> Sequence[bytes]: ...
@@ -34,6 +39,9 @@ class Source(Protocol):
     def key(self, encoded: bytes) -> Any: ...
 
     def row(self, encoded: bytes) -> Any: ...
+
+    def snapshot_of(self, encoded: bytes) -> Snapshot | None:
+        """A row in memory, as it was loaded or last saved."""
 
     def admit(self, key: object, encoded: bytes) -> Any:
         """A new key as it will be loaded. Raises `EncodeError` if it has the wrong type."""
@@ -43,6 +51,8 @@ class Source(Protocol):
 
 
 class _NothingStored:
+    is_live = False
+
     def stored(self) -> Sequence[bytes]:
         return ()
 
@@ -52,6 +62,9 @@ class _NothingStored:
         raise KeyError(encoded)
 
     row = key
+
+    def snapshot_of(self, encoded: bytes) -> None:
+        return None
 
     def admit(self, key: object, encoded: bytes) -> Any:
         return key
@@ -74,6 +87,7 @@ class Rows:
         "_recent",
         "_skipped",
         "_source",
+        "_unchecked",
         "deleted",
         "touched",
     )
@@ -90,13 +104,70 @@ class Rows:
         self._recent: list[bytes] = []
         self.deleted: dict[bytes, None] = {}
         self._added: dict[bytes, Any] = {}  # the keys that are not stored
+        self._unchecked = False  # the source has not admitted those
         self._added_order: list[bytes] | None = None  # from the first iteration on
         self._skipped = [0, 0]  # stored rows at the front and at the back that are known to be deleted
 
-    def take(self, other: "Rows") -> None:
-        """Replace all changes by those of other rows of the same source."""
-        self.start_from(other.touched)
-        self.deleted, self._added = other.deleted, other._added
+    def is_connected(self) -> bool:
+        return self._source.is_live
+
+    def read_from(self, source: Source, lock: "RLock") -> None:
+        """Unless the new source has the same rows, `start_from` or `replace_stored` has to follow."""
+        self._source, self._lock = source, lock
+
+    def load_all(self) -> dict[bytes, Any]:
+        """Bring all rows into memory, and return their keys."""
+        keys, self._recent = self._added.copy(), []
+        for encoded in filterfalse(self.deleted.__contains__, self._source.stored()):
+            keys[encoded] = self._source.key(encoded)
+            if encoded not in self.touched:
+                self.touched[encoded] = self._source.row(encoded)
+        return keys
+
+    def replace_stored(self, keys: dict[bytes, Any]) -> None:
+        """Take the rows in memory, which have these keys, for all that there are. Each needs `check_key` before it is saved."""
+        self.start_from(self.touched)
+        stored = self._source.stored()
+        self.deleted = dict.fromkeys(filterfalse(keys.__contains__, stored) if keys else stored)
+        self._added = (
+            {encoded: keys[encoded] for encoded in filterfalse(stored.__contains__, keys)} if stored else keys
+        )
+        self._unchecked = True
+
+    def check_key(self, encoded: bytes) -> None:
+        if self._unchecked and encoded in self._added:
+            self._added[encoded] = self._source.admit(self._added[encoded], encoded)
+
+    def guard(self) -> Callable[[], bool]:
+        """Returns a function that takes back the assignments and deletions from now on, and tells whether there were any.
+
+        It also restores the rows that are read meanwhile.
+        """
+        touched, deleted, added, unchecked = (
+            self.touched.copy(),
+            self.deleted.copy(),
+            self._added.copy(),
+            self._unchecked,
+        )
+
+        def take_back() -> bool:
+            with self._lock:
+                changed = self.deleted != deleted or self._added.keys() != added.keys()
+                for encoded, row in self.touched.items():
+                    if (
+                        encoded not in touched
+                        and encoded not in deleted
+                        and (read := self._source.snapshot_of(encoded))
+                    ):
+                        changed |= read.restore()
+                        touched[encoded] = read.value
+                    changed |= encoded not in touched or row is not touched[encoded]
+                if changed:
+                    self.start_from(touched)
+                    self.deleted, self._added, self._unchecked = deleted, added, unchecked
+            return changed
+
+        return take_back
 
     def trim(self) -> None:
         """Drop the rows that are not needed. It waits until the rows have doubled, so that kept ones are seldom examined."""

@@ -5,7 +5,9 @@ Members are compared by identity, in loops that run in C. So an unchanged value 
 
 import sys
 from bisect import bisect_right
-from collections.abc import Container
+from collections import Counter
+from collections.abc import Container, Iterable
+from copy import copy
 from itertools import accumulate, chain, compress, count, islice
 from operator import is_, is_not, methodcaller
 from typing import Any
@@ -16,6 +18,7 @@ Assignment = tuple[
     int, int, str, Any
 ]  # the indexes of the member and of its record, the attribute, and its new value
 
+_KINDS = ("sequences", "dicts", "records", "slotted")
 _values = methodcaller("values")
 _dict_values: Any = dict.values
 
@@ -55,6 +58,29 @@ class Snapshot:
         snapshot.dicts.append(mapping)
         snapshot.take()
         return snapshot
+
+    @classmethod
+    def of_record(cls, record: object) -> "Snapshot":
+        """A snapshot of the attributes alone."""
+        snapshot = cls(record)
+        snapshot.slotted.append(record)
+        snapshot.take()
+        return snapshot
+
+    def copy(self) -> "Snapshot":
+        new = copy(self)
+        new._members = self._members.copy()
+        return new
+
+    def without(self, ids: set[int]) -> "Snapshot":
+        """If it has any of these objects, a snapshot of the others as they are now."""
+        if ids.isdisjoint(map(id, self.objects())):
+            return self
+        new = Snapshot(None if id(self.value) in ids else self.value)
+        for kind in _KINDS:
+            setattr(new, kind, [one for one in getattr(self, kind) if id(one) not in ids])
+        new.take()
+        return new
 
     def size(self) -> int:
         """The number of members, keys and attributes, at all depths."""
@@ -107,10 +133,10 @@ class Snapshot:
         for member, _, _, value in assignments:
             self._members[member] = value
 
-    def restore(self) -> None:
-        """Put everything back in place, except the inside of opaque objects."""
+    def restore(self) -> bool:
+        """Put everything back in place, except the inside of opaque objects. Returns whether anything had changed."""
         if self.is_intact():
-            return
+            return False
         members = iter(self._members)
         groups = iter([list(islice(members, size)) for size in self._sizes])
         for sequence in self.sequences:
@@ -127,6 +153,7 @@ class Snapshot:
                 one.clear()
                 one.update(values)
         self.take()  # a set may now have another order
+        return True
 
     def is_held(
         self, also_in: Container[int], also_value: int = 0, apart_from: "Snapshot | None" = None
@@ -137,21 +164,27 @@ class Snapshot:
         The objects of the snapshot `apart_from` do not count.
         """
         objects = self.objects()
-        if apart_from is not None:
-            ignored = set(map(id, apart_from.objects()))
-            objects = [one for one in objects if id(one) not in ignored]
-        for index in range(len(objects)):
-            # One of the lists, `objects`, and the argument; then `value`, or else the parent and `_members`.
-            own = (
-                3 + (1 + also_value if objects[index] is self.value else 2) + (id(objects[index]) in also_in)
-            )
-            if sys.getrefcount(objects[index]) > own:
+        inner = self._references() if len(objects) > 1 else {}
+        ignored = () if apart_from is None else ids_in([apart_from])
+        for index, key in enumerate(list(map(id, objects))):
+            own = inner.get(key, 2) + (1 + also_value) * (key == id(self.value)) + (key in also_in)
+            if key not in ignored and sys.getrefcount(objects[index]) > own + 1:  # and the argument
                 return True
         for record in chain(self.records, self.slotted):
             for name in ("__dict__", "__pydantic_extra__"):  # as `vars` and `model_extra` return them
                 if getattr(record, name, None) is not None and sys.getrefcount(getattr(record, name)) > 2:
                     return True
         return False
+
+    def _references(self) -> dict[int, int]:
+        """How many references to each id there are in the objects, in this snapshot, and in one result of `objects`."""
+        objects, once = self.objects(), Snapshot(None)
+        if len(set(map(id, objects))) == len(objects):
+            once = self
+        else:
+            for kind in _KINDS:
+                setattr(once, kind, list({id(one): one for one in getattr(self, kind)}.values()))
+        return Counter(map(id, chain(objects, objects, self._members, *once._groups())))
 
     def _groups(self) -> list[Any]:
         """The sequences; the keys, then the values, of dicts and slotted records; the values of the other records."""
@@ -166,6 +199,10 @@ class Snapshot:
         return (
             [*self.sequences, *map(_dict_values, map(vars, self.records))] if self.records else self.sequences
         )
+
+
+def ids_in(snapshots: Iterable[Snapshot]) -> set[int]:
+    return set(map(id, chain.from_iterable(map(Snapshot.objects, snapshots))))
 
 
 def _attributes(record: object) -> dict[str, Any]:

@@ -1,8 +1,10 @@
 """`ModelState`: the instance of a model that a `Durable` changes in place, and the parts that follow from its changes.
 
-It only reads the parts. Its caller applies what `changes` returns, or calls `forget`.
+It only reads the parts. Its caller applies what `changes` returns, or calls `forget`. It calls `committed` when no undo can take
+the changes back, and `end` after each transaction.
 
-* After `changes`, the instance is what a load would return.
+* After `changes`, the instance equals what a load would return. After `end`, no two places share an object.
+* A reference count only spares work whose result the program could not see.
 * A field or a row that the program has not changed is never written again, unless a default factory has added to it.
 * The first change also stores the defaults of all other fields, so a later default applies only to new objects.
 * The instance and the objects in it keep their identity, also through `forget`. So a reference that the program keeps stays valid.
@@ -12,26 +14,29 @@ It only reads the parts. Its caller applies what `changes` returns, or calls `fo
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
-from itertools import islice
+from copy import copy
+from dataclasses import dataclass, replace
 from threading import RLock
 from typing import Any, NamedTuple
 
 from quorate.core import Codec, DecodeError, QuorateError
 from quorate.registry.transactions.parts import Changes, Readable
 
-from .assigned import AssignedTable, drop_rows
 from .draft import Draft, come_back
 from .flattener import checked_fields, flatten
+from .guard import Guard
 from .layout import Layout, difference, has_field, parts_of, require_format, row_part
 from .objections import Objections
+from .outdated import Outdated
 from .records import assign, reset
 from .round_trip import RoundTrip
 from .rows import Rows
 from .schema import Schema
-from .snapshot import Snapshot
+from .sharing import Homes, Place, Separation, homes_after
+from .snapshot import Snapshot, ids_in
 from .stored_table import Row, StoredTable
 from .table import Table
+from .table_field import Assignments, TableField, TableFields
 from .unknown import Census, UnknownFields, census, only_name
 from .unstorable import Unstorable
 from .validator import unreadable
@@ -63,14 +68,22 @@ class _Field:
             self.supplied = False
 
 
-class _TableField(NamedTuple):
-    table: Table[Any, Any]
-    rows: Rows
-    source: StoredTable
+class _Mark(NamedTuple):
+    """The objects of a state at a point to which an undo may return. It has only the rows that the program could refer to."""
+
+    instance: Any
+    is_assigned: bool
+    fields: dict[str, _Field]
+    tables: Assignments
+    rows: dict[str, dict[bytes, Row]]
+    homes: Homes
+    is_complete: bool
+    consumed: list[str]
+    releases: int
 
 
 class ModelState:
-    """`warn` gets a sentence without its subject, which is the object."""
+    """The instance of a model over the parts of one object. `warn` gets a sentence without its subject, which is that object."""
 
     def __init__(self, schema: Schema, parts: Readable, codec: Codec, warn: Callable[[str], None]) -> None:
         self._schema = schema
@@ -84,10 +97,14 @@ class ModelState:
         self._current = False  # the instance was compared with the parts since the last `forget`
         self._is_complete = False  # see `_complete`
         self._fields: dict[str, _Field] = {}
-        self._tables: dict[str, _TableField] = {}
+        self._outdated = Outdated()
+        self._tables = TableFields(schema.shape, self._lock, self._outdated)
         self._others: list[str] = []  # stored names that are no fields, but that validation may read
         self._consumed: list[str] = []  # those that a validator has removed
-        self._outdated: list[tuple[str, Snapshot]] = []  # former values that the program may refer to
+        self._is_assigned = False  # the open transaction has assigned the instance
+        self._replaced: object = None  # the instance of the last `changes`, if there is another one now
+        self._homes: Homes = {}
+        self._marks: dict[object, _Mark] = {}  # by open block; None: at the last commit
         self._releases = 0  # counts commits and undos
         self._large: tuple[str, ...] = ()
         self._early: Census | None = (
@@ -99,9 +116,13 @@ class ModelState:
         if not self._current:
             self._load()
         for name in self._tables:
-            if type(getattr(self._instance, name, None)) is dict:
-                self._wrap_assigned(name)
+            if type(new := getattr(self._instance, name, None)) is dict:
+                with self._lock:
+                    self._tables.wrap(self._instance, new)
         return self._instance
+
+    def shows(self, instance: object) -> bool:
+        return instance is self._instance
 
     def is_held(self) -> bool:
         """Whether the program refers to the instance or to one of its tables."""
@@ -118,14 +139,24 @@ class ModelState:
             self._load()
 
     def replace(self, new: object) -> None:
-        """Give the instance the fields of another one."""
+        """Go on with another instance. The former one keeps its values."""
         model, shape = self._schema.model, self._schema.shape
         if type(new) is not model:
             raise TypeError(f"{STATE} must be a {model.__qualname__}, not {new!r:.100}")
         try:
-            reset(self.instance(), shape, checked_fields(new, shape))
+            checked_fields(new, shape)
         except Unstorable as error:
             raise error.at(STATE) from None
+        if new is self.instance():
+            return
+        if (
+            sys.getrefcount(self._instance) == 2
+        ):  # only an undo can reach it, so its tables need not keep rows in use
+            for name in self._tables:
+                assign(self._instance, shape, name, None)
+        self.mark()
+        self._replaced = self._instance if self._replaced is None else self._replaced
+        self._instance, self._is_assigned = new, True
 
     def changed(self) -> bool:
         """Whether the program has changed anything since the last `changes` or `forget`."""
@@ -136,10 +167,10 @@ class ModelState:
             return (
                 any(self._field_differs(name, values[name]) for name in self._fields)
                 or any(
-                    values[name] is not one.table or self._rows_differ(one)
+                    values[name] is not self._tables.shown(name) or self._rows_differ(one)
                     for name, one in self._tables.items()
                 )
-                or not all(snapshot.is_intact() for _, snapshot in self._outdated)
+                or not all(snapshot.is_intact() for snapshot in self._outdated)
             )
         except (Unstorable, QuorateError):
             return True
@@ -153,7 +184,7 @@ class ModelState:
         with self._lock:
             try:
                 if self._outdated:
-                    self._check_outdated()
+                    self._outdated.check()
                 changes = self._commit()
             except Unstorable as error:
                 raise error.at(STATE) from error.__cause__
@@ -174,11 +205,14 @@ class ModelState:
 
         Apply each slice before other code runs, which may use the state. Call `changes` or `forget` afterwards.
         """
+        if self._current and self._has_assigned_table():
+            for name in list(self._tables):
+                yield from ({} for _ in self._tables.convert(self._instance, name, ROWS_AT_ONCE))
+            with self._lock:
+                self._adopt_tables()
+                self._outdated.trim(self._unknown.by_id)
+            yield {}
         for name, table in list(self._tables.items()):
-            if self._may_fill_early(name):
-                yield from self._fill_early(name)
-                self._drop_outdated(unless=lambda one: not one.is_intact())  # for `_check_outdated`
-                yield {}
             keys = [*table.rows.touched, *table.rows.deleted]
             for start in range(0, len(keys), ROWS_AT_ONCE):
                 if not self._current or getattr(self._instance, name, None) is not table.table:
@@ -196,8 +230,10 @@ class ModelState:
 
     def forget_early(self) -> Iterator[None]:
         """Some of `forget`, which has to follow, in slices. It drops the rows that the program has let go of."""
+        if None in self._marks:
+            self._tables.restore(self._marks[None].tables)
         for _, rows, source in list(self._tables.values()):
-            keys = [*rows.touched, *rows.deleted]
+            keys = list(rows.touched | rows.deleted | source.known)
             for start in range(0, len(keys), ROWS_AT_ONCE):
                 with self._lock:
                     for key in keys[start : start + ROWS_AT_ONCE]:
@@ -211,23 +247,116 @@ class ModelState:
                                 del source.known[key]
                 yield
 
-    def forget(self) -> None:
-        """Undo the changes since the last `changes`. What differs in the parts by then is read again by `instance`."""
+    def forget(self, block: object = None) -> None:
+        """Undo the changes since the mark of a block, or since the last commit. Call it before the parts are undone.
+
+        What differs in the parts afterwards is read again by `instance`.
+        """
         self._current, self._early = False, None
         if self._instance is None:
             return
         with self._lock:
-            for snapshot in (*(one for _, one in self._outdated), *self._snapshots()):
+            for snapshot in (*self._outdated, *self._snapshots()):
                 snapshot.restore()
+            if self._marks:
+                self._return_to(self._marks.pop(block if block in self._marks else None))
             for field in self._fields.values():
                 field.draft = None
             values = {name: field.snapshot.value for name, field in self._fields.items()}
             reset(
                 self._instance,
                 self._schema.shape,
-                values | {name: one.table for name, one in self._tables.items()},
+                values | {name: self._tables.shown(name) for name in self._tables},
             )
             self._release()
+
+    def guard(self) -> Guard:
+        """It also covers what the open transaction has taken out of the state, because that may be put back."""
+        with self._lock:
+            objects = [
+                one for snapshot in (*self._outdated, *self._snapshots()) for one in snapshot.objects()
+            ]
+            return Guard(
+                [self._instance, self._replaced, *objects, *(one.table for one in self._tables.values())]
+            )
+
+    # The course of a transaction
+
+    def mark(self, block: object = None) -> None:
+        """Let `forget` return to the objects as of the last `changes`. The mark of a block needs the one without a block first."""
+        if block not in self._marks:
+            self._marks[block] = _Mark(
+                self._instance,
+                self._is_assigned,
+                {name: replace(one, snapshot=one.snapshot.copy()) for name, one in self._fields.items()},
+                self._tables.assignments(),
+                {
+                    name: {key: source.known[key] for key in source.kept if key in source.known}
+                    for name, (_, _, source) in self._tables.items()
+                },
+                self._homes,
+                self._is_complete,
+                self._consumed.copy(),
+                self._releases,
+            )
+
+    def unmark(self, block: object) -> None:
+        self._marks.pop(block, None)
+
+    def committed(self) -> None:
+        if self._marks:
+            self._marks = {}
+
+    def end(self) -> None:
+        """Make the state independent, as a load would: of what was assigned as a whole, and each place of the others."""
+        if self._marks:
+            self._marks = {}
+        if not (self._is_assigned or self._homes or self._tables.assigned):
+            return
+        with self._lock:
+            if (
+                self._is_assigned and sys.getrefcount(self._instance) > 2
+            ):  # it may be a constant that all objects assign
+                self._outdated.add([(Snapshot.of_record(self._instance), STATE)])
+                self._instance = copy(self._instance)
+            self._is_assigned = False
+            if self._homes:
+                self._separate()
+                self._release()
+            self._tables.end(self._instance)
+            self._release()
+
+    def _return_to(self, mark: _Mark) -> None:
+        self._instance, self._is_assigned, self._homes = mark.instance, mark.is_assigned, mark.homes
+        self._fields, self._is_complete, self._consumed = mark.fields, mark.is_complete, mark.consumed
+        self._tables.restore(mark.tables)
+        undone = []
+        for name, (_, _, source) in self._tables.items():
+            later = [key for key, row in source.known.items() if row.saved_in >= mark.releases]
+            undone += [(source.known.pop(key).snapshot, source.path_of(key)) for key in later]
+            source.known.update(mark.rows[name])
+        for snapshot in self._snapshots():
+            snapshot.restore()
+        self._outdated.add(undone, self._snapshots())
+
+    def _separate(self) -> None:
+        homes, self._homes = self._homes, {}
+        separation, former = Separation(homes, self._unknown), []
+        for (name, key), one in self._places().items():
+            if not homes.keys().isdisjoint(map(id, one.snapshot.objects())):
+                path = f"{STATE}.{name}" if key is None else self._tables[name].source.path_of(key)
+                former.append((one.snapshot, path))
+                one.snapshot = flatten(separation.own(one.snapshot.value, (name, key)), self._unknown)[1]
+                if isinstance(one, _Field):
+                    one.draft = None
+                    assign(self._instance, self._schema.shape, name, one.snapshot.value)
+        self._outdated.add(former, self._snapshots())
+
+    def _places(self) -> dict[Place, _Field | Row]:
+        places: dict[Place, _Field | Row] = {(name, None): one for name, one in self._fields.items()}
+        for name, table in self._tables.items():
+            places.update(((name, key), row) for key, row in table.source.known.items())
+        return places
 
     # Loading
 
@@ -245,6 +374,8 @@ class ModelState:
                 self._load_fields(names, stored)
             except Unstorable as error:
                 raise unreadable(STATE + error.path, error) from error.__cause__
+        if self._outdated:
+            self._outdated.readmit(ids_in(self._snapshots()))
         self._current = True
 
     def _stored_name(self, name: str) -> bytes:
@@ -266,14 +397,14 @@ class ModelState:
                 self._unknown,
                 self._objections.to_stored,
             )
-            self._tables[name] = _TableField(Table(rows := Rows(source, self._lock)), rows, source)
+            self._tables[name] = TableField(Table(rows := Rows(source, self._lock)), rows, source)
             if self._instance is not None:
                 assign(self._instance, self._schema.shape, name, self._tables[name].table)
         _, rows, source = self._tables[name]
         source.check()
         for key, row in list(source.known.items()):
             if row.stored != source.stored().get(key) or row.snapshot.opaque:
-                self._outdated.append((source.path_of(key), source.known.pop(key).snapshot))
+                self._outdated[source.known.pop(key).snapshot] = source.path_of(key)
                 if key in rows.touched and rows.touched[key] is row.snapshot.value:
                     del rows.touched[key]
 
@@ -319,7 +450,7 @@ class ModelState:
             self._instance = loaded
         for name, field in fields.items():
             if (former := self._fields.get(name)) is not None:
-                self._outdated.append((f"{STATE}.{name}", former.snapshot))
+                self._outdated[former.snapshot] = f"{STATE}.{name}"
                 if getattr(self._instance, name, None) is former.snapshot.value:
                     assign(self._instance, schema.shape, name, field.snapshot.value)
         self._fields.update(fields)
@@ -365,7 +496,7 @@ class ModelState:
             name, field, value, self._plain(value)
         )
 
-    def _rows_differ(self, table: _TableField) -> bool:
+    def _rows_differ(self, table: TableField) -> bool:
         _, rows, source = table
         if not rows.touched:
             return bool(rows.deleted)
@@ -380,14 +511,6 @@ class ModelState:
                 if self._layout.encode(self._plain(value), STATE) != stored:
                     return True
         return bool(rows.deleted)
-
-    def _check_outdated(self) -> None:
-        for path, snapshot in self._outdated:
-            if not snapshot.is_intact():
-                raise Unstorable(
-                    "it was changed through a reference from before the state was loaded again. Read it from self.state in "
-                    "each message, instead of keeping it"
-                ).at(path)
 
     # Saving
 
@@ -410,13 +533,16 @@ class ModelState:
                     (field, assigned, self._encode(name, field, values[name], field.draft.after(assigned)))
                 )
         changes: Changes = {}
-        rows = self._changed_rows(values, changes, unchanged) if self._tables else []
+        rows = self._changed_rows(changes, unchanged) if self._tables else []
         early = self._early
         if names or rows or changes or early is not None:
             trip = RoundTrip(unchanged, self._plain)
             fields = self._checked_fields(names, values, trip)
             checked = [(one, key, self._checked_row(one, key, trip)) for one, key in rows] if rows else []
             before = census(self._snapshots()) if self._unknown.any else None
+            places = None
+            if trip.shares or self._homes:
+                places = {place: one.snapshot for place, one in self._places().items() if not one.supplied}
             if rows or changes:
                 self._accept_rows(checked, changes)
             for name, snapshot, encoded in fields:
@@ -425,6 +551,10 @@ class ModelState:
                 field.store(encoded, changes)
                 if name not in self._large and field.is_large():
                     self._warn_of_size(name, field)
+            if places is not None:
+                self._homes = homes_after(self._homes, places, self._snapshots())
+            if self._outdated:
+                self._outdated.readmit(ids_in(self._snapshots()))
             if before is not None:
                 growth = census(self._snapshots())
                 growth.update(early)
@@ -438,7 +568,7 @@ class ModelState:
         self._early = None
         return changes
 
-    def _accept_early(self, table: _TableField, key: bytes, changes: Changes) -> bool:
+    def _accept_early(self, table: TableField, key: bytes, changes: Changes) -> bool:
         """Take the change of a row, unless `forget` may have to restore it for the program. Returns whether it can be released."""
         (_, rows, source), by_id = table, self._unknown.by_id
         old, new = source.known.get(key), None
@@ -448,7 +578,8 @@ class ModelState:
                     return False
                 if not old.supplied and old.snapshot.matches(rows.touched[key]):
                     return True
-            new = self._checked_row(table, key, RoundTrip([], self._plain))
+            new = self._checked_row(table, key, trip := RoundTrip([], self._plain))
+            new.supplied = trip.shares
         elif key not in rows.deleted:
             return False
         if old is not None and old.snapshot.is_held(by_id, apart_from=new.snapshot if new else None):
@@ -466,16 +597,16 @@ class ModelState:
         source.known[key], rows.touched[key] = new, new.snapshot.value
         return True
 
-    def _release_early(self, table: _TableField, key: bytes) -> None:
+    def _release_early(self, table: TableField, key: bytes) -> None:
         """A row that is held may share an object with another one. Only `_commit` sees both, so it checks the row again."""
         row = table.source.known[key]
         # References come first, because a thread may change a row and let go of it between the two checks.
         if row.snapshot.is_held(self._unknown.by_id, also_value=1) or not row.snapshot.is_intact():
             row.supplied = True
-        else:
+        elif not row.supplied:
             del table.source.known[key], table.rows.touched[key]
 
-    def _accept_rows(self, checked: list[tuple[_TableField, bytes, Row]], changes: Changes) -> None:
+    def _accept_rows(self, checked: list[tuple[TableField, bytes, Row]], changes: Changes) -> None:
         for one, key, row in checked:
             if row.stored != one.source.stored().get(key):
                 changes[row_part(one.source.name, key)] = row.stored
@@ -486,14 +617,10 @@ class ModelState:
             for key in one.rows.deleted:
                 one.source.known.pop(key, None)
 
-    def _changed_rows(
-        self, values: dict[str, Any], changes: Changes, unchanged: list[Snapshot]
-    ) -> list[tuple[_TableField, bytes]]:
+    def _changed_rows(self, changes: Changes, unchanged: list[Snapshot]) -> list[tuple[TableField, bytes]]:
         """The rows to check. Adds the deleted ones to `changes`, and the others to `unchanged`."""
-        if assigned := {
-            name: values[name] for name, one in self._tables.items() if values[name] is not one.table
-        }:
-            self._fill_tables(assigned)
+        if self._has_assigned_table():
+            self._adopt_tables()
         changed = []
         for one in self._tables.values():
             for key in one.rows.deleted:
@@ -506,64 +633,12 @@ class ModelState:
                     changed.append((one, key))
         return changed
 
-    def _wrap_assigned(self, name: str) -> None:
-        instance = self._instance
-        with self._lock:
-            if sys.getrefcount(getattr(instance, name)) == 2:  # the instance and the argument
-                assign(instance, self._schema.shape, name, AssignedTable(getattr(instance, name)))
+    def _has_assigned_table(self) -> bool:
+        return any(getattr(self._instance, name, None) is not one.table for name, one in self._tables.items())
 
-    def _fill_tables(self, assigned: dict[str, Any]) -> None:
-        """A field keeps its table, which takes the rows of an assigned mapping. All are read first, because two may be swapped."""
-        for name, new in assigned.items():
-            if not isinstance(new, Mapping):
-                raise Unstorable(
-                    f"its type is {type(new).__qualname__}. Assign quorate.Table({{key: row}}), or call clear()",
-                    f".{name}",
-                )
-        for name, rows in [(name, list(new.items())) for name, new in assigned.items()]:
-            table, new = self._tables[name].table, assigned[name]
-            table.clear()
-            table.update(rows)
-            assign(self._instance, self._schema.shape, name, table)
-            if not any(new is one.table for one in self._tables.values()):
-                self._watch_assigned(name, Snapshot.of_mapping(new))
-
-    def _watch_assigned(self, name: str, snapshot: Snapshot) -> None:
-        """Two snapshots of one mapping would each take the other for a reference of the program."""
-        if not any(one.value is snapshot.value for _, one in self._outdated):
-            self._outdated.append((f"{STATE}.{name}", snapshot))
-
-    def _may_fill_early(self, name: str) -> bool:
-        """Whether a mapping was assigned to the field. Tables that have changed places are left to `_fill_tables`."""
-        values = {field: getattr(self._instance, field, None) for field in self._tables}
-        own = {id(one.table): field for field, one in self._tables.items()}
-        return (
-            self._current
-            and id(values[name]) not in own
-            and all(
-                type(new) in (dict, Table, AssignedTable) and own.get(id(new), field) == field
-                for field, new in values.items()
-            )
-        )
-
-    def _fill_early(self, name: str) -> Iterator[Changes]:
-        """Like `_fill_tables`. The rows are prepared aside, and dropped if other code has changed the assignment meanwhile."""
-        (table, rows, source), new = self._tables[name], getattr(self._instance, name)
-        prepared, snapshot, releases = Rows(source), Snapshot.of_mapping(new), self._releases
-        items = iter(dict(new).items())
-        yield {}
-        prepared.clear()
-        while some := list(islice(items, ROWS_AT_ONCE)):
-            yield {}
-            for key, row in some:
-                prepared.put(key, row)
-        same = releases == self._releases and getattr(self._instance, name, None) is new
-        with self._lock:
-            if same and self._may_fill_early(name) and snapshot.is_intact():
-                rows.take(prepared)
-                assign(self._instance, self._schema.shape, name, table)
-                self._watch_assigned(name, snapshot)
-        yield {}
+    def _adopt_tables(self) -> None:
+        self.mark()
+        self._tables.adopt(self._instance)
 
     def _checked_fields(
         self, names: list[str], values: dict[str, Any], trip: RoundTrip
@@ -606,9 +681,10 @@ class ModelState:
                     )
         return loaded
 
-    def _checked_row(self, table: _TableField, key: bytes, trip: RoundTrip) -> Row:
+    def _checked_row(self, table: TableField, key: bytes, trip: RoundTrip) -> Row:
         value, source = table.rows.touched[key], table.source
         path = source.path_of(key)
+        table.rows.check_key(key)
         try:
             plain, snapshot = flatten(value, self._unknown)
             data = self._layout.encode(plain, path)
@@ -618,7 +694,7 @@ class ModelState:
                 data, snapshot = self._layout.encode(mended[0], path), mended[1]
         except Unstorable as error:
             raise error.at(path) from error.__cause__
-        return Row(snapshot, data)
+        return Row(snapshot, data, saved_in=self._releases)
 
     def _is_stored(self, check: object, value: object, _: Exception) -> bool:
         """The `Overrule` of a change."""
@@ -655,22 +731,12 @@ class ModelState:
         while self._consumed:
             changes.update(dict.fromkeys(parts_of(self._parts, self._consumed.pop().encode())))
 
-    def _drop_outdated(self, unless: Callable[[Snapshot], bool] = lambda _: False) -> None:
-        """Stop watching the values that the program has let go of."""
-        kept = []
-        for path, snapshot in self._outdated:
-            if snapshot.is_held(self._unknown.by_id) or unless(snapshot):
-                kept.append((path, snapshot))
-            else:
-                drop_rows(snapshot.value)
-        self._outdated = kept
-
     def _release(self) -> None:
-        self._releases += 1
+        self._releases, self._replaced = self._releases + 1, None
         if self._objections.known:
             self._objections.known.clear()
         if self._outdated:  # first, because they may refer to rows
-            self._drop_outdated()
+            self._outdated.trim(self._unknown.by_id)
         for _, rows, source in self._tables.values():
             if rows.touched or rows.deleted or source.known:
                 rows.touched.clear()

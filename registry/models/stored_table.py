@@ -4,12 +4,13 @@ A row stays in memory while it has unsaved changes, or the program refers to it.
 """
 
 from collections.abc import Mapping, Sequence
+from copy import copy
 from dataclasses import dataclass
 from typing import Any
 
 from quorate.core import DecodeError
 from quorate.registry.records.keys import decode_name
-from quorate.registry.transactions.parts import Readable
+from quorate.registry.transactions.parts import Parts, Readable
 
 from .flattener import flatten
 from .layout import Layout
@@ -32,12 +33,25 @@ class Row:
     stored: bytes
     supplied: bool = False  # the next commit has to check it, as when a default factory has added to it
     steps: int = 0  # the comparisons that it has stayed for
+    saved_in: int = -1  # the number of the commit that has last checked it
 
 
 class StoredTable:
     """The `Source` of one field's `Rows`."""
 
-    __slots__ = ("_keys", "_layout", "_overrule", "_parts", "_unknown", "known", "name", "path", "validate")
+    __slots__ = (
+        "_keys",
+        "_layout",
+        "_overrule",
+        "_parts",
+        "_unknown",
+        "is_live",
+        "kept",
+        "known",
+        "name",
+        "path",
+        "validate",
+    )
 
     def __init__(
         self,
@@ -53,11 +67,23 @@ class StoredTable:
         self.path = f"self.state.{field}"
         self.validate = schema.rows[field]
         self.known: dict[bytes, Row] = {}
+        self.kept: tuple[bytes, ...] = ()  # the keys that `keep_held` has returned
+        self.is_live = True
         self._keys = schema.keys[field]
         self._parts = parts
         self._layout = layout
         self._unknown = unknown
         self._overrule = overrule
+
+    def frozen(self) -> "StoredTable":
+        """A source that keeps the rows as they are stored now."""
+        assert isinstance(self._parts, Parts)
+        new = copy(self)
+        new._parts, new.known, new.is_live = self._parts.copy_of_table(self.name), {}, False
+        return new
+
+    def snapshot_of(self, encoded: bytes) -> Snapshot | None:
+        return self.known[encoded].snapshot if encoded in self.known else None
 
     def check(self) -> None:
         """Raises `DecodeError` if the field was stored as something else. Each lookup would miss, in silence."""
@@ -137,6 +163,7 @@ class StoredTable:
         self.known = {
             key: row for key, row in self.known.items() if row.snapshot.is_held(self._unknown.by_id)
         }
+        self.kept = tuple(self.known)
         self.count_step()
         return {key: row.snapshot.value for key, row in self.known.items()}
 

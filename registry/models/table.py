@@ -58,41 +58,42 @@ class Table(MutableMapping[K, V]):
     * Rows are changed in place. Each is validated when it is read, and raises `DecodeError` if it does not fit.
     * A key is an enum, or anything that can be a name; 1, 1.0 and True are different keys.
     * Rows are in the order of their keys: numbers, then strings, then tuples, then other types. A loop may delete rows.
-    * To replace all rows, assign `quorate.Table({...})`. A `dict` works too, but type checkers reject it.
+    * To replace all rows, assign `quorate.Table({...})`. A `dict` works too, but type checkers reject it. The former
+      table keeps its rows.
     * In a reply, a table arrives as a `dict`. `Table()` and `Table({...})` are in memory, as a unit test needs them.
 
     In a `Durable` without a model, a table is a view of the rows that its name has now, and reading a row returns a copy.
     """
 
-    __slots__ = ("__rows",)
+    __slots__ = ("__weakref__", "_quorate_rows")
     _quorate_sent_as_dict = True
 
     def __init__(self, rows: Mapping[K, V] | Iterable[tuple[K, V]] | Rows = (), /) -> None:
-        self.__rows = rows if isinstance(rows, Rows) else Rows()
+        self._quorate_rows = rows if isinstance(rows, Rows) else Rows()
         if not isinstance(rows, Rows):
             self.update(rows)
 
     def __getitem__(self, key: K) -> V:
-        row: V = self.__rows.get(key)
+        row: V = self._quorate_rows.get(key)
         return row
 
     def __setitem__(self, key: K, value: V) -> None:
-        self.__rows.put(key, value)
+        self._quorate_rows.put(key, value)
 
     def __delitem__(self, key: K) -> None:
-        self.__rows.delete(key)
+        self._quorate_rows.delete(key)
 
     def __contains__(self, key: object) -> bool:
-        return self.__rows.has(key)
+        return self._quorate_rows.has(key)
 
     def __iter__(self) -> Iterator[K]:
-        return self.__rows.in_order(backwards=False)
+        return self._quorate_rows.in_order(backwards=False)
 
     def __reversed__(self) -> Iterator[K]:
-        return self.__rows.in_order(backwards=True)
+        return self._quorate_rows.in_order(backwards=True)
 
     def __len__(self) -> int:
-        return self.__rows.count()
+        return self._quorate_rows.count()
 
     def __repr__(self) -> str:
         return f"Table({dict(self)!r})" if len(self) <= SHOWN_ROWS else f"Table({len(self)} rows)"
@@ -139,7 +140,7 @@ class Table(MutableMapping[K, V]):
 
     def clear(self) -> None:
         """Remove all rows, without reading them."""
-        self.__rows.clear()
+        self._quorate_rows.clear()
 
     if (
         not TYPE_CHECKING

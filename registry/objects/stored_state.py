@@ -12,13 +12,14 @@ from quorate.core import Codec, QuorateError
 from quorate.registry.models.table import Table
 from quorate.registry.records.keys import decode_name, encode_name
 from quorate.registry.routing.done import Done
-from quorate.registry.transactions.journal import Host, Journal
+from quorate.registry.transactions.journal import RUNNING, Host, Journal
 from quorate.registry.transactions.parts import Changes
 from quorate.registry.transactions.transaction_machine import Savepoint, Transaction
 
 from .copies import IMMUTABLE, Copies
 
 REPORTED_LIMIT = 16  # names whose lost changes an object remembers having reported
+SWAPS_LIMIT = 16  # replaced tables that it remembers beyond a write
 _MISSING: Any = object()
 
 
@@ -101,7 +102,7 @@ class TableView(Table[Any, Any]):
         journal = self._state._journal
         if journal.machine.unsaved:
             journal.read(self._name)
-        if self._state._view.replaced and self._is_stale():
+        if self._state._view.swaps and (self._is_stale() or self._is_swapped()):
             source = f"self.state[{self._name.decode()!r}]"
             journal.host.warn(
                 f"reads a view of {source} after it has replaced that table. The view shows the new rows, and the old ones are "
@@ -115,6 +116,11 @@ class TableView(Table[Any, Any]):
     def _is_stale(self) -> bool:
         return self._state._view.replaced.get(self._name, -1) >= self._assignments
 
+    def _is_swapped(self) -> bool:
+        """Whether the running code has replaced the table since this view was taken. A save may lie in between."""
+        one, before = self._state._view.swaps.get(self._name, (None, -1))
+        return before >= self._assignments and one is RUNNING.get()[1]
+
     def _part(self, key: object) -> bytes:
         return b"%s\0%s" % (self._name, encode_name(key))
 
@@ -122,7 +128,7 @@ class TableView(Table[Any, Any]):
 class PlainView:
     """The `View` of a state without a model. Its changes go straight to the parts, so this only warns of those that cannot."""
 
-    __slots__ = ("_codec", "_host", "_reported", "assignments", "copies", "replaced")
+    __slots__ = ("_codec", "_host", "_reported", "assignments", "copies", "replaced", "swaps")
 
     def __init__(self, codec: Codec, host: Host) -> None:
         self._codec = codec
@@ -131,6 +137,7 @@ class PlainView:
         self.copies: dict[Transaction | None, Copies] = {}  # by reader; None: outside of messages
         self.assignments = 0
         self.replaced: dict[bytes, int] = {}  # tables since the last write, and `assignments` before that
+        self.swaps: dict[bytes, tuple[Transaction | None, int]] = {}  # the latest of those, and by whose code
 
     def watch(self, reader: Transaction | None, part: bytes, data: bytes, value: object) -> None:
         if self._reported and part.partition(b"\0")[0] in self._reported:
@@ -142,6 +149,9 @@ class PlainView:
     def assigning(self, name: bytes, *, replaces: bool) -> None:
         if replaces:
             self.replaced[name] = self.assignments
+            self.swaps = dict(
+                [*self.swaps.items(), (name, (RUNNING.get()[1], self.assignments))][-SWAPS_LIMIT:]
+            )
         self.assignments += 1
 
     def began(self) -> None:
@@ -161,6 +171,7 @@ class PlainView:
 
     def undone(self, one: Transaction) -> None:
         self.copies.pop(one, None)
+        self.swaps.clear()
         self.replaced.clear()
 
     def ended(self, one: Transaction) -> None:

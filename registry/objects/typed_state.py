@@ -4,23 +4,30 @@ The transaction that has the turn gets the object's own instance. Each other tas
 committed. Python cannot forbid a change of that one, so it is compared later: when the task has suspended, at its next
 transaction, reply or `yield`, at its end, and at growing intervals. If the task keeps its instance or a table, each commit
 brings that up to date. Otherwise its next `self.state` does.
+
+A task that a failed message or block has left behind may still refer to the object's own instance. While a transaction is open,
+that instance is compared around each step of such a task, and the task's changes are taken back.
 """
 
 from asyncio import Task, current_task
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AbstractContextManager, nullcontext, suppress
-from contextvars import Context
+from collections.abc import Awaitable, Callable, Generator, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import Context, ContextVar
+from copy import copy
 from dataclasses import dataclass
 from threading import get_ident
 from typing import Any, TypeVar, get_args, get_origin
 
 from quorate.core import CallerError, Timer, slices
+from quorate.core.processes.cell import DEPENDENTS
+from quorate.core.scheduling.cleanup import PROGRAM
+from quorate.core.servers.dependents import Dependents
 from quorate.registry.models.copies import detached
 from quorate.registry.models.schema import Schema
 from quorate.registry.models.state import ModelState
 from quorate.registry.models.upgrades import AT_ONCE, plain_state, upgraded_parts
 from quorate.registry.transactions import parts
-from quorate.registry.transactions.journal import Host, Journal
+from quorate.registry.transactions.journal import EXCLUSIVE, OVER, RUNNING, Host, Journal, running_journal
 from quorate.registry.transactions.parts import Changes
 from quorate.registry.transactions.transaction_machine import Savepoint, Transaction
 
@@ -33,11 +40,31 @@ OUTSIDE = (
     "and change self.state inside `async with quorate.transaction():`. A value that was read before the block is a copy. "
     "A thread or a callback must not change the state after its message has ended"
 )
+LEFT_BEHIND = (
+    "has a task that has changed the state after its message or block had failed, so that change is dropped. asyncio.gather "
+    "leaves its other tasks running after an error. Use asyncio.TaskGroup, which ends them"
+)
 IN_THREAD = (
     "cannot use self.state in this thread, because the thread belongs to no open transaction. Read the values first, and pass "
     "them to the thread. Or await asyncio.to_thread(...) in a method that is not @reentrant, or inside "
     "`async with quorate.transaction():`"
 )
+
+
+# The inner blocks in which the running code was started: the transaction of each, and one that stands for the block.
+_BLOCKS: ContextVar[tuple[tuple[Transaction, Transaction], ...]] = ContextVar("quorate_blocks", default=())
+
+
+def _before_step() -> Callable[[], None] | None:
+    """See `Program.before_step`. A task of a failed block leaves the transaction around that."""
+    owner, one = RUNNING.get()
+    for outer, block in _BLOCKS.get():
+        if block.failed and outer is one and outer.task is not current_task():
+            RUNNING.set((owner, one := block))
+    if one is None or not one.failed or (journal := running_journal()) is None:
+        return None
+    assert isinstance(journal.view, ModelView)
+    return journal.view.guard_against(one)
 
 
 @dataclass(slots=True, eq=False)
@@ -64,14 +91,17 @@ class ModelView:
     """The `View` of a state with a model."""
 
     __slots__ = (
+        "_blocks",
         "_clock",
         "_codec",
         "_collected",
         "_committed",
         "_fresh",
         "_host",
+        "_in_doubt",
         "_machine",
         "_own",
+        "_program",
         "_readers",
         "_schema",
         "_thread",
@@ -86,9 +116,14 @@ class ModelView:
         self._readers: dict[Task[Any] | None, _Reader] = {}
         self._fresh: dict[_Reader, None] = {}  # the readers that show the last commit
         self._collected = False  # the next commit may change what readers see
+        self._blocks: dict[Savepoint, Transaction] = {}  # see `_BLOCKS`
+        self._in_doubt = (
+            False  # a change that was taken back may have come from a thread of the open transaction
+        )
+        self._program = PROGRAM.get()
         self._thread = get_ident()
         self._upgrading = False
-        journal.on_commit = self._refresh_readers
+        journal.on_commit = self._on_commit
 
     async def start(self, journal: Journal, upgrade: Callable[[object], Awaitable[object]] | None) -> None:
         """Upgrade and validate the state, in the transaction of `take_over`. Raises `DecodeError`."""
@@ -133,10 +168,28 @@ class ModelView:
         return reader.state.instance()
 
     def replace(self, new: object) -> None:
-        self._own.replace(new)
+        is_read = any(reader.state.shows(new) for reader in self._readers.values())
+        self._own.replace(copy(new) if is_read else new)
 
-    def _refresh_readers(self, one: Transaction) -> None:
-        if not (self._collected and self._has_turn(one)):
+    def guard_against(self, failed: Transaction) -> Callable[[], None] | None:
+        """Returns what to call after a step of a task that was left behind. Between transactions, `began` notices its changes."""
+        if not self._machine.turns or self._has_turn(failed) or failed.task is current_task():
+            return None
+        guard, one = self._own.guard(), self._machine.turns[0]
+
+        def after_step() -> None:
+            if self._has_turn(one) and guard.take_back():
+                self._host.warn(LEFT_BEHIND)
+                if isinstance(owner := DEPENDENTS.get(), Dependents) and owner.offshoots().threads:
+                    self._in_doubt = True
+
+        return after_step
+
+    def _on_commit(self, one: Transaction) -> None:
+        if not self._has_turn(one):
+            return
+        self._own.committed()
+        if not self._collected:
             return
         self._committed.thaw()
         readers, self._fresh, self._collected = self._fresh, {}, False
@@ -184,6 +237,10 @@ class ModelView:
 
     def changes(self, one: Transaction | None) -> Changes:
         if self._has_turn(one):
+            if self._in_doubt:
+                raise RuntimeError(
+                    f"{self._host} {LEFT_BEHIND}. A thread ran at the same time, so this message is undone too"
+                )
             if changes := self._own.changes():
                 self._collected = True
             return changes
@@ -213,20 +270,44 @@ class ModelView:
     def changed(self) -> bool:
         return self._own.changed()
 
-    def block(self, one: Transaction, begin: Callable[[], Savepoint]) -> AbstractContextManager[Savepoint]:
-        return nullcontext(begin())
+    @contextmanager
+    def block(self, one: Transaction, begin: Callable[[], Savepoint]) -> Generator[Savepoint]:
+        self._own.mark()
+        self._own.mark(savepoint := begin())
+        self._blocks[savepoint] = block = Transaction(EXCLUSIVE, phase=OVER)
+        _BLOCKS.set(blocks := (*_BLOCKS.get(), (one, block)))
+        try:
+            yield savepoint
+        finally:
+            del self._blocks[savepoint]
+            self._own.unmark(savepoint)
+            if _BLOCKS.get() == blocks:  # the garbage collector closes a coroutine in any context
+                _BLOCKS.set(blocks[:-1])
 
     def undoing(self, one: Transaction, since: Savepoint | None) -> None:
-        """`undone` restores the instance."""
+        if self._has_turn(one):
+            self._own.forget(since)
+            self._in_doubt &= since is not None
+            (one if since is None else self._blocks[since]).failed = True
+            if self._program is not None:
+                self._program.before_step = _before_step
 
     def undone(self, one: Transaction) -> None:
-        if self._has_turn(one):
-            self._own.forget()
+        """The program may keep the instance, so that must not show undone parts until the next `self.state`."""
+        if self._collected and self._has_turn(one):
+            with suppress(Exception):  # of a validator; the next `self.state` raises it
+                self._own.instance()
 
     def ended(self, one: Transaction) -> None:
         """A later change through a kept reference is noticed by `began`."""
-        if self._collected and self._has_turn(one):
-            self._committed.thaw()
+        if self._has_turn(one):
+            self._in_doubt = False
+            try:
+                self._own.end()
+            except Exception as error:  # noqa: BLE001 -- copying runs the user's code, and the turn has to pass on
+                self._host.refused(error)
+            if self._collected:
+                self._committed.thaw()
 
     def writing(self) -> None:
         """All changes were collected before."""

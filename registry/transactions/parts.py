@@ -64,6 +64,14 @@ class Parts:
         new._orders.update((name, order.copy()) for name, order in self._orders.items())
         return new
 
+    def copy_of_table(self, name: bytes) -> "Parts":
+        new = Parts()
+        if name in self.tables:
+            new.tables[name] = self.tables[name].copy()
+        if name in self._orders:
+            new._orders[name] = self._orders[name].copy()
+        return new
+
     def get(self, part: bytes) -> bytes | None:
         if 0 not in part:
             return self.values.get(part)

@@ -29,9 +29,11 @@ class Stored:
             self.written = self.state.changes()
         except BaseException:
             self.state.forget()
+            self.state.end()
             raise
         for part, data in self.written.items():
             self.parts.set(part, data)
+        self.state.end()
 
     def loaded(self):
         return ModelState(self.schema, self.parts, Codec(), self.warnings.append).instance()

@@ -1,15 +1,20 @@
-"""Generated methods do the same to a `Durable[Model]` as to a plain object that is copied before each message."""
+"""Generated methods do the same to a `Durable[Model]` as to a plain object that is copied before each message.
 
-from contextlib import nullcontext, suppress
-from copy import deepcopy
-from dataclasses import dataclass, field
-from types import SimpleNamespace
+A method keeps parts of the state in variables. For a campaign, run `python -m tests.registry.transactions.test_generated 1000`.
+"""
+
+import asyncio
+import sys
+from contextlib import asynccontextmanager, nullcontext, suppress
+from copy import copy
+from dataclasses import dataclass, field, is_dataclass, replace
+from random import Random
+from unittest.mock import patch
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 
 import quorate
+from quorate.registry.models import state as model_state
 
 from .support import Refusal, Scripted, on_bench
 
@@ -27,11 +32,22 @@ class Order:
     marks: set[int] = field(default_factory=set)
     by_name: dict[str, list[int]] = field(default_factory=dict)
     rows: quorate.Table[int, Line] = field(default_factory=quorate.Table)
+    done: quorate.Table[int, Line] = field(default_factory=quorate.Table)
 
 
-def shown(state):
-    rows = [[key, state.rows[key]] for key in sorted(state.rows)]
-    return repr([state.total, state.lines, sorted(state.marks), state.by_name, rows, len(state.rows)])
+def shown(value):
+    if isinstance(value, Order):
+        return repr(
+            [
+                value.total,
+                value.lines,
+                sorted(value.marks),
+                value.by_name,
+                shown(value.rows),
+                shown(value.done),
+            ]
+        )
+    return repr([len(value), sorted(value.items())] if isinstance(value, dict | quorate.Table) else value)
 
 
 class Orders(Scripted, quorate.Durable[Order]):
@@ -39,83 +55,249 @@ class Orders(Scripted, quorate.Durable[Order]):
         return shown(self.state)
 
 
-def refuse(state, n):
-    raise Refusal
+EDITS = """
+self.state.total += n
+self.state.lines.append(Line(n))
+self.state.lines[-1].notes.append(n)
+self.state.lines.reverse()
+self.state.lines = [one for one in self.state.lines if one.count != n]
+self.state.marks ^= {n}
+self.state.by_name.setdefault(str(n), []).append(n)
+self.state.by_name.pop(str(n), None)
+self.state.rows.setdefault(n, Line(n)).notes.append(n)
+self.state.done.setdefault(n, Line(n)).count += 1
+self.state.rows[n] = self.state.lines.pop()
+self.state.lines.append(self.state.rows.pop(n))
+self.state.rows.clear()
+line = self.state.rows.setdefault(n, Line(n))
+line = self.state.lines[0]
+line = table.setdefault(n, Line(n))
+line = self.state.rows[n] = Line(n); self.state.lines.append(line)
+line.count += 1
+line.notes.append(n)
+notes, line.notes = line.notes, []
+notes = self.state.by_name[str(n)] = line.notes
+notes.append(n)
+self.state.lines.append(line)
+self.state.done[n] = line
+lines = self.state.lines
+lines, self.state.lines = self.state.lines, []
+self.state.lines = lines
+lines.append(Line(n))
+table = self.state.rows
+table, self.state.rows = self.state.rows, Table()
+table = self.state.done = Table({n: Line(n)})
+self.state.rows = {key: row for key, row in self.state.rows.items() if key != n}
+self.state.rows, self.state.done = self.state.done, self.state.rows
+self.state.done = table
+table[n] = Line(n)
+table.pop(n, None)
+state = self.state
+state, self.state = self.state, Order(n, rows=Table(), done=Table())
+state = self.state = replace(self.state, total=n)
+self.state = state
+state.total += 1
+state.rows[n] = Line(n)
+""".strip().splitlines()
+LATE = [
+    "line.count += 100",
+    "notes.append(9)",
+    "lines.clear()",
+    "table[0].count = 9",
+    "table[9] = 9",
+    "del table[1]",
+    "state.total = 9",
+]
+CODE = {edit: compile(edit, "edit", "exec") for edit in (*EDITS, *LATE)}
 
 
-EDITS = {
-    "add": lambda state, n: setattr(state, "total", state.total + n),
-    "append": lambda state, n: state.lines.append(Line(n)),
-    "note": lambda state, n: state.lines[-1].notes.append(n),
-    "reverse": lambda state, n: state.lines.reverse(),
-    "filter": lambda state, n: setattr(state, "lines", [one for one in state.lines if one.count != n]),
-    "mark": lambda state, n: state.marks.symmetric_difference_update({n}),
-    "name": lambda state, n: state.by_name.setdefault(str(n), []).append(n),
-    "unname": lambda state, n: state.by_name.pop(str(n), None),
-    "row": lambda state, n: state.rows.setdefault(n, Line(n)).notes.append(n),
-    "file": lambda state, n: state.rows.update({n: state.lines.pop()}),
-    "unfile": lambda state, n: state.lines.append(state.rows.pop(n)),
-    "clear": lambda state, n: state.rows.clear(),
-    "refuse": refuse,
-}
-edit = st.tuples(st.sampled_from([*EDITS, "append", "row", "commit"]), st.integers(0, 2))
-method = st.lists(
-    edit | edit | st.lists(edit, max_size=3), max_size=6
-)  # a list is an inner block whose error is caught
-messages = st.lists(
-    st.tuples(st.sampled_from(["plain", "awaited", "beside", "key", "restart"]), method),
-    min_size=8,
-    max_size=20,
-)
+def generated(random, edits, depth=0):
+    """The steps of a method. A list is an inner block whose error is caught."""
+    steps = [
+        generated(random, edits, depth + 1)
+        if depth < 3 and random.random() < 0.15
+        else ("commit" if random.random() < 0.1 else random.choice(edits), random.randrange(3))
+        for _ in range(random.randrange(6 if depth else 16))
+    ]
+    return steps + [("refuse", 0)] * (random.random() < (0.5 if depth else 0.2))
 
 
-async def on_durable(self, steps, in_block):
-    async with quorate.transaction() if in_block else nullcontext():
+class Method:
+    """One run. `seen` has what its variables and the state showed at each commit and at its end."""
+
+    def __init__(self, owner, table):
+        self.owner, self.table, self.variables, self.seen = owner, table, {}, []
+
+    def edit(self, code, n, variables):
+        with suppress(NameError):
+            exec(  # noqa: S102 -- the edits above
+                CODE[code],
+                {**globals(), "self": self.owner, "Table": self.table, "replace": replace, "n": n},
+                variables,
+            )
+
+    def look(self):
+        self.seen.append(
+            [{name: shown(one) for name, one in self.variables.items()}, shown(self.owner.state)]
+        )
+
+    async def run(self, steps):
         for step in steps:
             if isinstance(step, list):
+                await self.wake()
                 with suppress(Refusal, LookupError):
-                    await on_durable(self, step, True)
-            elif step[0] == "commit":
-                await quorate.commit()
+                    async with self.block():
+                        await self.run(step)
+                continue
+            if step[0] == "refuse":
+                self.leave_task()
+                raise Refusal
+            if step[0] == "commit":
+                await self.wake()
+                await self.commit()
+                self.look()
             else:
-                EDITS[step[0]](self.state, step[1])
-        return shown(self.state)
+                self.edit(*step, self.variables)
 
 
-def on_plain(self, steps):
-    self.copies.append(deepcopy(self.state))
-    try:
-        for step in steps:
-            if isinstance(step, list):
-                on_plain(self, step)
-            elif step[0] == "commit":
-                self.copies = [deepcopy(self.state) for _ in self.copies]
-            else:
-                EDITS[step[0]](self.state, step[1])
-    except (Refusal, LookupError) as error:
-        self.state = self.copies.pop()
-        return Refusal if isinstance(error, Refusal) else quorate.RemoteError
-    self.copies.pop()
-    return shown(self.state)
+def parts_of(value):
+    """The mutable objects in a plain state."""
+    if is_dataclass(value):
+        return [value, *parts_of(vars(value))]
+    if isinstance(value, dict | list | set):
+        members = value.values() if isinstance(value, dict) else value
+        return [value, *(part for one in members for part in parts_of(one))]
+    return []
+
+
+def separated(value):
+    """A deep copy in which nothing is shared."""
+    if is_dataclass(value):
+        return type(value)(**separated(vars(value)))
+    if isinstance(value, dict):
+        return {key: separated(one) for key, one in value.items()}
+    return list(map(separated, value)) if isinstance(value, list) else copy(value)
+
+
+class Plain(Method):
+    """An undo restores only the state. So `valid` lists, for each undo, the variables that have led into it all along."""
+
+    def __init__(self, state):
+        super().__init__(self, dict)
+        self.state, self.points, self.valid = separated(state), [], []
+
+    def point(self):
+        parts = parts_of(self.state)
+        kept = {name: one for name, one in self.variables.items() if any(one is part for part in parts)}
+        return self.state, [(one, copy(one)) for one in parts if not is_dataclass(one)], kept
+
+    def edit(self, code, n, variables):
+        super().edit(code, n, variables)
+        for _, _, kept in self.points:
+            for name in [name for name in kept if kept[name] is not variables.get(name)]:
+                del kept[name]
+
+    @asynccontextmanager
+    async def block(self):
+        self.points.append(self.point())
+        try:
+            yield
+        except Exception:
+            self.state, contents, kept = self.points[-1]
+            for one, content in contents:
+                one.clear()
+                (one.extend if isinstance(one, list) else one.update)(content)
+            self.variables = {name: one for name, one in kept.items() if name in self.variables}
+            self.valid.append(list(self.variables))
+            raise
+        finally:
+            self.points.pop()
+
+    async def commit(self):
+        self.points = [self.point() for _ in self.points]
+
+    def leave_task(self):
+        """It has no effect."""
+
+    async def wake(self): ...
+
+
+class Real(Method):
+    def __init__(self, valid, left):
+        super().__init__(None, quorate.Table)
+        self.valid, self.left = iter(valid), left
+
+    async def handle(self, owner, steps, in_block):
+        self.owner = owner
+        async with quorate.transaction() if in_block else nullcontext():
+            await self.run(steps)
+            await self.wake()
+            self.look()
+
+    @asynccontextmanager
+    async def block(self):
+        try:
+            async with quorate.transaction():
+                yield
+        except (Refusal, LookupError):
+            self.variables = {name: self.variables[name] for name in next(self.valid)}
+            raise
+
+    commit = staticmethod(quorate.commit)
+
+    def leave_task(self):
+        async def late(variables):
+            await woken.wait()
+            for code in LATE:
+                with suppress(LookupError):
+                    self.edit(code, 0, variables)
+
+        self.left.append((woken := asyncio.Event(), asyncio.create_task(late(dict(self.variables)))))
+
+    async def wake(self):
+        while self.left:
+            woken, task = self.left.pop()
+            woken.set()
+            await task
 
 
 @on_bench(Orders)
-async def compare(bench, messages):
-    plain = SimpleNamespace(state=Order(rows={}), copies=[])
-    for number, (how, steps) in enumerate(messages):
-        if how == "restart":
-            await bench.stored()
-        way = {"key": {"key": number}, "restart": {}}.get(how, {"how": how})
+async def compare(bench, random):
+    state, left = Order(rows={}, done={}), []
+    edits = random.sample(EDITS, random.randrange(10, len(EDITS)))
+    for number in range(30):
+        how, steps = random.choice(["plain", "awaited", "beside", "key"]), generated(random, edits)
+        if not left and random.random() < 0.1:
+            assert await bench.stored() == shown(state)
+        plain, expected = Plain(state), nullcontext()
         try:
-            outcome = await bench.do(on_durable, steps, how == "beside", **way)
-        except (Refusal, quorate.RemoteError) as error:
-            outcome = type(error)
-        assert outcome == on_plain(plain, steps)
-    assert await bench.stored() == shown(plain.state)
+            async with plain.block():
+                await plain.run(steps)
+                plain.look()
+        except (Refusal, LookupError) as error:
+            expected = (
+                pytest.raises(Refusal)
+                if isinstance(error, Refusal)
+                else pytest.raises(quorate.RemoteError, match=type(error).__name__)
+            )
+        state, real = plain.state, Real(plain.valid, left)
+        with expected:
+            await bench.do(
+                real.handle, steps, how == "beside", **({"key": number} if how == "key" else {"how": how})
+            )
+        assert real.seen == plain.seen, steps
+        real.variables.clear()
+    assert await bench.stored() == shown(state)
 
 
 @pytest.mark.long
-@settings(max_examples=40, deadline=None, derandomize=True)
-@given(messages)
-def test_a_durable_behaves_as_a_plain_object_that_is_copied_before_each_message(messages):
-    compare(messages=messages)
+@pytest.mark.parametrize("seed", range(16))
+def test_a_durable_behaves_as_a_plain_object_that_is_copied_before_each_message(seed):
+    with patch.multiple(model_state, MANY_ROWS=1, ROWS_AT_ONCE=2) if seed % 2 else nullcontext():
+        compare(random=Random(seed))
+
+
+if __name__ == "__main__":
+    for seed in range(int(sys.argv[1])):
+        print("seed", seed)
+        test_a_durable_behaves_as_a_plain_object_that_is_copied_before_each_message(seed)

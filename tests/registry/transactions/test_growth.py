@@ -96,7 +96,8 @@ async def test_the_rows_of_a_kept_mapping_are_still_saved(bench, mapping, by_key
 async def test_an_assigned_dict_can_be_used_before_its_commit(bench):
     def use(self):
         self.state.rows = kept = {1: [1]}
-        assert self.state.rows is kept
+        self.state.rows[2] = kept[3] = []
+        assert self.state.rows == kept == {1: [1], 2: [], 3: []}
         self.state.rows = {1: [1], 2: [2], 3: [3], 4: [4]}
         del self.state.rows[1]
         self.state.rows[2].append(0)

@@ -91,7 +91,9 @@ async def test_one_object_in_two_slices_becomes_two(bench):
         self.kept = self.state.rows[59] = self.state.rows[0]
 
     await bench.do(share)
-    await bench.do(lambda self: self.kept.append(1))
+    with pytest.raises(quorate.RemoteError, match="at two places"):
+        await bench.do(lambda self: self.kept.append(1))
+    await bench.do(lambda self: self.state.rows[0].append(1))
     assert await bench.stored() == {"rows": ROWS | {0: [0, 1], 59: [0]}}
 
 

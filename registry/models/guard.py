@@ -1,0 +1,51 @@
+"""`Guard`: takes back what some code changes in a state, and leaves the unsaved changes from before."""
+
+from collections import deque
+from collections.abc import Callable
+from enum import Enum
+from typing import Any
+
+from .assigned import AssignedRows
+from .records import ATOMS, attributes, shape_of
+from .snapshot import Snapshot
+from .table import Table
+
+
+class Guard:
+    """It covers all that can be reached from `values`. They need not be valid, because their transaction is midway."""
+
+    def __init__(self, values: list[Any]) -> None:
+        self._snapshot = Snapshot(None)
+        self._tables: list[Callable[[], bool]] = []
+        seen: set[int] = set()
+        while values:
+            if (
+                type(value := values.pop()) not in ATOMS
+                and id(value) not in seen
+                and not isinstance(value, Enum)
+            ):
+                seen.add(id(value))
+                values += self._cover(value)
+        self._snapshot.take()
+
+    def take_back(self) -> bool:
+        """Returns whether anything had changed. No commit may precede it."""
+        return self._snapshot.restore() + sum(take_back() for take_back in self._tables) > 0
+
+    def _cover(self, value: Any) -> list[Any]:
+        """Returns its members."""
+        if (shape := shape_of(type(value))) is not None:
+            self._snapshot.slotted.append(value)
+            return list(attributes(value, shape).values())
+        if isinstance(value, dict):
+            self._snapshot.dicts.append(value)
+            return list(value.values())
+        if isinstance(value, list | deque | set | tuple):
+            self._snapshot.sequences.append(value)
+            return list(value)
+        if type(value) is not Table:
+            return []
+        if isinstance(rows := value._quorate_rows, AssignedRows):
+            return [rows.mapping]
+        self._tables.append(rows.guard())
+        return list(rows.touched.values())

@@ -1,0 +1,135 @@
+"""The `Table` fields of a state, and what an assignment to one does.
+
+A field keeps its `StoredTable`. At a commit, the assigned table is connected to that, and the former table goes on with a copy of
+the encoded rows. So both keep their contents, and the rows of the former one are not decoded.
+"""
+
+import sys
+from collections.abc import Iterator, Mapping
+from itertools import islice
+from threading import RLock
+from typing import Any, NamedTuple
+from weakref import ref
+
+from .assigned import AssignedRows
+from .outdated import Outdated
+from .records import Shape, assign
+from .rows import Rows
+from .snapshot import Snapshot
+from .stored_table import StoredTable
+from .table import Table
+from .unstorable import Unstorable
+
+
+class TableField(NamedTuple):
+    table: Table[Any, Any]
+    rows: Rows
+    source: StoredTable
+
+
+class Assignments(NamedTuple):
+    """Which tables the fields had. The references are weak, because a replaced table would keep its rows in use."""
+
+    tables: dict[str, "ref[Table[Any, Any]]"]
+    assigned: dict[str, str]
+
+
+class TableFields(dict[str, TableField]):
+    """By the names of the fields.
+
+    `assigned` has the fields that the open transaction has assigned, each with the field whose table it shows. That is another one
+    if two fields share a table. The second then has a hidden table, which takes the shared rows at each commit.
+    """
+
+    __slots__ = ("_lock", "_outdated", "_shape", "assigned")
+
+    def __init__(self, shape: Shape, lock: "RLock", outdated: Outdated) -> None:
+        super().__init__()
+        self._shape, self._lock, self._outdated = shape, lock, outdated
+        self.assigned: dict[str, str] = {}
+
+    def shown(self, name: str) -> Table[Any, Any]:
+        return self[self.assigned.get(name, name)].table
+
+    def wrap(self, instance: object, mapping: Mapping[Any, Any]) -> None:
+        """Replace an assigned mapping by a table, in all fields that have it."""
+        table: Table[Any, Any] = Table(AssignedRows(mapping) if isinstance(mapping, dict) else mapping)
+        for name, field in self.items():
+            if getattr(instance, name, None) is mapping:
+                assign(instance, self._shape, name, table)
+                if not isinstance(mapping, dict):
+                    self._outdated.add([(Snapshot.of_mapping(mapping), field.source.path)])
+
+    def convert(self, instance: object, name: str, at_once: int | None = None) -> Iterator[None]:
+        """Turn what was assigned to a field into an ordinary table, in steps. It gives up if other code changes that meanwhile."""
+        new = getattr(instance, name, None)
+        if not isinstance(new, Mapping):
+            raise Unstorable(
+                f"its type is {type(new).__qualname__}. Assign quorate.Table({{key: row}}), or call clear()"
+            ).at(self[name].source.path)
+        own = any(new is one.table for one in self.values())
+        if type(new) is not Table or (new._quorate_rows.is_connected() and not own):
+            self.wrap(instance, new)
+        table: Any = getattr(instance, name)
+        if not isinstance(rows := table._quorate_rows, AssignedRows):
+            return
+        snapshot, items = Snapshot.of_mapping(rows.mapping), iter(dict(rows.mapping).items())
+        while some := list(islice(items, at_once)):
+            rows.prepare(some)
+            yield
+            if table._quorate_rows is not rows:
+                return
+        unmoved = getattr(instance, name, None) is table
+        if unmoved and snapshot.is_intact():
+            table._quorate_rows = rows.sorted()
+            self._outdated.add([(snapshot, self[name].source.path)])
+
+    def adopt(self, instance: object) -> None:
+        """Connect the assigned tables to their fields. All are read first, because two may be swapped, and reading may fail."""
+        names = [name for name, one in self.items() if getattr(instance, name, None) is not one.table]
+        owners = {id(one.table): name for name, one in self.items() if name not in names}
+        found = []
+        for name in names:
+            list(self.convert(instance, name))
+            owner = owners.setdefault(id(table := getattr(instance, name)), name)
+            table = table if owner == name else table.copy()
+            found.append((name, owner, table, table._quorate_rows.load_all()))
+        self._outdated.readmit(set(owners))
+        self._disconnect(names)
+        for name, owner, table, keys in found:
+            self._connect(name, table).replace_stored(keys)
+            self.assigned[name] = owner
+
+    def assignments(self) -> Assignments:
+        return Assignments({name: ref(one.table) for name, one in self.items()}, self.assigned.copy())
+
+    def restore(self, earlier: Assignments) -> None:
+        """Call it before the parts are undone, so that the assigned tables keep their rows."""
+        former = {name: table() for name, table in earlier.tables.items() if table() is not self[name].table}
+        self._disconnect(list(former))
+        for name, table in former.items():
+            self._connect(name, Table() if table is None else table).start_from({})
+        self.assigned = earlier.assigned.copy()
+
+    def end(self, instance: object) -> None:
+        """Give each assigned field a table of its own. The program may assign the same one again, also in another object."""
+        assigned, self.assigned = self.assigned, {}
+        for name in assigned:
+            assign(instance, self._shape, name, self[name].table)
+        for name in assigned:
+            if sys.getrefcount(self[name].table) > 3:  # the field, the instance, and the argument
+                table, rows, source = self[name]
+                table._quorate_rows = table.copy()._quorate_rows
+                self[name] = TableField(Table(rows), rows, source)
+                assign(instance, self._shape, name, self[name].table)
+                self._outdated.add([(Snapshot.of_mapping(table), source.path)])
+
+    def _disconnect(self, names: list[str]) -> None:
+        for name in names:
+            self[name].rows.read_from(self[name].source.frozen(), self._lock)
+
+    def _connect(self, name: str, table: Table[Any, Any]) -> Rows:
+        rows, source = table._quorate_rows, self[name].source
+        rows.read_from(source, self._lock)
+        self[name] = TableField(table, rows, source)
+        return rows

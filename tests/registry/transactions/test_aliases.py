@@ -1,0 +1,178 @@
+"""Variables that refer to a typed state, across assignments, commits and failures."""
+
+import asyncio
+import threading
+from contextlib import suppress
+from decimal import Decimal
+
+import pytest
+
+import quorate
+from quorate.registry.models.stored_table import StoredTable
+from tests.registry.models.support import Stored, holding
+from tests.registry.models.test_objects import TIMING
+from tests.support import run
+
+from .support import Purse, Refusal, Typed, Untyped, numbered, on_bench
+from .test_growth import counted
+from .test_typed import CHANGED, change
+
+
+@pytest.mark.parametrize("how", ["awaited", "beside"])
+@on_bench(Typed)
+async def test_a_replaced_table_keeps_its_rows_and_decodes_none_unasked(bench, how):
+    async def drain(self):
+        counting, calls = counted(StoredTable, "row")
+        with counting:
+            async with quorate.transaction():
+                batch, self.state.rows = self.state.rows, quorate.Table()
+            await quorate.commit()
+        return len(calls), batch.popitem(), len(batch)
+
+    await bench.do(lambda self: self.state.rows.update({1: [1], 2: [2]}))
+    assert await bench.do(drain, how=how) == (0, (2, [2]), 1) and await bench.stored() == {}
+
+
+@on_bench(Typed)
+async def test_both_states_of_an_assignment_stay_what_they_are(bench):
+    async def close(self):
+        old = self.state
+        self.state = new = Purse()
+        await quorate.commit()
+        new.cents, new.rows[2] = 5, [2]
+        return vars(old)
+
+    await bench.do(change)
+    assert await bench.do(close) == CHANGED and await bench.stored() == {"cents": 5, "rows": {2: [2]}}
+
+
+@on_bench(Typed)
+async def test_a_constant_can_be_assigned_again_and_must_not_change(bench):
+    start = Purse(7, rows=quorate.Table({0: []}))
+
+    def spend(self):
+        self.state.cents -= 1
+        self.state.rows[1] = self.state.rows.pop(0)
+
+    for _ in range(2):
+        await bench.do(lambda self: setattr(self, "state", start))
+        await bench.do(spend)
+    with pytest.raises(quorate.RemoteError, match="Read it from self"):
+        await bench.do(lambda self: setattr(start, "cents", 1))
+    assert await bench.stored() == {"cents": 6, "rows": {1: []}}
+
+
+@on_bench(Typed)
+async def test_an_assigned_dict_is_a_sorted_table_with_or_without_a_variable(bench):
+    def assign(self):
+        self.state.rows = {3: [], 1: []}
+        first = list(self.state.rows)
+        self.state.rows = kept = {3: [], 1: []}
+        second = list(self.state.rows)
+        kept[0] = kept.pop(3)
+        return first, second, list(self.state.rows)
+
+    assert await bench.do(assign) == ([1, 3], [1, 3], [0, 1])
+    with pytest.raises(quorate.RemoteError, match=r"rows\['1'\].*key"):
+        await bench.do(lambda self: setattr(self.state, "rows", {"1": []}))
+    assert await bench.stored() == {"rows": {0: [], 1: []}}
+
+
+@on_bench(Typed)
+async def test_a_row_is_shared_until_the_end_and_then_stays_at_its_place(bench):
+    async def share(self):
+        self.row = self.state.rows[0] = self.state.rows[1]
+        self.row.append(2)
+        await quorate.commit()
+        self.row.append(3)
+
+    await bench.do(change)
+    await bench.do(share)
+    await bench.do(lambda self: self.row.append(4))
+    assert (await bench.stored())["rows"] == {0: [1, 2, 3], 1: [1, 2, 3, 4]}
+
+
+def test_a_conversion_in_a_tuple_leaves_its_other_members_in_place():
+    with Stored(holding(tuple[list[int], Decimal])).message() as state:
+        state.x = (kept := [1]), 0
+    assert state.x[0] is kept
+
+
+async def leave_behind(self):
+    async def late(state, row):
+        await self.woken.wait()
+        state.cents += 100
+        row.append(100)
+
+    self.woken, self.row = asyncio.Event(), self.state.rows[1]
+    self.task = asyncio.create_task(late(self.state, self.row))
+    raise Refusal
+
+
+async def wake(self):
+    self.row.append(2)
+    self.woken.set()
+    await self.task
+
+
+@pytest.mark.parametrize("key", [None, "k"])
+@on_bench(Typed)
+async def test_a_task_of_a_failed_message_changes_nothing_and_harms_no_other(bench, key, caplog):
+    await bench.do(change)
+    with pytest.raises(Refusal):
+        await bench.do(leave_behind, key=key)
+    await bench.do(wake)
+    assert await bench.stored() == CHANGED | {"rows": {1: [1, 2]}} and "TaskGroup" in caplog.text
+
+
+@on_bench(Typed)
+async def test_a_task_of_a_failed_block_is_no_part_of_the_message(bench):
+    async def add(self):
+        self.state.cents += 1
+
+    async def code(self):
+        with suppress(Refusal):
+            async with quorate.transaction():
+                late = asyncio.create_task(add(self))
+                await leave_behind(self)
+        await asyncio.gather(late, wake(self), add(self))
+
+    await bench.do(change)
+    await bench.do(code)
+    assert await bench.stored() == CHANGED | {"cents": 2, "rows": {1: [1, 2]}}
+
+
+def test_a_message_fails_if_a_dropped_change_may_be_that_of_its_thread():
+    async def beside_thread(self):
+        done = threading.Event()
+        thread = asyncio.get_running_loop().run_in_executor(None, done.wait)
+        await wake(self)
+        done.set()
+        await thread
+
+    async def main():
+        async with quorate.Node(store="memory", timing=TIMING, exports=[Typed], tune_gc=False) as node:
+            ref = node.entity(Typed, 1).within(60)
+            await ref.call(Typed.plain, numbered(change))
+            with pytest.raises(Refusal):
+                await ref.call(Typed.awaited, numbered(leave_behind))
+            with pytest.raises(quorate.RemoteError, match="undone too"):
+                await ref.call(Typed.awaited, numbered(beside_thread))
+            assert await ref.call(Typed.read) == CHANGED
+
+    run(main())
+
+
+@pytest.mark.parametrize("in_task", [False, True])
+@on_bench(Untyped)
+async def test_a_swap_without_a_model_warns_also_after_a_save(bench, in_task, caplog):
+    async def drain(self):
+        batch, self.state["rows"] = self.state["rows"], {}
+        await self.state.save()
+        return len(batch)
+
+    await bench.do(lambda self: self.state["rows"].update(a=1))
+    await bench.do(
+        (lambda self: setattr(self, "task", asyncio.create_task(drain(self)))) if in_task else drain
+    )
+    assert await bench.stored() == {} and "copy them first" in caplog.text
