@@ -7,7 +7,7 @@ nothing for the program. Then the place that had the object before keeps it, and
 from collections import Counter, deque
 from copy import copy
 from enum import Enum
-from typing import Any
+from typing import Any, cast
 
 from .records import ATOMS, assign, attributes, shape_of
 from .snapshot import Snapshot
@@ -68,7 +68,7 @@ class Separation:
                 if shape:
                     assign(new, shape, at, own)
                 else:
-                    new[at] = own
+                    cast("Any", new)[at] = own
         if (entry := self._unknown.by_id.get(id(value))) is not None:
             self._unknown.by_id[id(new)] = new, entry[1]
         return new

@@ -34,6 +34,15 @@ class Assignments(NamedTuple):
     assigned: dict[str, str]
 
 
+class _Entries(Snapshot):
+    """A snapshot of a table that another object may be assigned too. That decodes its keys and simple rows again."""
+
+    __slots__ = ()
+
+    def is_intact(self) -> bool:
+        return [*self.value, *self.value.values()] == self._members
+
+
 class TableFields(dict[str, TableField]):
     """By the names of the fields.
 
@@ -122,7 +131,7 @@ class TableFields(dict[str, TableField]):
                 table._quorate_rows = table.copy()._quorate_rows
                 self[name] = TableField(Table(rows), rows, source)
                 assign(instance, self._shape, name, self[name].table)
-                self._outdated.add([(Snapshot.of_mapping(table), source.path)])
+                self._outdated.add([(_Entries.of_mapping(table), source.path)])
 
     def _disconnect(self, names: list[str]) -> None:
         for name in names:

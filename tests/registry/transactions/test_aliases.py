@@ -92,6 +92,17 @@ async def test_a_row_is_shared_until_the_end_and_then_stays_at_its_place(bench):
     assert (await bench.stored())["rows"] == {0: [1, 2, 3], 1: [1, 2, 3, 4]}
 
 
+def test_two_objects_can_assign_the_same_constant():
+    model = holding(quorate.Table[str, str], quorate.Table())
+    start, objects = model(quorate.Table({"tea": "green"})), [Stored(model), Stored(model)]
+    for stored in objects * 2:
+        with stored.message():
+            stored.state.replace(start)
+        with stored.message() as state:
+            state.x["jam"] = state.x.pop("tea")
+    assert start.x == {"tea": "green"} and [one.loaded().x for one in objects] == [{"jam": "green"}] * 2
+
+
 def test_a_conversion_in_a_tuple_leaves_its_other_members_in_place():
     with Stored(holding(tuple[list[int], Decimal])).message() as state:
         state.x = (kept := [1]), 0
