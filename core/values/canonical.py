@@ -16,7 +16,7 @@ from quorate.core.errors import EncodeError
 
 from .changed_fields import former_names, stands_for_value
 from .codec import DEPTH_LIMIT, Code, Codec
-from .codec.extensions import datetime_from_text, isoformat
+from .codec.extensions import datetime_from_text, isoformat, without_zone_name
 from .message_types import field_names_of, is_model
 
 _PLAIN = frozenset({str, int, bool, bytes, type(None)})
@@ -88,7 +88,7 @@ def _outline(codec: Codec, value: Any) -> Any:
     elif kind is list or kind is tuple:
         return ["list", blake2b(codec.encode([_outline(codec, part) for part in value])).digest()]
     else:
-        return value
+        return kind(map(without_zone_name, value)) if kind in (set, frozenset) else without_zone_name(value)
     return ["dict", blake2b(b"".join(sorted(map(codec.encode, pairs)))).digest()]
 
 

@@ -151,7 +151,9 @@ def create_model(kind: Any, fields: dict[str, Any], unset: object) -> object:
     if missing := [name for name in _required(kind) if name not in fields]:
         raise TypeError(f"the required fields {missing} are missing")
     names = [name for name in unset if type(name) is str] if type(unset) is list else []
-    return kind.model_construct(_fields_set=fields.keys() - names, **fields)
+    model = kind.model_construct(_fields_set=fields.keys() - names, **fields)
+    model.model_fields_set.difference_update(names)  # an overridden `model_construct` may have added them
+    return model
 
 
 @lru_cache(maxsize=1000)

@@ -86,7 +86,7 @@ def _extension(code: int, data: bytes) -> object:
         case _, members if code in _SEQUENCES:
             return members
         case Code.MESSAGE, [str(name), dict(fields), *_]:
-            return {"$type": name, **fields}
+            return {"$type": name, **fields} if name else fields
         case Code.ENUM, [str(name), member, *_]:
             return f"{name}.{member}"
         case Code.REGISTERED, [str(name), value, *_]:

@@ -66,6 +66,7 @@ class Types:
         self.records: dict[type, dict[str, Declared]] = {}
         self.renames: dict[type, dict[str, str]] = {}  # each `stored_name` that is not its field's name
         self.enums: list[type[Enum]] = []
+        self.typed_keys: set[str] = set()  # of all typed dicts
         self.tables: dict[str, Node] = {}  # the schema of each as a dict
         self.reads_other_fields = False  # a validator may
         self.nodes: dict[type, Node] = {}  # of the records
@@ -176,6 +177,8 @@ class Types:
         elif (why := self._why_not(node, converted)) is not None:
             raise _refusal(path, why)
         else:
+            if kind == "typed-dict":
+                self.typed_keys.update(node["fields"])
             converted |= (
                 kind in ("function-before", "function-wrap", "json-or-python") or "serialization" in node
             )

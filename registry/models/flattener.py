@@ -10,8 +10,9 @@ from enum import Enum
 from typing import Any
 
 from quorate.core import Ref
+from quorate.core.values.partly_set import PartlySet, unset_in
 
-from .records import ATOMS, Shape, attributes, shape_of
+from .records import ATOMS, Shape, attributes, given_in, shape_of
 from .snapshot import Snapshot
 from .table import Table
 from .unknown import UnknownFields
@@ -93,6 +94,8 @@ class Flattener:
                 except Unstorable as error:
                     error.within(f".{name}")
                     raise
+        if shape.is_model and not shape.is_wrapper and (unset := fields.keys() - given_in(record)):
+            fields = PartlySet.of(fields, unset)
         if not shape.frozen or self._mutables > before:
             self._mutables += 1
             if shape.in_dict:
@@ -126,6 +129,8 @@ class Flattener:
             except Unstorable as error:
                 error.within(f"[{key!r:.100}]")
                 raise
+        if type(value) is PartlySet:
+            plain = PartlySet.of(plain, unset_in(value))
         return self._unknown.merged(value, plain, self._snapshot) if self._unknown.any else plain
 
     def _key(self, key: object, depth: int) -> object:

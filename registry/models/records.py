@@ -1,9 +1,10 @@
 """One way to read and assign the attributes of records, which are dataclasses and pydantic models."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from enum import Enum
 from functools import cached_property, lru_cache
+from operator import attrgetter
 from typing import Any
 
 from quorate.core.values.codec.extensions import LAYOUTS
@@ -11,6 +12,8 @@ from quorate.core.values.message_types import field_names_of, is_model
 
 ATOMS = frozenset({type(None), bool, int, float, str, bytes, *LAYOUTS})
 """The immutable types that the codec stores as they are."""
+
+given_in = attrgetter("__pydantic_fields_set__")
 
 UNKNOWN = "_quorate_unknown"  # see `UnknownFields`
 
@@ -76,6 +79,11 @@ def assign(record: Any, shape: Shape, name: str, value: object) -> None:
         vars(record)[name] = value
     else:
         object.__setattr__(record, name, value)
+
+
+def set_given(model: Any, names: Iterable[str]) -> None:
+    """Make these the fields of a pydantic model that count as set."""
+    object.__setattr__(model, "__pydantic_fields_set__", set(names))
 
 
 def reset(record: Any, shape: Shape, values: dict[str, Any]) -> None:

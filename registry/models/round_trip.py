@@ -4,7 +4,7 @@ An equal value of the declared type (0 in a `Decimal` field) replaces the one in
 `sharing.py`. Any other difference fails the message.
 """
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable
 from datetime import datetime, time
 from decimal import Decimal
@@ -12,7 +12,9 @@ from enum import Enum
 from operator import is_
 from typing import Any
 
-from .records import ATOMS, Shape, assign, attributes, shape_of
+from quorate.core.values.partly_set import PartlySet
+
+from .records import ATOMS, Shape, assign, attributes, given_in, set_given, shape_of
 from .snapshot import Snapshot
 from .unstorable import Unstorable
 
@@ -46,6 +48,11 @@ class RoundTrip:
         self._seen.add(id(value))
         mend = self._fields(value, loaded, shape) if shape else self._members(value, loaded)
         self.shares |= shared
+        if isinstance(value, dict | set | frozenset) and _has_other_keys(value, loaded):
+            self.replacements += 1
+            if fixed or shared:
+                return loaded
+            _take_keys(value, loaded)
         if mend and shared:  # the two places declare different types
             return loaded
         if mend and fixed:  # the program may refer to the other members
@@ -60,6 +67,8 @@ class RoundTrip:
         return value
 
     def _fields(self, value: Any, loaded: Any, shape: Shape) -> list[tuple[Any, Any]]:
+        if shape.is_model:
+            set_given(loaded, given_in(value))  # as a load does, in case `loaded` is kept
         if shape.in_dict and tuple(mine := vars(value)) == shape.names == tuple(theirs := vars(loaded)):
             if all(map(is_, mine.values(), theirs.values())):
                 return []
@@ -68,6 +77,11 @@ class RoundTrip:
         return self._entries(mine, theirs, ".{}")
 
     def _members(self, value: Any, loaded: Any) -> list[tuple[Any, Any]]:
+        if isinstance(value, defaultdict) and not _same_default(value, loaded):
+            raise Unstorable(
+                "a defaultdict would be loaded with another default. Declare its values as "
+                "Annotated[..., pydantic.Field(default_factory=...)], or use a dict with setdefault()"
+            )
         if isinstance(value, dict):
             return self._entries(value, loaded, "[{!r:.100}]")
         if len(value) != len(loaded) or (isinstance(value, set | frozenset) and value != loaded):
@@ -119,7 +133,40 @@ class RoundTrip:
         return bool(self._plain(value) == self._plain(loaded))
 
 
+def _has_other_keys(value: Any, loaded: Any) -> bool:
+    """Whether a load changes the type of a key or a member, as from "red" to that member of a `StrEnum`."""
+    return set(map(type, value)) != set(map(type, loaded))
+
+
+def _take_keys(value: Any, loaded: Any) -> None:
+    keys = {key: key for key in loaded}
+    if isinstance(value, dict):
+        entries = list(value.items())
+        value.clear()
+        for key, one in entries:
+            value[keys[key]] = one
+    else:
+        value.clear()
+        value.update(keys)
+
+
+def _same_default(value: Any, loaded: Any) -> bool:
+    """Two factories may be the same under other names, as `int` and `lambda: 0` are."""
+    mine, theirs = value.default_factory, loaded.default_factory
+    if mine is theirs or mine is None:
+        return True
+    try:
+        one, other = mine(), theirs()
+    except Exception:  # noqa: BLE001 -- the program's function may raise anything
+        return False
+    if isinstance(one, defaultdict):
+        return isinstance(other, defaultdict) and _same_default(one, other)
+    return bool(one == other) or (type(one) is type(other) and other != theirs())  # each has a new id
+
+
 def _origin(kind: type) -> Any:
+    if kind is PartlySet:
+        return dict
     return getattr(kind, "__pydantic_generic_metadata__", {}).get("origin") or kind
 
 

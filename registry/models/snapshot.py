@@ -6,19 +6,22 @@ Members are compared by identity, in loops that run in C. So an unchanged value 
 import sys
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Container, Iterable
+from collections.abc import Container, Iterable, Iterator, Sequence
 from copy import copy
-from itertools import accumulate, chain, compress, count, islice
+from functools import lru_cache
+from itertools import accumulate, chain, compress, count, islice, repeat
 from operator import is_, is_not, methodcaller
 from typing import Any
 
-from .records import ATOMS, attributes, reset, shape_of
+from .records import ATOMS, attributes, reset, set_given, shape_of
 
 Assignment = tuple[
     int, int, str, Any
 ]  # the indexes of the member and of its record, the attribute, and its new value
 
 _KINDS = ("sequences", "dicts", "records", "slotted")
+_NO_MODEL = frozenset({""})
+_shared = lru_cache(maxsize=1000)(frozenset[str])  # records with the same set fields need one set
 _values = methodcaller("values")
 _dict_values: Any = dict.values
 
@@ -27,6 +30,7 @@ class Snapshot:
     """A value, and each object in it that is mutable or contains a mutable one. `Flattener` fills the lists."""
 
     __slots__ = (
+        "_given",
         "_members",
         "_names",
         "_sizes",
@@ -48,6 +52,9 @@ class Snapshot:
         self.opaque: list[Any] = []  # of other libraries; only encoding them shows a change
         self.census: list[tuple[type, tuple[str, ...]]] = []  # classes, and names of unknown fields
         self._names: list[tuple[str, ...]] = []  # of the attributes of `records`
+        self._given: Sequence[
+            frozenset[str]
+        ] = ()  # the set fields of `records` and `slotted`, if any is a model
         self._sizes: list[int] = []
         self._members: list[Any] = []
 
@@ -89,6 +96,9 @@ class Snapshot:
     def take(self) -> None:
         if self.records:
             self._names = list(map(tuple, map(vars, self.records)))
+        if self.records or self.slotted:
+            given = list(map(_shared, map(frozenset, self._given_now())))
+            self._given = given if given.count(_NO_MODEL) < len(given) else ()
         if groups := self._groups():
             self._sizes, self._members = list(map(len, groups)), list(chain.from_iterable(groups))
 
@@ -100,6 +110,8 @@ class Snapshot:
         return value is self.value and not self.opaque and (not self._sizes or self.is_intact())
 
     def is_intact(self) -> bool:
+        if self._given and self._given != list(self._given_now()):
+            return False
         groups = self._groups()
         return list(map(len, groups)) == self._sizes and all(
             map(is_, chain.from_iterable(groups), self._members)
@@ -112,7 +124,7 @@ class Snapshot:
         if not self._sizes:
             return []
         groups = self._groups()
-        if list(map(len, groups)) != self._sizes:
+        if list(map(len, groups)) != self._sizes or (self._given and self._given != list(self._given_now())):
             return None
         found: list[Assignment] = []
         starts: list[int] = []
@@ -152,6 +164,9 @@ class Snapshot:
             else:
                 one.clear()
                 one.update(values)
+        for record, given in zip(chain(self.records, self.slotted), self._given, strict=False):
+            if given != _NO_MODEL:
+                set_given(record, given)
         self.take()  # a set may now have another order
         return True
 
@@ -185,6 +200,11 @@ class Snapshot:
             for kind in _KINDS:
                 setattr(once, kind, list({id(one): one for one in getattr(self, kind)}.values()))
         return Counter(map(id, chain(objects, objects, self._members, *once._groups())))
+
+    def _given_now(self) -> Iterator[Any]:
+        return map(
+            getattr, chain(self.records, self.slotted), repeat("__pydantic_fields_set__"), repeat(_NO_MODEL)
+        )
 
     def _groups(self) -> list[Any]:
         """The sequences; the keys, then the values, of dicts and slotted records; the values of the other records."""

@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, replace
+from enum import Enum
 from threading import RLock
 from typing import Any, NamedTuple
 
@@ -25,10 +26,10 @@ from quorate.registry.transactions.parts import Changes, Readable
 from .draft import Draft, come_back
 from .flattener import checked_fields, flatten
 from .guard import Guard
-from .layout import Layout, difference, has_field, parts_of, require_format, row_part
+from .layout import UNSET, Layout, difference, has_field, parts_of, require_format, row_part
 from .objections import Objections
 from .outdated import Outdated
-from .records import assign, reset
+from .records import assign, given_in, reset, set_given
 from .round_trip import RoundTrip
 from .rows import Rows
 from .schema import Schema
@@ -45,6 +46,7 @@ LARGE = 2000  # the `Snapshot.size` from which a field should be a `Table`: some
 LARGE_BYTES = 128 * 1024
 MANY_ROWS, ROWS_AT_ONCE = 500, 50  # a commit of more rows than the first takes them in slices of the second
 STATE = "self.state"
+_OWN_UNSET = row_part(UNSET, b"")
 
 
 @dataclass(slots=True)
@@ -68,6 +70,13 @@ class _Field:
             self.supplied = False
 
 
+class _Given(NamedTuple):
+    """The fields of the instance itself that count as set, as of the last load or `changes`, and the part that lists the others."""
+
+    names: frozenset[str]
+    stored: bytes | None
+
+
 class _Mark(NamedTuple):
     """The objects of a state at a point to which an undo may return. It has only the rows that the program could refer to."""
 
@@ -80,6 +89,7 @@ class _Mark(NamedTuple):
     is_complete: bool
     consumed: list[str]
     releases: int
+    given: _Given | None
 
 
 class ModelState:
@@ -97,6 +107,7 @@ class ModelState:
         self._current = False  # the instance was compared with the parts since the last `forget`
         self._is_complete = False  # see `_complete`
         self._fields: dict[str, _Field] = {}
+        self._given: _Given | None = None  # only a pydantic model has it
         self._outdated = Outdated()
         self._tables = TableFields(schema.shape, self._lock, self._outdated)
         self._others: list[str] = []  # stored names that are no fields, but that validation may read
@@ -268,6 +279,8 @@ class ModelState:
                 self._schema.shape,
                 values | {name: self._tables.shown(name) for name in self._tables},
             )
+            if self._given:
+                set_given(self._instance, self._given.names)
             self._release()
 
     def guard(self) -> Guard:
@@ -298,6 +311,7 @@ class ModelState:
                 self._is_complete,
                 self._consumed.copy(),
                 self._releases,
+                self._given,
             )
 
     def unmark(self, block: object) -> None:
@@ -329,6 +343,7 @@ class ModelState:
     def _return_to(self, mark: _Mark) -> None:
         self._instance, self._is_assigned, self._homes = mark.instance, mark.is_assigned, mark.homes
         self._fields, self._is_complete, self._consumed = mark.fields, mark.is_complete, mark.consumed
+        self._given = mark.given
         self._tables.restore(mark.tables)
         undone = []
         for name, (_, _, source) in self._tables.items():
@@ -369,7 +384,11 @@ class ModelState:
         for name, field in self._fields.items():
             if field.stored == stored[name] and not field.snapshot.opaque:
                 del stored[name]
-        if stored or self._instance is None:
+        if (
+            stored
+            or self._instance is None
+            or (self._given and self._given.stored != self._parts.get(_OWN_UNSET))
+        ):
             try:
                 self._load_fields(names, stored)
             except Unstorable as error:
@@ -426,6 +445,7 @@ class ModelState:
         data = self._input(
             [*others, *(names[name].decode() for name in schema.values if has_field(parts, names[name]))]
         )
+        unset = self._layout.decode_unset(parts, b"", data)
         loaded = schema.whole(data, self._objections.to_stored)
         schema.require_tables(loaded, {name: one.table for name, one in self._tables.items()})
         # An unknown table may be large, so it is not decoded again for each change.
@@ -448,6 +468,11 @@ class ModelState:
                 fields[name] = self._loaded_field(name, names[name], getattr(loaded, name), data, own)
         if self._instance is None:
             self._instance = loaded
+        if schema.shape.is_model:
+            given = given_in(loaded) - {name for name in names if names[name].decode() in unset}
+            unsaved = given_in(self._instance) - self._given.names if self._given else ()
+            self._given = _Given(frozenset(given), parts.get(_OWN_UNSET))
+            set_given(self._instance, given.union(unsaved))
         for name, field in fields.items():
             if (former := self._fields.get(name)) is not None:
                 self._outdated[former.snapshot] = f"{STATE}.{name}"
@@ -492,9 +517,11 @@ class ModelState:
 
     def _field_differs(self, name: str, value: object) -> bool:
         field = self._fields[name]
-        return not self._matches(field.snapshot, value) and field.encoded != self._encode(
-            name, field, value, self._plain(value)
-        )
+        if self._matches(field.snapshot, value):
+            return False
+        changes = difference(field.encoded, self._encode(name, field, value, self._plain(value)))
+        changes.pop(row_part(UNSET, field.name), None)
+        return any(self._layout.differs(data, field.encoded.get(part)) for part, data in changes.items())
 
     def _rows_differ(self, table: TableField) -> bool:
         _, rows, source = table
@@ -508,7 +535,7 @@ class ModelState:
                     continue
                 # For a reader, the parts may be newer than the row.
                 stored = source.stored().get(key) if row is None else row.stored
-                if self._layout.encode(self._plain(value), STATE) != stored:
+                if self._layout.differs(self._layout.encode(self._plain(value), STATE), stored):
                     return True
         return bool(rows.deleted)
 
@@ -563,7 +590,9 @@ class ModelState:
         for field, assigned, encoded in drafts:
             field.snapshot.accept(assigned)
             field.store(encoded, changes)
-        if (changes or early is not None) and not self._is_complete:
+        if ((changes or early is not None) and not self._is_complete) or (
+            self._given and self._given.names != given_in(self._instance)
+        ):
             self._complete(changes)
         self._early = None
         return changes
@@ -723,6 +752,8 @@ class ModelState:
 
     def _complete(self, changes: Changes) -> None:
         """Add the fields that are not stored yet, and remove the names that a validator has converted into fields."""
+        if self._given:
+            self._store_given(changes)
         for field in self._fields.values():
             if not field.stored or self._consumed:
                 changes.update(difference(field.stored, field.encoded))
@@ -730,6 +761,23 @@ class ModelState:
         self._is_complete = True
         while self._consumed:
             changes.update(dict.fromkeys(parts_of(self._parts, self._consumed.pop().encode())))
+
+    def _store_given(self, changes: Changes) -> None:
+        given_in(self._instance).update(self._tables)  # as after a load
+        given, before = frozenset(given_in(self._instance)), self._parts.get(_OWN_UNSET)
+        unset = {
+            name: value[0] if value else ...
+            for name, *value in (self._layout.decode(before) if before else ())
+        }
+        for name in self._schema.fields:
+            stored_name, value = self._stored_name(name).decode(), getattr(self._instance, name)
+            if name in given:
+                unset.pop(stored_name, None)
+            else:
+                unset[stored_name] = value.value if isinstance(value, Enum) else value
+        self._given = _Given(given, self._layout.encode_unset(unset) if unset else None)
+        if self._given.stored != before:
+            changes[_OWN_UNSET] = self._given.stored
 
     def _release(self) -> None:
         self._releases, self._replaced = self._releases + 1, None

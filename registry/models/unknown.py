@@ -12,12 +12,13 @@ from collections.abc import Callable, Iterable, Sequence
 from copy import copy
 from dataclasses import dataclass
 from enum import Enum
-from typing import Any
+from typing import Any, cast
 
 from quorate.core import Codec
+from quorate.core.values.partly_set import PartlySet, unset_in
 
 from .declared import Types
-from .records import ATOMS, UNKNOWN, Shape, assign, shape_of
+from .records import ATOMS, UNKNOWN, Shape, assign, given_in, shape_of
 from .snapshot import Snapshot
 from .unstorable import Unstorable
 
@@ -70,7 +71,10 @@ class UnknownFields:
                 return fields
             rest = _Rest({}, renames)
         known = {rest.stored_names.get(name, name): value for name, value in fields.items()}
-        return known | {name: copy(value) for name, value in rest.fields.items() if name not in known}
+        return PartlySet.of(
+            known | {name: copy(value) for name, value in rest.fields.items() if name not in known},
+            [*(rest.stored_names.get(name, name) for name in unset_in(fields)), *unset_in(rest.fields)],
+        )
 
     def warn_once(self, subject: object, text: str) -> None:
         if subject not in self._warned:
@@ -101,7 +105,10 @@ class UnknownFields:
         self.by_id = {key: entry for key, entry in self.by_id.items() if sys.getrefcount(entry[0]) > 2}
 
     def collect(self, stored: Any, loaded: Any) -> bool:
-        """Note what validation has left out of `stored`. Returns whether a default factory has supplied a missing field."""
+        """Keep what validation has left out of `stored`: unknown fields, which fields were set, and the order of typed dicts.
+
+        Returns whether a default factory has supplied a missing field.
+        """
         if stored is loaded or type(loaded) in ATOMS:
             return False
         pairs: Iterable[tuple[Any, Any]] = ()
@@ -113,11 +120,13 @@ class UnknownFields:
             pairs = self._entries(stored, loaded)
         elif isinstance(loaded, list | tuple | deque | set | frozenset) and isinstance(stored, list | tuple):
             pairs = _members(stored, loaded)
+        elif hasattr(type(loaded), "get_secret_value"):
+            pairs = [(stored, cast("Any", loaded).get_secret_value())]
         return sum(self.collect(*pair) for pair in pairs) > 0
 
     def _record(self, stored: dict[str, Any], loaded: Any, shape: Shape) -> bool:
         rest, names, supplied = dict(stored), {}, False
-        missing = []
+        missing, unset = [], unset_in(stored) if shape.is_model else []
         for name, field in self.types.records.get(type(loaded), {}).items():
             found: str | None = name
             own = name
@@ -132,14 +141,17 @@ class UnknownFields:
                 supplied |= field.has_factory
                 continue
             rest.pop(own, None)
+            if found in unset:
+                given_in(loaded).discard(name)
             if type(stored[found]) not in ATOMS:
                 supplied |= self.collect(stored[found], getattr(loaded, name))
         if shape.is_open:
+            given_in(loaded).difference_update(rest.keys() & unset)
             for name in [name for name in rest if name not in shape.names]:
                 assign(loaded, shape, name, (loaded.model_extra or {}).get(name, rest.pop(name)))
         if rest or names != self.types.renames.get(type(loaded), {}):
             self.warn_of_rename(type(loaded), missing, list(rest))
-            self._keep(loaded, _Rest(rest, names), shape)
+            self._keep(loaded, _Rest(PartlySet.of(rest, unset), names), shape)
         return supplied
 
     def _entries(self, stored: dict[Any, Any], loaded: dict[Any, Any]) -> Iterable[tuple[Any, Any]]:
@@ -149,6 +161,8 @@ class UnknownFields:
             self._keep(
                 loaded, _Rest({key: one for key, one in stored.items() if key not in loaded}, {}), None
             )
+        if self.types.typed_keys.issuperset(loaded):
+            loaded.update({key: loaded.pop(key) for key in stored if key in loaded})
         return [(stored[key], one) for key, one in loaded.items() if key in stored]
 
     def _keep(self, owner: Any, rest: _Rest, shape: Shape | None) -> None:
@@ -171,7 +185,7 @@ def _members(stored: Any, loaded: Any) -> Iterable[tuple[Any, Any]]:
     So records are matched by their simple fields, and by position where those are equal or were converted.
     """
     shapes = [shape_of(kind) for kind in set(map(type, loaded))]
-    if not shapes or None in shapes or not all(type(one) is dict for one in stored):
+    if not shapes or None in shapes or not all(isinstance(one, dict) for one in stored):
         return zip(stored, loaded, strict=False) if not isinstance(loaded, set | frozenset) else ()
     columns = []
     for name in set.intersection(*(set(shape.names) for shape in shapes if shape)):

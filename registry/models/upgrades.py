@@ -6,11 +6,12 @@ from typing import Any
 from msgpack import packb
 
 from quorate.core import Codec, slices
+from quorate.core.values.partly_set import PartlySet
 from quorate.registry.records.keys import decode_name
 from quorate.registry.transactions.parts import Changes, Readable
 
 from .flattener import flatten
-from .layout import ORDERS, Layout, keys_of, require_format, row_part
+from .layout import ORDERS, Layout, keys_of, require_format, row_part, single_parts
 from .rows import encode_key
 from .schema import Schema
 from .unknown import UnknownFields
@@ -34,6 +35,7 @@ async def plain_state(schema: Schema, parts: Readable, codec: Codec) -> dict[str
         rows, table = parts.rows(name), state.setdefault(name.decode(), {})
         async for some in slices(keys_of(parts, name), AT_ONCE):
             table.update((decode_name(key), layout.decode(rows[key])) for key in some)
+        state[name.decode()] = PartlySet.of(table, layout.decode_unset(parts, name, table))
     return state
 
 
@@ -65,7 +67,7 @@ class _Upgrade:
         self._unknown = UnknownFields(schema.types, codec, lambda _: None)
 
     async def remove(self, name: bytes) -> None:
-        for part in (name, row_part(ORDERS, name)):
+        for part in single_parts(name):
             if self._parts.get(part) is not None:
                 self.changes[part] = None
         async for some in slices(self._parts.rows(name), AT_ONCE):

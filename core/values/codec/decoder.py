@@ -273,7 +273,7 @@ class Decoder:
             name, fields = checked(body, str, dict)
             message = self._message_type(name)
             if message is None:
-                return None
+                return None if name else fields
             message.changed.rename(body)
             for key in message.changed.plain:
                 if _first_unknown(fields.get(key)):
@@ -326,7 +326,7 @@ class Decoder:
             name, fields = checked(body, str, dict)
         message = self._message_types.get(name) or self._message_type(name)
         if message is None:
-            return self._not_exported("message type", name)
+            return self._not_exported("message type", name) if name else fields  # see `PartlySet`
         if (names := message.names) is None or not names.issuperset(fields):
             message.changed.rename(body)
             if names is not None and not names.issuperset(fields):

@@ -16,6 +16,7 @@ from quorate.core.values.changed_fields import Convert, enum_checks, former_name
 from quorate.core.values.declared_errors import own_type
 from quorate.core.values.default_names import default_name
 from quorate.core.values.message_types import MessageTypes, field_names_of, is_model, why_not_whole
+from quorate.core.values.partly_set import PartlySet
 from quorate.core.values.text import exception_parts, safe_repr, text_of
 
 from .extensions import KEPT_CODES, KEPT_VALUES, LAYOUTS, Code, fixed_isoformat, is_local
@@ -49,6 +50,7 @@ class Encoder:
         self._uncounted_bytes = uncounted_bytes(limit_bytes, elements_limit)
         self._encoders: dict[type, tuple[int, ToPlain]] = {  # exported types are added at their first use
             tuple: (int(Code.TUPLE), list),
+            PartlySet: (int(Code.MESSAGE), PartlySet.body),
             **{kind: (int(layout.code), layout.to_fields) for kind, layout in LAYOUTS.items()},
         }
         self._inferred: dict[type, tuple[int, ToPlain]] = {}  # valid while their types are inferred
@@ -394,7 +396,7 @@ def _model_to_plain(name: str, names: tuple[str, ...]) -> Callable[[Any], list[A
     def to_plain(model: Any) -> list[Any]:
         fields = {field: vars(model)[field] for field in names} | (model.model_extra or {})
         given = model.model_fields_set
-        return [name, fields, [field for field in names if field not in given]]
+        return [name, fields, [field for field in fields if field not in given]]
 
     return to_plain
 

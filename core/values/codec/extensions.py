@@ -6,7 +6,7 @@ this version ignores them. Any other change needs a new code.
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from decimal import Decimal
 from enum import IntEnum
 from typing import Any
@@ -66,7 +66,7 @@ class Code(IntEnum):
     TIME = 28
     TIMEDELTA = 29
     ZONE = 30
-    LOCAL_DATETIME = 31  # in a `ZoneInfo`, or with `fold`
+    LOCAL_DATETIME = 31  # in a `ZoneInfo`, with `fold`, or with a named offset
     REGISTERED = 32
     NAME_REF = 33
 
@@ -89,9 +89,10 @@ class Layout:
     to_fields: Callable[[Any], list[Any]]
     kinds: tuple[type, ...]
     create: Callable[..., object]
+    optional: int = 0  # further fields, which may be missing
 
     def from_fields(self, body: Any) -> object:
-        return self.create(*checked(body, *self.kinds))
+        return self.create(*checked(body, *self.kinds), *body[len(self.kinds) :][: self.optional])
 
 
 # -- numbers and times
@@ -138,18 +139,36 @@ def fixed_isoformat(value: datetime | time) -> str:
 
 def is_local(value: datetime) -> bool:
     """Whether a datetime has more than its ISO 8601 text shows, so that it needs `LOCAL_DATETIME`."""
-    return value.fold == 1 or type(value.tzinfo) is ZoneInfo
+    zone = value.tzinfo
+    return value.fold == 1 or (
+        zone is not None and zone is not UTC and (type(zone) is ZoneInfo or bool(_own_name(zone)))
+    )
+
+
+def _own_name(zone: tzinfo | None) -> list[bytes]:
+    """The name of a fixed offset, such as the "CET" that `astimezone()` gives it. Empty if the offset implies it."""
+    if type(zone) is not timezone or (name := zone.tzname(None)) == str(timezone(zone.utcoffset(None))):
+        return []
+    return [name.encode(errors="replace")]
+
+
+def without_zone_name(value: Any) -> Any:
+    """An equal value, for digests."""
+    is_named = type(value) in (datetime, time) and _own_name(value.tzinfo)
+    return value.replace(tzinfo=timezone(value.utcoffset())) if is_named else value
 
 
 def _local_fields(value: datetime | time) -> list[Any]:
     if type(value.tzinfo) is ZoneInfo:
         return [value.replace(tzinfo=None).isoformat(), value.fold, *_zone_fields(value.tzinfo)]
-    return [fixed_isoformat(value), value.fold, ""]
+    return [fixed_isoformat(value), value.fold, "", *_own_name(value.tzinfo)]
 
 
 def _local(kind: type[datetime] | type[time]) -> Callable[[str, int, str], object]:
-    def create(text: str, fold: int, key: str) -> object:
+    def create(text: str, fold: int, key: str, name: object = None) -> object:
         value = kind.fromisoformat(_short(text))
+        if type(name) is bytes and (offset := value.utcoffset()) is not None:
+            value = value.replace(tzinfo=timezone(offset, name.decode()))
         return value.replace(fold=fold, tzinfo=load_time_zone(key) if key else value.tzinfo)
 
     return create
@@ -196,10 +215,10 @@ LAYOUTS: dict[type, Layout] = {
     UUID: Layout(Code.UUID, lambda value: [value.bytes], (bytes,), lambda data: UUID(bytes=data)),
     Decimal: Layout(Code.DECIMAL, _decimal_fields, (str,), _decimal),
     date: _layout(Code.DATE, date, year=int, month=int, day=int),
-    time: Layout(Code.TIME, _local_fields, (str, int, str), _local(time)),
+    time: Layout(Code.TIME, _local_fields, (str, int, str), _local(time), optional=1),
     timedelta: _layout(Code.TIMEDELTA, timedelta, days=int, seconds=int, microseconds=int),
     ZoneInfo: Layout(Code.ZONE, _zone_fields, (str,), load_time_zone),
-    datetime: Layout(Code.LOCAL_DATETIME, _local_fields, (str, int, str), _local(datetime)),
+    datetime: Layout(Code.LOCAL_DATETIME, _local_fields, (str, int, str), _local(datetime), optional=1),
 }
 
 FIELD_COUNTS: dict[int, int] = {

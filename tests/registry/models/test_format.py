@@ -74,6 +74,22 @@ def test_format_1_is_what_is_written():
     assert written() == json.loads(DATA.read_text())
 
 
+class Draft(BaseModel):
+    item: Item | None = None
+    note: str = ""
+
+
+def test_the_marks_of_unset_fields_are_written_and_read():
+    with (stored := Stored(Draft)).message() as state:
+        state.item = Item(price=1)
+    assert stored.written == {
+        b"item": b"\xc7\x16\n\x93\xa0\x82\xa4cost\xc7\x03\x1a\x91\xa11\xa4plan\x01\x91\x01",
+        b"\x00unset\x00": b"\x91\x92\xa4note\xa0",
+        b"note": b"\xa0",
+    }
+    assert stored.loaded().model_dump(exclude_unset=True) == {"item": {"price": 1}}
+
+
 def test_a_later_format_is_neither_loaded_nor_upgraded():
     stored = checked_in()
     stored.parts.set(b"\0layout", b"2")
