@@ -49,7 +49,7 @@ from quorate.core.scheduling.tracing import CALL, CAST
 from quorate.core.servers.late_calls import call_until
 from quorate.core.servers.ref import checked_timeout
 from quorate.core.servers.repeats import IDEMPOTENT, repeat
-from quorate.core.values.declared_errors import also_remote, rebuilt
+from quorate.core.values.declared_errors import also_remote, own_type, rebuilt
 from quorate.registry.errors import DoesNotStart, SingletonOverloaded
 from quorate.registry.logs import log_about
 from quorate.registry.records.directory import Directory
@@ -603,7 +603,7 @@ class SingletonProxy:
         try:
             pack_content(self.router.codec, content)
         except (EncodeError, TooLarge) as refusal:  # as from `_accept`
-            return rebuilt(also_remote(type(refusal)), refusal.args, vars(refusal))
+            return rebuilt(also_remote(own_type(refusal)), refusal.args, vars(refusal))
         # Only the link has refused it.
         return RemoteError(*exception_parts(error)).with_outcome("no")
 
