@@ -91,6 +91,8 @@ class Wal:
         try:
             await wal._begin_segment(wal._seal())
         except BaseException as error:
+            if isinstance(error, asyncio.CancelledError):  # the disk is sound, so nothing is logged
+                wal._failure = "the opening of the log was cancelled"
             wal.fail(error)
             await wal.close()
             raise

@@ -297,7 +297,7 @@ def test_a_standby_that_is_cancelled_after_an_unknown_outcome_does_not_get_the_n
 
 @pytest.mark.long
 @pytest.mark.parametrize("kind", ["voter", "database", "client"])
-def test_a_real_node_whose_opening_is_cancelled_leaves_nothing(kind, tmp_path):
+def test_a_real_node_whose_opening_is_cancelled_leaves_nothing(kind, tmp_path, caplog):
     cookie, store, ports = "only-for-this-test", f"sqlite://{tmp_path}/store.db", []
 
     def held(host):
@@ -334,3 +334,4 @@ def test_a_real_node_whose_opening_is_cancelled_leaves_nothing(kind, tmp_path):
                 assert not left, (step, after_s)
 
     asyncio.run(main())
+    assert not [one.message for one in caplog.records if one.levelname == "ERROR"]
