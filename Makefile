@@ -14,7 +14,7 @@ SECONDS ?= 600
 REAL_WORKLOADS ?= registry singletons handoff groups messages store
 NETWORKS ?= proxy netns
 REAL = $(BIN)/quorate jepsen run --seed $(or $(SEED),1)
-TESTS = $(BIN)/python -m pytest -q -n $(WORKERS) --dist worksteal --ignore tests/static
+TESTS = $(BIN)/python -m pytest -q -p tests.durations -n $(WORKERS) --dist worksteal --ignore tests/static
 # Tests start many processes. Without bytecode files, each of them would compile the library again.
 unexport PYTHONDONTWRITEBYTECODE
 
