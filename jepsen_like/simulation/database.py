@@ -22,7 +22,7 @@ from quorate.consensus.engines.sql.state_tables import StateTables
 from quorate.consensus.store import SessionInfo
 from quorate.core import Clock, Entropy
 
-from .state_tables import SimStates
+from .state_tables import SimTables
 from .tables import Tables
 
 T = TypeVar("T")
@@ -267,9 +267,9 @@ class SimLog:
         )
         return found
 
-    def tables_for_states(self) -> SimStates:
+    def tables_for_states(self) -> SimTables:
         self.state_tables.make_with("simulated")
-        return SimStates(self._ask)
+        return SimTables(self._ask, self._clock, self._server.entropy)
 
     async def attend(self, holder: str, creation: int, changed: Callable[[], None]) -> None:
         self._changed = changed

@@ -1,10 +1,14 @@
 """The state store in the simulated database. Its statements share the troubles of the log, and are lost with it in a failover."""
 
 from collections.abc import AsyncIterator, Callable, Sequence
+from functools import partial
+from itertools import compress
 from typing import Protocol, TypeVar
 
-from quorate.registry.states.checked import CheckedStore, must_exist
-from quorate.registry.states.port import Changes, Fence, StateWrite, stale
+from quorate.consensus.engines.sql.patience import repeat
+from quorate.core import Clock, Entropy
+from quorate.registry.states.checked import LOWEST, CheckedStore, must_exist, why_left_out
+from quorate.registry.states.port import Changes, Fence, StateWrite
 from quorate.registry.states.tables import TABLES
 
 from .tables import Tables
@@ -39,16 +43,43 @@ class SimStates(CheckedStore):
 
     async def write(self, owner: bytes, key: bytes, fence: Fence, changes: Changes, since: Fence) -> None:
         write, adds = StateWrite(owner, fence, since, {key: dict(changes)}), not must_exist(changes, since)
-        if not all(await self._ask("save", lambda tables: tables.store([write], adds=adds))):
-            raise stale(self, fence)
+        await self._store_alone(write, lambda tables: all(self._store(tables, [write], adds=adds)), adds=adds)
 
     async def save_all(self, writes: Sequence[StateWrite]) -> Sequence[bool]:
         sent = [one._replace(states={key: dict(own) for key, own in one.states.items()}) for one in writes]
-        return await self._ask("save", lambda tables: tables.store(sent))
+        return await self._ask("save", lambda tables: self._store(tables, sent, adds=False))
 
     async def delete(self, owner: bytes, fence: Fence) -> None:
-        if not await self._ask("save", lambda tables: tables.erase(owner, fence)):
-            raise stale(self, fence)
+        def erase(tables: Tables) -> bool:
+            return self._admits(tables, fence) and tables.erase(owner, fence)
+
+        await self._store_alone(StateWrite(owner, fence, LOWEST, {}), erase, adds=True)
 
     async def close(self) -> None:
         """The connection is that of the log."""
+
+    def _admits(self, tables: Tables, fence: Fence) -> bool:
+        return True
+
+    def _store(self, tables: Tables, writes: Sequence[StateWrite], *, adds: bool) -> list[bool]:
+        admitted = [adds or self._admits(tables, one.fence) for one in writes]
+        stored = iter(tables.store(list(compress(writes, admitted)), adds=adds))
+        return [one and next(stored) for one in admitted]
+
+    async def _store_alone(self, write: StateWrite, work: Callable[[Tables], bool], *, adds: bool) -> None:
+        if not await self._ask("save", work):
+            raise why_left_out(self, self.where, write, await self.fence(write.owner), adds=adds)
+
+
+class SimTables(SimStates):
+    """The states beside a log. A write that is left out is repeated by the code that does so for `PostgresTables`."""
+
+    def __init__(self, ask: Ask, clock: Clock, entropy: Entropy) -> None:
+        super().__init__(ask)
+        self._clock, self._entropy = clock, entropy
+
+    def _admits(self, tables: Tables, fence: Fence) -> bool:
+        return tables.admits(fence)
+
+    async def _store_alone(self, write: StateWrite, work: Callable[[Tables], bool], *, adds: bool) -> None:
+        await repeat(self._clock, self._entropy.random, partial(super()._store_alone, write, work, adds=adds))

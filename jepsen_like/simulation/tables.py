@@ -153,12 +153,13 @@ class Tables:
     def keys_of(self, owner: bytes) -> list[bytes]:
         return [key for key, parts in self.states.get(owner, {}).items() if parts]
 
+    def admits(self, fence: Fence) -> bool:
+        """The condition of `PostgresTables` for a change of states."""
+        era = self.log[self._founded().last].era
+        return self.is_current(era) and not 0 < fence.ownership < era
+
     def store(self, writes: Sequence[StateWrite], *, adds: bool = False) -> list[bool]:
         """Returns which writes were stored. With `adds`, they have no changes, and their owners may be new."""
-        if not adds and not self.is_current(self.log[self._founded().last].era):
-            raise DatabaseProblem(
-                "the database takes no states until the sessions of its last server have ended"
-            )
         stored: list[bool] = []
         cells: list[tuple[dict[Any, Any], Any, Any]] = []
         for owner, fence, since, states in writes:

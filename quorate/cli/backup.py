@@ -373,10 +373,12 @@ async def found_with_states(
     """`found_cluster`, with the replica of `states="voters"` in `states_file`, or else in the directory `source`.
 
     The replica may be later than the contents. Their journal must never be replayed on it then, so the new cluster begins
-    with an empty one.
+    with an empty one. It also has to look for the replica's hints.
     """
     from quorate.consensus.engines.raft.backup import contents_of
+    from quorate.registry.records.keys import HAS_HINTS, is_partition
     from quorate.registry.states import journal, replica
+    from quorate.registry.states.hints import FRONT, RESTORED
     from quorate.registry.states.layout import Layout
     from quorate.registry.states.records import LAYOUT
     from quorate.registry.states.voters import VoterStates
@@ -400,11 +402,14 @@ async def found_with_states(
                 err=True,
             )
         return await found_cluster(contents, data_dir, name, left)
-    kept = [
-        replace(item, value=b"%d" % revision) if item.key == journal.FLOOR else item
+    items = {
+        item.key: replace(item, value=b"%d" % revision) if item.key == journal.FLOOR else item
         for item in machine.range(b"")
         if not item.session and not item.key.startswith((journal.RECORDS, journal.CLUSTER))
-    ]
+    }
+    for owner in filter(is_partition, replica.owners_with(file, FRONT)):
+        items[HAS_HINTS + owner] = replace(items[journal.FLOOR], key=HAS_HINTS + owner, value=RESTORED)
+    kept = [items[key] for key in sorted(items)]
 
     def write_replica(cluster_id: bytes) -> None:
         mark = replica.Mark(cluster_id, revision)

@@ -6,7 +6,8 @@
 The further away a page is, the wider it is. So the front names few pages, however many hints there are.
 
 The pages have an owner of their own in the state store, because earlier releases would list a further key of the partition as an
-entity. So no write has both a page and the front. A hint is written to its new place before it is deleted from the old one.
+entity. So no write has both a page and the front. A hint is written to its new place before it is deleted from the old one,
+and the old place is anchored to the new one in between (`states/losses.py`).
 """
 
 from collections.abc import Mapping
@@ -60,7 +61,7 @@ class Pages:
         await self._owned.flush(front)
         moved: list[bytes] = []
         for page, hints in far.items():
-            await self._change(page, {hint + key: b"1" for key, hint in hints.items()})
+            await self._change(front, page, {hint + key: b"1" for key, hint in hints.items()})
             moved += [key for key, hint in hints.items() if front.remove(key, hint)]
         await self._owned.flush(front)
         return moved
@@ -72,7 +73,7 @@ class Pages:
             for part in some:
                 front.add(part[HINT_BYTES:], part[:HINT_BYTES])
         await self._owned.flush(front)
-        await self._change(page, dict.fromkeys(parts))
+        await self._change(front, page, dict.fromkeys(parts))
         front.follow(page, None)
         await self._owned.flush(front)
 
@@ -80,11 +81,21 @@ class Pages:
         """Delete hints, by key, whose states have had another time since."""
         for page in list(filter(is_page, front.stored)):
             parts = [hint + key for key, hint in outdated.items() if _spans(page, Hint.decode(hint).at)]
-            await self._change(page, dict.fromkeys(parts))
+            await self._change(front, page, dict.fromkeys(parts))
 
-    async def _change(self, page: bytes, changes: Mapping[bytes, bytes | None]) -> None:
+    async def _change(self, front: Front, page: bytes, changes: Mapping[bytes, bytes | None]) -> None:
+        """The changes depend on the earlier writes of the partition, and its later ones on them."""
+        if not changes:
+            return
+        owned, annex = self._owned, self._store()
+        if anchors := owned.needs_anchors:
+            await annex.overwrite(page, {}).result()
+            await owned.touch(front.claim).result()
         async for some in slices(changes.items(), FLUSHED):
-            await self._store().overwrite(page, dict(some)).result()
+            await annex.overwrite(page, dict(some)).result()
+        if anchors:
+            await owned.touch(front.claim).result()
+            await annex.overwrite(page, {}).result()
 
     def _store(self) -> Owned:
         if self._annex is None:

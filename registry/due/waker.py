@@ -89,6 +89,7 @@ class Waker:
         self._pages = Pages(owned)
         self._near: list[Wake] = []  # pages whose time has come
         self._outdated: dict[bytes, bytes] = {}  # hints that may be in pages
+        self._claim = 1  # under which it has last tidied
         self._timer: Timer | None = None
         self._tidies = self._untidy = self._stopped = False
 
@@ -232,7 +233,9 @@ class Waker:
         front = await self._owned.load_front()
         await self._owned.flush(front)
         outdated, self._outdated = self._outdated, {}
-        await self._pages.drop(front, outdated)
+        if self._claim == front.claim:  # or else the writes that have outdated them may be lost
+            await self._pages.drop(front, outdated)
+        self._claim = front.claim
         while self._near:
             await self._pages.unload(front, self._near[0].key)
             self._put(self._near[0].key, None)

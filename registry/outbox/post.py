@@ -3,13 +3,15 @@
 from asyncio import Future, Task
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Protocol
 
 from quorate.consensus import Store
-from quorate.core import Backlog, NoProcess, NotCallable, ProcessNode, Ref
+from quorate.core import Backlog, NoProcess, NotCallable, ProcessNode, QuorateError, Ref
 from quorate.core.servers.late_calls import Variant
 from quorate.registry.records.keys import WANTS
+from quorate.registry.states.losses import NO_PART
 from quorate.registry.transactions.journal import Journal
 
 from .control import ask
@@ -96,6 +98,14 @@ class Post:
             return await ask(self.ref(*sender), CONFIRM, stream, number, absent=True) is True
         except (NoProcess, NotCallable):
             return not is_entity(sender) and await self._store.get(WANTS + (sender[1] or sender[0])) is None
+
+
+async def touch(journal: Journal) -> bool:
+    """See `states/losses.py`. Returns whether the write is stored, and the object still speaks for its state."""
+    if can_save(journal):
+        with suppress(QuorateError):  # the object starts again
+            await journal.save_apart({NO_PART: None})
+    return can_save(journal)
 
 
 def can_save(journal: Journal | None) -> bool:

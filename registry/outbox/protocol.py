@@ -4,13 +4,23 @@ A *stream* is what one start of a sender saves for one receiver. Its identity is
 restores of its state, share one.
 
 1. The sender saves a row with its state. Then it calls the variant `DELIVER` of the method, with the fields of an `Attempt`.
-2. A `Durable` without a mark for the stream may answer `TICKET`, and the sender repeats the attempt (`receiver_machine.py`).
+2. A `Durable` may answer `TICKET`, and the sender repeats the attempt with that. A ticket names the receiver's claim, so no attempt
+   from before a restore runs under a later claim. The rest of it is for a stream without a mark (`receiver_machine.py`).
 3. The receiver runs the method, saves a mark with its changes, and answers `DONE`, or with a declared error.
 4. The sender deletes the row with its next save. After a declared error, it first sends itself `REFUSED`, which runs its hook.
 5. A receiver that has many marks, or has retired, calls `CONFIRM`. If the row is deleted for good, it forgets the mark.
    For an entity that does not run, its owner answers from the stored state.
 
 So a message costs two saves. An answer is a kind and a body: one of the kinds below, or an encoded error.
+
+A database may lose the write of one side, and keep the claim of the other. Where it can, each side is anchored to the other's write
+before it acts on that (`states/losses.py`). An attempt with the ticket `TOUCH` only has the receiver touch, and answer `TICKET`.
+
+    before 3   The receiver touches, then the sender. That serves all messages that the sender had saved for it by then.
+    before 4   The sender touches, then the receiver. If the receiver's claim has changed, the message begins again.
+    in 5       The receiver touches, and asks again.
+
+A receiver of 0.4.0 does not touch. It takes `TOUCH` for a wrong ticket, so it may answer the message instead.
 """
 
 from typing import NamedTuple
@@ -24,6 +34,8 @@ DONE = -1
 UNMARKED = -2  # done, by a receiver that would do it again
 TICKET = -3  # the body is the ticket
 BEGUN = -4  # the method has saved a part of its changes, and has not returned
+
+TOUCH = b"touch"
 
 Answer = tuple[int, bytes]
 

@@ -11,14 +11,16 @@ from functools import partial
 
 from quorate.core import CallRejected, Exit, NotCallable, QuorateError, Timer
 from quorate.core.servers.repeats import STORED
+from quorate.registry.states.losses import NO_PART
+from quorate.registry.states.owned import CLAIM_ID_BYTES
 from quorate.registry.states.remains import LEFT, WANTED
 from quorate.registry.transactions.journal import Journal
 from quorate.registry.transactions.messages import Method, invoke
 from quorate.registry.transactions.transaction_machine import Transaction
 
 from .delivery import Delivery
-from .post import Post, can_save
-from .protocol import BEGUN, DONE, TICKET, Answer, Attempt
+from .post import Post, can_save, touch
+from .protocol import BEGUN, DONE, TICKET, TOUCH, Answer, Attempt
 from .receiver_machine import ReceiverMachine, Verdict
 from .rows import MARKS, Address, Mark, decode_mark, encode, is_entity, mark_part
 
@@ -46,6 +48,7 @@ class Receiver:
         # By stream. The least recently used is first, with the number of times that its sender was asked in vain.
         self._unasked = OrderedDict.fromkeys(journal.parts.rows(MARKS), 0)
         self._asking: dict[bytes, Task[None]] = {}
+        self._confirmed: set[bytes] = set()  # streams without an attempt since their sender was last asked
         self._resting: dict[bytes, Timer] = {}
 
     def close(self) -> None:
@@ -62,12 +65,18 @@ class Receiver:
         journal, stream = self._journal, attempt.stream
         if stream in self._running:  # the method is `@reentrant`
             raise CallRejected(NotCallable("an earlier attempt is still running"))
+        self._confirmed.discard(stream)
+        claim = journal.owned.claim_id
+        if attempt.ticket == TOUCH:
+            if journal.retired is not None:
+                raise CallRejected(NotCallable("the receiver is retiring"))
+            journal.change_apart(NO_PART, None)
+            return TICKET, claim + self._machine.ticket
         mark = self._mark(stream)
-        verdict = self._machine.judge(
-            stream, attempt.number, attempt.ticket, None if mark is None else mark.number
-        )
-        if verdict is Verdict.NEEDS_TICKET:
-            return TICKET, self._machine.ticket
+        its_claim, ticket = attempt.ticket[:CLAIM_ID_BYTES], attempt.ticket[CLAIM_ID_BYTES:]
+        verdict = self._machine.judge(stream, attempt.number, ticket, None if mark is None else mark.number)
+        if verdict is Verdict.NEEDS_TICKET or (verdict is Verdict.RUN and its_claim != claim):
+            return TICKET, claim + self._machine.ticket
         if verdict is Verdict.EARLIER:
             return self._repeat((DONE, b""))
         if verdict is Verdict.LAST:
@@ -140,11 +149,12 @@ class Receiver:
         journal = self._journal
         with suppress(QuorateError):
             asked = self._mark(stream)
-            if asked is not None and await self._confirm((asked.shard, asked.entity), stream, asked.number):
+            if asked is not None and await self._is_needless(stream, asked):
                 mark = self._mark(stream) if can_save(journal) else None
                 if mark is not None and self._machine.forget(stream, asked.number, mark.number):
                     journal.change_apart(mark_part(stream), None)
         del self._asking[stream]
+        self._confirmed.discard(stream)
         if stream in journal.parts.rows(MARKS):
             failures += 1
             self._resting[stream] = journal.clock.call_later(
@@ -153,6 +163,14 @@ class Receiver:
         elif not journal.parts.rows(MARKS):
             self._emptied()
         self._ask_some()
+
+    async def _is_needless(self, stream: bytes, mark: Mark) -> bool:
+        """An attempt between the two questions may mean that the first answer was lost, and the second is about a later write."""
+        journal, ask = self._journal, partial(self._confirm, (mark.shard, mark.entity), stream, mark.number)
+        if not journal.owned.needs_anchors:
+            return await ask()
+        self._confirmed.add(stream)
+        return await ask() and await touch(journal) and await ask() and stream in self._confirmed
 
     def _rested(self, stream: bytes, failures: int) -> None:
         del self._resting[stream]

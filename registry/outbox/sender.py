@@ -13,23 +13,24 @@ from math import inf
 from typing import Any
 from weakref import ref
 
-from quorate.core import CallRejected, CallTimeout, NotCallable, QuorateError, RemoteError, Timer, slices
+from quorate.core import CallRejected, NotCallable, QuorateError, RemoteError, Timer, slices
 from quorate.core.servers.repeats import STORED
 from quorate.core.values.text import exception_parts
 from quorate.registry.due.agenda import Agenda
 from quorate.registry.errors import OutboxFull, PartlyDone
 from quorate.registry.routing.messages import decode_answer
 from quorate.registry.states.hints import IMMEDIATELY
+from quorate.registry.states.losses import NO_PART
 from quorate.registry.transactions.journal import Journal
 
+from .attempts import MAX_TIMEOUT_S, Anchor, deliver, deliver_anchored
 from .post import SHOWN_BYTES, Post, Stalled, can_save
-from .protocol import BEGUN, DELIVER, DONE, REFUSED, TICKET, UNMARKED, Answer
+from .protocol import DONE, REFUSED, TICKET, UNMARKED, Answer
 from .rows import ROWS, Address, Row, decode_row, describe, encode, row_part
 from .sender_machine import LANE_BYTES, SenderMachine, Stage
 from .window import OVERTAKE_S, Window
 
 LIMIT, LIMIT_BYTES = 10_000, 16 * 1024 * 1024
-FIRST_TIMEOUT_S, MAX_TIMEOUT_S = 30.0, 3600.0  # it doubles after a timeout, so that a slow method can finish
 QUIET_FAILURES = 2  # are not logged, because each failover causes some
 LEASE_WAIT_S = 1.0
 ERROR_CHARS = 500
@@ -59,6 +60,7 @@ class Sender:
         self._resting: dict[int, float] = {}  # until which monotonic time
         self._calls: dict[str, Future[Answer | Exception]] = {}  # of repeated attempts, by key
         self._forced: set[int] = set()  # see `Attempt.again`
+        self._anchors: dict[int, Anchor] = {}
         self._closed = False
         agenda.watch(lambda: IMMEDIATELY if journal.parts.rows(ROWS) else None)
 
@@ -83,7 +85,9 @@ class Sender:
     @property
     def is_stalled(self) -> bool:
         """Whether it has messages, and each is refused, has failed, or waits behind one that has."""
-        waiting = len(self._resting) + sum(not call.done() for call in self._calls.values())
+        waiting = len(self._resting)
+        if not self._anchors:  # an anchored attempt needs the object to its end
+            waiting += sum(not call.done() for call in self._calls.values())
         return bool(self.failed) and not self._forced and waiting == self._machine.lanes
 
     def suspend(self) -> Stalled:
@@ -122,7 +126,7 @@ class Sender:
         """See `Post.confirm`."""
         if self._machine.may_repeat(stream, number) or not can_save(self._journal):
             return False
-        await self._journal.save_apart({})
+        await self._journal.save_apart({NO_PART: None} if self._journal.owned.needs_anchors else {})
         return True
 
     # In a transaction of the object
@@ -195,6 +199,7 @@ class Sender:
         if (row := self.rows.pop(number, None)) is None:
             return
         self._size_bytes -= len(row.arguments)
+        self._anchors.pop(number, None)
         self._cancel(number)
         if row.attempts:
             self.failed.discard(number)
@@ -291,7 +296,11 @@ class Sender:
     def _deliver(self, row: Row) -> Coroutine[Any, Any, Answer]:
         again = row.number in self._forced
         self._forced.discard(row.number)
-        return _deliver(self._post, ref(self._journal), self._address, row, again=again)
+        if not self._journal.owned.needs_anchors:
+            return deliver(self._post, ref(self._journal), self._address, row, again=again)
+        if row.number not in self._anchors:
+            self._anchors |= dict.fromkeys(self._machine.durable(row.stream, AT_ONCE), Anchor())
+        return deliver_anchored(self._post, self._journal, self._anchors[row.number], row, again=again)
 
     def _failed(self, row: Row) -> None:
         """`row` includes the failure."""
@@ -331,27 +340,6 @@ class Sender:
             await self._journal.save_apart({row_part(row.number): encode(row)})
             del self._pending[row.number]
             self._send(self._machine.remove(row.number))
-
-
-async def _deliver(post: Post, journal: "ref[Journal]", sender: Address, row: Row, *, again: bool) -> Answer:
-    """A ticket proves something only if the object has its lease, and the row, when the attempt leaves.
-
-    The attempt may outlive the object, so it refers to the state weakly.
-    """
-    to, kind, body = row.to, TICKET, b""
-    doublings = min(row.attempts, 10) if row.error_type == CallTimeout.__name__ else 0
-    timeout_s = min(FIRST_TIMEOUT_S * 2**doublings, MAX_TIMEOUT_S)
-    while kind == TICKET and can_save(journal()):
-        attempt = row.stream, row.number, *sender, post.tickets.get(to, b""), again, row.arguments
-        kind, body = await post.call(to, timeout_s, row.method + DELIVER, *attempt)
-        if kind == TICKET:
-            post.keep_ticket(to, body)
-    if kind == BEGUN:
-        raise PartlyDone(
-            "the method has ended after a part of its changes was saved, and is not run again. Read the receiver's state, "
-            "then drop the message or retry it by its key; if the method can go on from there, mark it @idempotent"
-        )
-    return kind, body
 
 
 async def _outcome(attempt: Coroutine[Any, Any, Answer]) -> Answer | Exception:

@@ -16,7 +16,7 @@ Invariants:
 from collections import OrderedDict
 from dataclasses import dataclass
 from enum import Enum, auto
-from itertools import takewhile
+from itertools import islice, takewhile
 
 LANE_BYTES = 8  # at the end of a stream's identity
 
@@ -80,6 +80,11 @@ class SenderMachine:
             return self._next(lane)
         del self._lanes[name]
         return None
+
+    def durable(self, stream: bytes, most: int) -> list[int]:
+        """Those among the first messages of a stream's lane that are saved."""
+        first = islice(self._lanes[stream[-LANE_BYTES:]].items(), most)
+        return [number for number, entry in first if entry.stage is not Stage.UNSAVED]
 
     def may_repeat(self, stream: bytes, number: int) -> bool:
         """Whether the outbox has a message of this stream up to `number`. A no counts when all removals so far are durable."""

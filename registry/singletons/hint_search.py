@@ -1,8 +1,8 @@
 """Finds the partitions that have hints in a database, although the coordination store does not say so, and has them run.
 
 That happens if the coordination store is new, was restored, or has lost its last records. Nothing tells all these cases from a
-restart. So the oldest member that can run a class searches once in each of its sessions, and after a state store was accepted.
-For a class that never had a hint, this is one read.
+restart. So the oldest member that can run a class searches once in each of its sessions, and after a state store was accepted
+or has lost writes. For a class that never had a hint, this is one read. For the voters, `quorate restore` has named the partitions.
 
 For the same reasons, a released partition may have an earlier hint than its spec says.
 """
@@ -20,11 +20,13 @@ from quorate.registry.records.keys import (
     WANTS,
     PartitionName,
     encode_name,
+    partition_named,
 )
 from quorate.registry.shards.shard import Shard
 from quorate.registry.shards.site import Site
-from quorate.registry.states.hints import FRONT, Hint
-from quorate.registry.states.records import SETTING
+from quorate.registry.states.hints import FRONT, RESTORED, Hint
+from quorate.registry.states.homes import Home
+from quorate.registry.states.records import LOSS, SETTING
 from quorate.registry.states.tenancy import Tenancy
 
 log = logging.getLogger("quorate.registry")
@@ -49,7 +51,8 @@ class HintSearch:
 
     def open(self) -> None:
         store = self._site.store
-        self._watches = [store.watch(HAS_HINTS, self._recorded), store.watch(SETTING, self._accepted)]
+        self._watches = [store.watch(HAS_HINTS, self._recorded)]
+        self._watches += [store.watch(key, self._replaced) for key in (SETTING, LOSS)]
 
     def close(self) -> None:
         for watch in self._watches:
@@ -57,56 +60,69 @@ class HintSearch:
 
     def look(self) -> None:
         """Call this periodically."""
-        site, stores = self._site, self._site.stores
-        if self._searches or stores.tenancy is None or stores.availability is None:
+        site, home = self._site, self._site.stores.homes.present()
+        if self._searches or home.states is site.stores.reminders:
+            return
+        if home.tenancy is not None and (home.availability is None or home.availability.why_not()):
             return
         own = site.directory.members.get(site.node.name)
-        if own is None or own.session != site.store.session.id or stores.availability.why_not():
+        if own is None or own.session != site.store.session.id:
             return
         left = [kind for kind in sorted(own.exports) if self._searched.get(kind) != own.session]
         if kinds := [kind for kind in left if self._searcher(kind) == own.session]:
             self._searches = True
-            site.task(self._search_all(stores.tenancy, kinds, own.session))
+            site.task(self._search_all(home, kinds, own.session))
 
     def _searcher(self, kind: str) -> int | None:
         members = self._site.directory.members.values()
         return min((one.session for one in members if one.has_states and one.suits(kind)), default=None)
 
-    async def _search_all(self, tenancy: Tenancy, kinds: list[str], session: int) -> None:
-        searched = self._searched  # an acceptance replaces it
+    async def _search_all(self, home: Home, kinds: list[str], session: int) -> None:
+        searched = self._searched  # an acceptance or a loss replaces it
         for kind in kinds:
             try:
                 if identity_of(self._site.store, kind) == kind:
-                    await self._search(tenancy, kind)
+                    await self._search(home, kind)
                 searched[kind] = session
             except Exception as error:  # noqa: BLE001 -- whatever the client of a database raises
                 log.warning("cannot look for reminders and outboxes of %s, will retry: %r", kind, error)
                 await sleep(self._site.clock, RETRY_S)
         self._searches = False
 
-    async def _search(self, tenancy: Tenancy, kind: str) -> None:
+    async def _candidates(self, tenancy: Tenancy | None, kind: str) -> list[bytes]:
+        site = self._site
+        if tenancy is None:
+            restored: list[bytes] = []
+            async for some in slices(site.store.peek_range(HAS_HINTS).value, PARTITIONS):
+                marked = (one.key.removeprefix(HAS_HINTS) for one in some if one.value == RESTORED)
+                restored += [name for name in marked if partition_named(name).kind == kind]
+            return restored
+        if not await tenancy.hinted.has(kind):
+            return []
+        names = (encode_name(PartitionName(kind, number)) for number in range(PARTITIONS))
+        return await tenancy.database.known(
+            [one for one in names if not site.stores.has_hints(one) or site.directory.is_released(one)]
+        )
+
+    async def _search(self, home: Home, kind: str) -> None:
         site = self._site
         async with timeout(site.clock, STEP_S):
-            if not await tenancy.hinted.has(kind):
-                return
-            names = (encode_name(PartitionName(kind, number)) for number in range(PARTITIONS))
-            known = await tenancy.database.known(
-                [one for one in names if not site.stores.has_hints(one) or site.directory.is_released(one)]
-            )
+            known = await self._candidates(home.tenancy, kind)
         errors: list[BaseException] = []
         async for some in slices(known, AT_ONCE):
             async with timeout(site.clock, STEP_S):
-                looks = (self._start_if_hinted(tenancy, name) for name in some)
+                looks = (self._start_if_hinted(home, name) for name in some)
                 errors += filter(None, await asyncio.gather(*looks, return_exceptions=True))
         if errors:
             raise errors[0]
 
-    async def _start_if_hinted(self, tenancy: Tenancy, name: bytes) -> None:
+    async def _start_if_hinted(self, home: Home, name: bytes) -> None:
         directory, store = self._site.directory, self._site.store
-        hints, known = await tenancy.database.load(name, FRONT), directory.released_hint(name)
+        hints, known = await home.states.load(name, FRONT), directory.released_hint(name)
         if not hints or (known and Hint.decode(known).at <= Hint.decode(min(hints.values())).at):
             return
-        await tenancy.require(name)
+        if home.tenancy is not None:
+            await home.tenancy.require(name)
         # Its owner may release it before it has read the hints.
         while await self._add_partition(name) == name:
             want = await store.get(WANTS + name)
@@ -120,7 +136,7 @@ class HintSearch:
         found = [one.key.removeprefix(HAS_HINTS) for one in events if one.now and one.now.value == FOUND]
         self._site.starts.add(self._tell_owner, found)
 
-    def _accepted(self, _: Sequence[Event]) -> None:
+    def _replaced(self, _: Sequence[Event]) -> None:
         self._searched = {}
         if self._site.stores.tenancy is not None:
             self._site.starts.add(self._tell_owner, list(self._shards))

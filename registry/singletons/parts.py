@@ -48,6 +48,7 @@ from .dropped_jobs import DroppedJobs
 from .hint_search import HintSearch
 from .host import Host
 from .isolation import Isolation
+from .loss_watch import LossWatch
 from .member_record import MemberRecord
 from .old_owners import OldOwners
 from .released import Released
@@ -108,6 +109,7 @@ class Parts:
         self.sweeper = Sweeper(self.host.site.stores)
         self.mover = Mover(node.name, self.host.site.stores, lambda: directory.members.values(), self._owned)
         self._dropped_jobs = DroppedJobs(self.host.site)
+        self._loss_watch = LossWatch(self.host.site, self.host.shards)
         self._hint_search = HintSearch(self.host.site, self.host.shards, self.wants.add_partition)
         self._old_owners = OldOwners(self.host.site)
         self._released = Released(self.host.site, self.wants.add_partition)
@@ -145,6 +147,7 @@ class Parts:
         self.sweeper.open()
         self._dropped_jobs.open()
         self._hint_search.open()
+        self._loss_watch.open()
         self.catalog.open()
         offer_unlisted(self.host.site, self.router.ref, self._disk)
         if self._store.session.id:
@@ -163,6 +166,7 @@ class Parts:
         self.sweeper.close()
         self._dropped_jobs.close()
         self._hint_search.close()
+        self._loss_watch.close()
         self._released.close()
         self.catalog.close()
         await self.host.site.kill_children()
@@ -295,6 +299,7 @@ class Parts:
         self.controller.tick()
         self.mover.look()
         self._hint_search.look()
+        self._loss_watch.look()
         self._released.look()
         self._old_owners.look()
         self._troubles.look()

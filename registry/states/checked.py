@@ -8,15 +8,17 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from typing import cast
 
+from quorate.consensus.engines.sql.patience import Contended
 from quorate.consensus.engines.sql.port import Identifiable, LogDatabase
 from quorate.core import slices
 from quorate.registry.errors import StateUnavailable
 
-from .port import KEYS_AT_ONCE, Changes, Fence, SaveAll, StateStore, stale
+from .port import KEYS_AT_ONCE, Changes, Fence, SaveAll, StateStore, StateWrite, stale
 
 LOWEST = Fence(0, 0, 0)
 FENCES_AT_ONCE = 32  # that are read concurrently
 
+SaveSince = Callable[[bytes, bytes, Fence, Changes, Fence], Awaitable[None]]
 EntityKeys = Callable[[bytes], Awaitable[Iterable[bytes]]]
 
 
@@ -85,12 +87,13 @@ class CheckedStore(ABC):
 
 
 class Adapted(CheckedStore):
-    """A user's `StateStore`. The fence is read by a call of its own, so a loss between that call and the write goes unnoticed."""
+    """A user's `StateStore`. Without `save_since`, a loss between the read of the fence and the write goes unnoticed."""
 
     def __init__(self, store: StateStore) -> None:
         self._store = store
         self.name = store.name
         self.entity_keys = cast("EntityKeys | None", _optional(store, "entity_keys", ("save", "load")))
+        self.save_since = cast("SaveSince | None", _optional(store, "save_since", ("save",)))
 
     async def fence(self, owner: bytes) -> Fence | None:
         return await self._store.fence(owner)
@@ -113,6 +116,9 @@ class Adapted(CheckedStore):
             yield list(map(bytes, some))
 
     async def write(self, owner: bytes, key: bytes, fence: Fence, changes: Changes, since: Fence) -> None:
+        if since > LOWEST and self.save_since is not None:
+            await self.save_since(owner, key, fence, changes, since)
+            return
         if since > LOWEST and (await self.fence(owner) or LOWEST) < since:
             raise stale(self, fence)
         await self._store.save(owner, key, fence, changes)
@@ -157,6 +163,17 @@ def _optional(store: StateStore, name: str, bypassed: Sequence[str]) -> object:
             return method if callable(method) and overridden.isdisjoint(bypassed) else None
         overridden.update(vars(kind))
     return None
+
+
+def why_left_out(
+    store: StateStore, where: str, write: StateWrite, last: Fence | None, *, adds: bool
+) -> Exception:
+    """The error for a write that a statement has left out. `last` is its owner's fence afterwards. With `adds`, the owner may be new."""
+    if not (adds if last is None else write.since <= last <= write.fence):
+        return stale(store, write.fence)
+    return Contended(
+        f"another transaction in the database {where} has locked a row of quorate_fences. See pg_stat_activity"
+    )
 
 
 def must_exist(changes: Changes, since: Fence) -> bool:

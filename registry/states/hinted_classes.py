@@ -5,11 +5,11 @@ The record is the fence of an owner without states, so every `StateStore` can ke
 
 import asyncio
 
-from quorate.consensus import KeyValue, Store
+from quorate.consensus import Store
 
 from .checked import CheckedStore
 from .port import Fence
-from .records import SETTING
+from .records import LOSS, SETTING
 
 OWNER = b"cluster/hints/"  # followed by the identity of the class
 RECORD = Fence(0, 0, 1)
@@ -22,7 +22,7 @@ class HintedClasses:
         self._database = database
         self._store = store
         self._lock = asyncio.Lock()
-        self._added: dict[str, KeyValue | None] = {}  # with the setting then, which an acceptance changes
+        self._added: dict[str, object] = {}  # with the `_version` then
 
     async def has(self, kind: str) -> bool:
         async with self._lock:
@@ -33,9 +33,13 @@ class HintedClasses:
             return
         async with self._lock:
             if not self._is_added(kind):
-                setting = self._store.peek(SETTING).value
+                version = self._version()
                 await self._database.save(OWNER + kind.encode(), b"", RECORD, {})
-                self._added[kind] = setting
+                self._added[kind] = version
 
     def _is_added(self, kind: str) -> bool:
-        return kind in self._added and self._added[kind] == self._store.peek(SETTING).value
+        return kind in self._added and self._added[kind] == self._version()
+
+    def _version(self) -> object:
+        """It changes when a database is accepted, or has lost writes."""
+        return self._store.peek(SETTING).value, self._store.peek(LOSS).value

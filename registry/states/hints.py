@@ -19,6 +19,9 @@ from .port import Changes
 DUE = b"\0due"
 FRONT = b""
 FLUSH: Changes = {b"\0": None}  # changes nothing; a save of this in the front takes the `wanted` hints along
+RESTORED = (
+    b"restored"  # in the record `HAS_HINTS`: the partition may have hints that the coordination store lacks
+)
 FLUSHED = 100  # hints in one write
 IMMEDIATELY = 0.0  # a time that has come on every clock, which "now" has not
 AHEAD_S = 60.0  # by which a record may be ahead of this node's clock unnoticed

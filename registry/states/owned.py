@@ -14,7 +14,7 @@ That write begins a *claim*. A write has only the changed parts, so it is right 
 * A state can be changed only under the claim under which it was loaded. The next load begins another claim.
 
 The coordination store gets the fence of a recent write, so that the next owner notices a loss too. That is needless for
-tables beside its log, which lose writes only together with it.
+tables beside a PostgreSQL log. `losses.py` says how the claims of different owners go back to the same moment.
 
 A change of the part `DUE` takes its hint along: in the same write of a batch, and otherwise in a write before (`hints.py`).
 """
@@ -27,6 +27,7 @@ from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass, replace
 from functools import partial
+from hashlib import blake2b
 from math import inf
 from typing import Any, Generic, Literal, Protocol, TypeVar
 
@@ -87,6 +88,7 @@ RECENT = 20  # writes whose keys an owner remembers, to say what was lost
 BATCH_OWNERS, OWNER_STATES = 120, 30  # in one batch
 BATCH_BYTES = 256 * 1024  # also of one write in a batch; a larger save goes alone
 SAVE_BYTES, PART_BYTES = 1024, 128  # added to their sizes, which also limits their numbers
+CLAIM_ID_BYTES = 12
 FINAL = (ClaimLost, StaleFence, StateUnavailable, TooLarge)  # errors that another attempt would raise again
 
 
@@ -132,6 +134,7 @@ class Stores:
         self.reminders = CoordinationStates(store, groups, readable)
         self.homes = Homes(store, clock, task, self.reminders, states)
         self._batches: dict[Home, Batcher[Owned, Batch]] = {}
+        self.losses = 0  # of confirmed writes, that this node has noticed
         self._report_at = -inf
         # The end of a save sends its replies. It gets as much time as the run queue, or a busy node would save less than it runs.
         self._ends = Backlog(clock, UNDER_WAY * BATCH_OWNERS, overtime)
@@ -331,6 +334,7 @@ class Owned:
         self.lasts = lasts
         self.keeps_hints = is_partition(self.name) and not holds_singletons(self.name)  # others always run
         self.front: Front | None = None  # once it was read under the present claim
+        self.claim_id = bytes(CLAIM_ID_BYTES)  # tells the latest claim from all others of this name
         self._watcher = watcher
         self._stores = stores
         self._lease = lease
@@ -355,6 +359,11 @@ class Owned:
     def at_rest(self) -> bool:
         """Whether no operation is under way, and no state store was accepted after the claim."""
         return not self._queue and (self._confirmed is None or not self._is_accepted_after(self._confirmed))
+
+    @property
+    def needs_anchors(self) -> bool:
+        """Whether a loss of writes may leave this claim intact, and end others. See `losses.py`."""
+        return self._home.tenancy is not None and not self._home.tenancy.has_eras
 
     def last_mark(self) -> list[Op]:
         """For the end of the ownership: what records its last change, unless the coordination store has that."""
@@ -402,6 +411,18 @@ class Owned:
             await self._save(key, Loaded(self._claims), changes)
 
         return self.run(attempt)
+
+    def touch(self, claim: int) -> Pending[None]:
+        """Make a write without changes. The result raises `StaleFence` if the claim with this number has ended."""
+        return self.run(partial(self._store, FRONT, Loaded(claim), {}))
+
+    async def has_lost_a_claim(self) -> bool:
+        """Check the claim in the store, and begin another if it has ended. Returns whether a loaded state may be outdated."""
+        if not self._claims:
+            return False
+        with suppress(*FINAL):
+            await self.run(partial(self._load, FRONT) if self.front is None else self._load_front).result()
+        return self._claims > 1 or self._confirmed is None
 
     def save(self, save: Save) -> None:
         """Change a state, after all earlier operations. After a `StaleFence`, the state has to be loaded again."""
@@ -545,7 +566,7 @@ class Owned:
             self._recent = deque(maxlen=RECENT)
         for key in states:
             self._recent.append((fence, key))
-        if not (self._marking or self._home.tenancy.is_beside_log):
+        if not (self._marking or self._home.tenancy.has_eras):
             self._marking = True
             self._stores.task(self._keep_marking())
 
@@ -637,6 +658,11 @@ class Owned:
         else:
             parts = await self._read(key, fence)
         self._claims, self._confirmed = self._claims + 1, fence
+        self.claim_id = blake2b(fence.text().encode(), digest_size=CLAIM_ID_BYTES).digest()
+        if self.needs_anchors and last is not None and last.write > 1 and last != marked:
+            self._confirm(
+                fence, {FRONT: {}}
+            )  # the audit has to know of writes that their owner has not recorded
         if self.front is not None:
             self.front = None
             self._watcher().open()
@@ -676,6 +702,7 @@ class Owned:
         if last is not None and last >= confirmed:
             return False
         reachable("states: the database has lost confirmed writes")
+        self._stores.losses += 1
         recent, self._recent = self._recent or (), None
         lost = [key for fence, key in recent if last is None or fence > last]
         if last is None:

@@ -74,10 +74,14 @@ class StateStore(Protocol):
     has stored. It may leave out any write, and should if that would wait for a lock. Those must have had no effect, and are made again
     by `save`, as are all after an exception.
 
-    Neither method is used if `__getattr__` supplies it, or if it is inherited by a class that overrides `save` (for `entity_keys`, also
-    `load`). Such a class has to define it again.
+    If the database loses writes between a call of `fence` and the following `save`, the loss goes unnoticed. So a store that may be
+    restored or fail over under running nodes needs this method. It is like `save`, but in the same atomic step, it also raises
+    `StaleFence` if the owner has no fence, or one below `since`:
 
-    If the database loses writes between a call of `fence` and the following `save`, the loss goes unnoticed.
+        async def save_since(self, owner: bytes, key: bytes, fence: Fence, changes: Changes, since: Fence) -> None: ...
+
+    None of these methods is used if `__getattr__` supplies it, or if it is inherited by a class that overrides `save` (for `entity_keys`,
+    also `load`). Such a class has to define it again.
     """
 
     @property

@@ -17,17 +17,18 @@ from typing import Any
 
 import asyncpg
 
+from quorate.consensus.engines.sql.patience import must_wait
 from quorate.consensus.engines.sql.port import DatabaseProblem, LogDatabase, Password
 from quorate.consensus.engines.sql.postgres import PostgresLog
-from quorate.consensus.engines.sql.postgres_connector import INCOMPLETE, Contended
+from quorate.consensus.engines.sql.postgres_connector import INCOMPLETE
 from quorate.consensus.engines.sql.postgres_line import Connection
-from quorate.consensus.engines.sql.postgres_lines import Lines, must_wait, patiently
+from quorate.consensus.engines.sql.postgres_lines import Lines, patiently
 from quorate.consensus.engines.sql.postgres_schema import entrance, find, identify, quoted
 from quorate.consensus.engines.sql.postgres_url import PostgresUrl, read_url
 
 from . import postgres_schema as sql
-from .checked import LOWEST, CheckedStore, must_exist
-from .port import KEYS_AT_ONCE, Changes, Fence, StateWrite, stale
+from .checked import LOWEST, CheckedStore, must_exist, why_left_out
+from .port import KEYS_AT_ONCE, Changes, Fence, StateWrite
 from .shared import Shared
 
 log = logging.getLogger("quorate.registry")
@@ -45,7 +46,9 @@ class PostgresStates(CheckedStore):
     """
 
     name = "postgres"
-    condition = "true"  # SQL with `{schema}`. Unless it holds, a write that changes states is left out
+    condition = (
+        "true"  # SQL with `{schema}` and `{ownership}`. Unless it holds, a change of states is left out
+    )
 
     def __init__(self, url: str, password: Password | None = None, beside: LogDatabase | None = None) -> None:
         self._url = read_url(url)
@@ -160,12 +163,7 @@ class PostgresStates(CheckedStore):
         if await self._store([write], *more) == [True]:
             return
         last, _ = await self._states.ask((write.owner, None))
-        allowed = sql.ADDITIONS in more if last is None else write.since <= last <= write.fence
-        if not allowed:
-            raise stale(self, write.fence)
-        raise Contended(
-            f"another transaction in the database {self.where} has locked a row of quorate_fences. See pg_stat_activity"
-        )
+        raise why_left_out(self, self.where, write, last, adds=sql.ADDITIONS in more)
 
     async def _store(self, writes: Sequence[StateWrite], *more: str) -> list[bool]:
         fences = [(write.owner, write.fence.text(), write.since.text()) for write in writes]

@@ -87,15 +87,15 @@ SELECT ARRAY(SELECT key FROM found WHERE key IS NOT NULL LIMIT $4)
 # The look-ups are subqueries, because a join could hash all rows. So are the arrays: if the server knew their sizes, it would plan each
 # small batch anew. The first line locks the tables in the order of `pg_restore --clean`, so that the two do not deadlock.
 _WRITE = f"""
-WITH first AS (SELECT FROM {{schema}}.quorate_parts), allowed AS (SELECT WHERE {{condition}}), given AS (
+WITH first AS (SELECT FROM {{schema}}.quorate_parts), given AS (
     SELECT * FROM unnest(
         (SELECT $1::bytea[] FROM set_config('lock_timeout', '50ms', true)), (SELECT $2::text[]), (SELECT $3::text[])
     ) WITH ORDINALITY AS given (owner, fence, since, place)
-), locked AS MATERIALIZED (
-    SELECT * FROM given, LATERAL (
+), allowed AS MATERIALIZED (SELECT * FROM given WHERE {{condition}}), locked AS MATERIALIZED (
+    SELECT * FROM allowed AS given, LATERAL (
         SELECT ctid AS found FROM {{schema}}.quorate_fences WHERE owner = given.owner AND sha256(owner) = sha256(given.owner)
         AND (fence BETWEEN given.since AND given.fence) IS TRUE FOR UPDATE SKIP LOCKED
-    ) AS stored WHERE EXISTS (SELECT FROM allowed)
+    ) AS stored
 ), raised AS (
     UPDATE {{schema}}.quorate_fences SET fence = locked.fence FROM locked WHERE ctid = found RETURNING place, locked.owner
 ), changes AS (
@@ -150,7 +150,7 @@ def reading(schema: str, query: str) -> str:
 def writing(schema: str, condition: str, *more: str) -> str:
     """The statement for all writes, with `DELETIONS`, `ERASURE` or `ADDITIONS`. It returns the places of those that it has stored."""
     added = "UNION ALL SELECT place FROM added JOIN given USING (owner)" if ADDITIONS in more else ""
-    condition = "true" if more == (ADDITIONS,) else condition.format(schema=schema)
+    condition = "true" if more == (ADDITIONS,) else _filled(condition, schema, "fence")
     return _WRITE.format(
         schema=schema, condition=condition, more="".join(more).format(schema=schema), added=added
     )
@@ -162,4 +162,8 @@ def writing_alone(schema: str, condition: str, parts: int) -> str:
     values = ", ".join(
         f"(${at}::bytea, ${at + 1}::bytea, ${at + 2}::bytea)" for at in range(4, 4 + 3 * parts, 3)
     )
-    return _LONE_WRITE.format(schema=schema, condition=condition.format(schema=schema), values=values)
+    return _LONE_WRITE.format(schema=schema, condition=_filled(condition, schema, "$2"), values=values)
+
+
+def _filled(condition: str, schema: str, fence: str) -> str:
+    return condition.format(schema=schema, ownership=f"split_part({fence}, '.', 2)::bigint")

@@ -315,6 +315,19 @@ def check_file(path: Path, cluster: bytes, floor: int) -> None:
         raise OSError(f"{path} is incomplete, or older than the store")
 
 
+def owners_with(path: Path, key: bytes) -> list[bytes]:
+    """The owners that have a state with this key, in a file that has passed `check_file`."""
+    first = "SELECT key FROM rows WHERE key >= ? AND key < ? ORDER BY key LIMIT 1"
+    found, start = list[bytes](), b""
+    with closing(_read_only(path)) as database:
+        while row := database.execute(first, (start, _end(b""))).fetchone():
+            owner = prefix_of(row[0])
+            state, start = sized(owner) + sized(key), _end(sized(owner))
+            if database.execute(first, (state, _end(state))).fetchone():
+                found.append(owner)
+    return found
+
+
 def restore_file(source: Path, target: Path, floor: int, journal: Sequence[KeyValue], mark: Mark) -> None:
     """Copy a current replica for a new cluster, apply the old journal to it, and give it this mark. Raises `OSError`."""
     create_private(target)

@@ -2,10 +2,11 @@
 
 from dataclasses import replace
 
+from quorate.consensus.engines.sql.patience import Contended
 from quorate.consensus.engines.sql.port import DatabaseProblem
 from quorate.consensus.engines.sql.postgres import PostgresLog
-from quorate.consensus.engines.sql.postgres_connector import INCOMPLETE, Contended
-from quorate.consensus.engines.sql.postgres_schema import ERA_IS_OPEN, find
+from quorate.consensus.engines.sql.postgres_connector import INCOMPLETE
+from quorate.consensus.engines.sql.postgres_schema import ERA, ERA_IS_OPEN, find
 
 from .port import StateWrite
 from .postgres import PostgresStates
@@ -16,7 +17,8 @@ class PostgresTables(PostgresStates):
     """If the cluster was founded without the tables, the first write makes them."""
 
     # After a failover or a restore, an earlier owner may act on writes that were lost, such as a debit whose credit it still sends.
-    condition = ERA_IS_OPEN
+    # Its statement may arrive at any later time. The fences of an era are above its number. A move without an owner has the fence 0.
+    condition = f"{ERA_IS_OPEN} AND NOT {{ownership}} <@ int8range(1, {ERA})"
 
     def __init__(self, log: PostgresLog, where: str) -> None:
         super().__init__(log.given_url, log.lines.connector.password, log)

@@ -70,6 +70,8 @@ class Tenancy:
         self.setting = StatesSetting(store, place, self)
         able = capabilities_of(store)
         self.is_beside_log = place.where == TABLES  # so the two lose writes only together
+        # Whether each loss ends all claims: see `losses.py`.
+        self.has_eras: bool = self.is_beside_log and getattr(able.database, "detects_restores", True)
         apart = able.database is not None and not self.is_beside_log
         self._lineage = Lineage(database, place.where, store, clock) if apart else None
         self._challenge = Challenge(database, store, clock)

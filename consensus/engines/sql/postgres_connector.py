@@ -20,6 +20,7 @@ from quorate.core.runtime.fork_guard import FORK_GUARD
 from quorate.core.runtime.routes import source_towards
 from quorate.core.values.passwords import without_quoted_passwords
 
+from .patience import Contended
 from .port import REFUSED_S, DatabaseProblem, Password
 from .postgres_url import WHY_HIDDEN, Host, PostgresUrl
 
@@ -74,10 +75,6 @@ _POOLER_REFUSALS = {
 
 class NotConnected(DatabaseProblem, ConnectionError):
     """A login has failed."""
-
-
-class Contended(DatabaseProblem):
-    """Another transaction was in the way. Nothing was changed, and the connection is still good."""
 
 
 class Dropped(DatabaseProblem):

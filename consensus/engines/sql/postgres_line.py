@@ -10,8 +10,9 @@ from typing import Any, Protocol, TypeVar
 
 import asyncpg
 
+from .patience import Contended
 from .port import DatabaseProblem
-from .postgres_connector import Connector, Contended, Dropped
+from .postgres_connector import Connector, Dropped
 
 T = TypeVar("T")
 

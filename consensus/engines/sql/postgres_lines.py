@@ -26,10 +26,11 @@ from typing import Any, TypeVar
 
 import asyncpg
 
-from quorate.core import Backoff
+from quorate.core import RealClock
 
+from .patience import repeat
 from .port import DatabaseProblem, Password
-from .postgres_connector import Connector, Contended
+from .postgres_connector import Connector
 from .postgres_line import LOCK_TIMEOUT, Action, Connection, Line
 from .postgres_url import PostgresUrl
 
@@ -38,7 +39,6 @@ log = logging.getLogger("quorate.consensus")
 T = TypeVar("T")
 
 CONNECTIONS = 4  # of one node, unless its URL has a higher `connection_limit`
-PATIENCE_S = 8.0  # for a lock or a free connection. An owner of states gives up later, so it learns the cause
 LATE_S = 0.02  # before the first look for a statement, because a paused node may just not have read the reply
 PROMPT_S = 0.35  # after which the lookout's own connection counts as dead, early enough to save the session
 LOOK_S, BETWEEN_LOOKS_S = 2.0, 0.25
@@ -60,21 +60,9 @@ AND state = 'active' AND wait_event_type IS DISTINCT FROM 'Client'
 END = f"SELECT pg_terminate_backend(pid) {_TAGGED} AND (backend_xid IS NULL OR wait_event_type = 'Client')"
 
 
-def must_wait(problem: DatabaseProblem) -> bool:
-    """Whether a statement had no effect because it met a lock, or the server has no connection to spare."""
-    return problem.crowded or isinstance(problem, Contended)
-
-
-async def patiently(attempt: Callable[[], Awaitable[T]]) -> T:
-    """Repeat an attempt while it `must_wait`. Others use the line in between."""
-    until, backoff = monotonic() + PATIENCE_S, Backoff(0.005, 0.5)
-    while True:
-        try:
-            return await attempt()
-        except DatabaseProblem as problem:
-            if not must_wait(problem) or monotonic() > until:
-                raise
-        await asyncio.sleep(backoff.next_s(random.SystemRandom().random()))
+def patiently(attempt: Callable[[], Awaitable[T]]) -> Awaitable[T]:
+    """See `repeat`. Others use the line in between."""
+    return repeat(RealClock(), random.SystemRandom().random, attempt)
 
 
 class Lane:

@@ -44,6 +44,7 @@ _SERVER = _SERVER_OF.format(head="'quorate_head'::regclass::oid")
 ERA_IS_OPEN = f"""(SELECT era FROM {{schema}}.quorate_log ORDER BY n DESC LIMIT 1) = (
     SELECT era FROM {{schema}}.quorate_head WHERE one AND server = {_SERVER_OF.format(head="tableoid")}
 )"""
+ERA = "(SELECT era FROM {schema}.quorate_head WHERE one)"
 _CURRENT = f"FROM quorate_head WHERE one AND format = {FORMAT} AND era = _era AND server = {_SERVER}"
 # A plan that was made for a small table must remain good when the table is full of dead rows.
 _PLANS = f"""set_config('search_path', quote_ident(_schema) || ', pg_temp', true),

@@ -3,7 +3,7 @@
 import pytest
 
 import quorate
-from quorate.registry.outbox import receiver, sender
+from quorate.registry.outbox import attempts, receiver, sender
 from quorate.registry.outbox.rows import MARKS
 from quorate.registry.states.hints import DUE
 from quorate.registry.states.owned import Owned
@@ -143,7 +143,7 @@ async def test_a_class_without_state_gets_each_message_at_least_once(pair):
 
 @with_pair()
 async def test_a_slow_reentrant_effect_blocks_nothing_and_runs_once(pair, monkeypatch):
-    monkeypatch.setattr(sender, "FIRST_TIMEOUT_S", 1)
+    monkeypatch.setattr(attempts, "FIRST_TIMEOUT_S", 1)
     await pair.call(pair.a, "send_by", pair.back, "receive_slowly", 3)
     assert await pair.call(pair.a, "items", within=0.5) == []
     await pair.sim.run_for(10)

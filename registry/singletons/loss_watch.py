@@ -1,0 +1,111 @@
+"""Tells all nodes that the state store has lost writes, so that what is due in the older states runs without a call.
+
+An owner notices a loss at its next read or write, and the oldest member by its `Audit`. That node puts the record `LOSS`. Then all
+owners check their claims, the objects of an ended claim start again, and `hint_search.py` starts the released partitions.
+Safety does not depend on any of this: see `states/losses.py`.
+"""
+
+import logging
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from math import inf
+
+from quorate.consensus import Event, Put, StoreError, Watch
+from quorate.registry.objects.durable import Durable
+from quorate.registry.outbox.post import Failing, Stalled, can_save
+from quorate.registry.shards.activation import Activation
+from quorate.registry.shards.shard import Shard
+from quorate.registry.shards.site import Site
+from quorate.registry.states.checked import Adapted
+from quorate.registry.states.losses import NO_PART, Audit
+from quorate.registry.states.port import Fence
+from quorate.registry.states.records import LOSS
+from quorate.registry.states.tenancy import Tenancy
+
+log = logging.getLogger("quorate.registry")
+
+ROUND_S = 5.0
+UNCHECKED = ". A write that was under way may have landed on them. To prevent that, add `save_since`: see help(quorate.StateStore)"
+
+
+class LossWatch:
+    def __init__(self, site: Site, shards: Mapping[bytes, Shard]) -> None:
+        self._site = site
+        self._shards = shards
+        self._watch: Watch | None = None
+        self._audit: Audit | None = None
+        self._round_at = -inf
+        self._announced = 0  # of `Stores.losses`
+
+    def open(self) -> None:
+        self._watch = self._site.store.watch(LOSS, self._lost)
+
+    def close(self) -> None:
+        if self._watch is not None:
+            self._watch.cancel()
+        self._audit_only(None)
+
+    def look(self) -> None:
+        """Call this periodically."""
+        site = self._site
+        if site.now() < self._round_at or (tenancy := site.stores.tenancy) is None or tenancy.has_eras:
+            return
+        oldest = min((one.session for one in site.directory.members.values() if one.has_states), default=None)
+        audits = oldest == site.store.session.id and not site.stores.homes.layout().moves
+        self._audit_only(tenancy if audits else None)
+        self._round_at = inf
+        site.task(self._round())
+
+    def _audit_only(self, tenancy: Tenancy | None) -> None:
+        if self._audit is not None and self._audit.tenancy is not tenancy:
+            self._audit.close()
+            self._audit = None
+        if self._audit is None and tenancy is not None:
+            self._audit = Audit(tenancy, self._site.store, self._site.clock, partial(self._fence_of, tenancy))
+
+    async def _fence_of(self, tenancy: Tenancy, name: bytes) -> Fence | None:
+        """A node makes one call at a time for each owner."""
+        read, shard = partial(tenancy.database.fence, name), self._shards.get(name)
+        return await (read() if shard is None else shard.stored().run(read, patience_s=0).result())
+
+    async def _round(self) -> None:
+        stores, audit = self._site.stores, self._audit
+        with suppress(Exception):  # probes and owners report a database that does not reply
+            if audit is not None and await audit.finds_loss():
+                stores.losses += 1
+        if (losses := stores.losses) != self._announced:
+            with suppress(StoreError):
+                await stores.store.txn([], [Put(LOSS, b"")])
+                self._announced = losses
+                log.warning(
+                    "the state store (%s) lacks writes that it had confirmed. All nodes go on from the states that it has now%s",
+                    stores.states.name,
+                    UNCHECKED
+                    if isinstance(stores.states, Adapted) and stores.states.save_since is None
+                    else "",
+                )
+        self._round_at = self._site.now() + ROUND_S
+
+    def _lost(self, _: Sequence[Event]) -> None:
+        site = self._site
+        site.starts.add(lambda shard: site.task(self._check(shard)), list(self._shards.values()))
+        site.starts.add(_wake, list(site.post.failing.values()))
+
+    async def _check(self, shard: Shard) -> None:
+        if not shard.over and shard.may_have_stored() and await shard.stored().has_lost_a_claim():
+            self._site.starts.add(_touch, list(shard.active.values()))
+
+
+def _touch(one: Activation) -> None:
+    """If its claim has ended, the write is refused, and the object starts again."""
+    journal = one.server._quorate_journal if isinstance(one.server, Durable) else None
+    if journal is not None and can_save(journal):
+        journal.change_apart(NO_PART, None)
+        journal.save_later()
+
+
+def _wake(outbox: Failing) -> None:
+    """The older state of an entity that has stopped may have other messages."""
+    if isinstance(outbox, Stalled):
+        outbox.until = -inf
