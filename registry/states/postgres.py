@@ -42,7 +42,8 @@ LONE_PARTS = 6  # each number of parts up to this has a statement of its own
 class PostgresStates(CheckedStore):
     """A `StateStore`. `url` is as for libpq: `postgresql://user:password@host/database?schema=name`.
 
-    If the log `beside` has the same login, the store uses its lines, and ends with it. Calls raise `DatabaseProblem`.
+    If the log `beside` has the same login, the store uses its lines, and ends with it. Calls raise `DatabaseProblem`, which is an
+    `OSError`. That of a failed statement also has the type of asyncpg's error.
     """
 
     name = "postgres"

@@ -9,6 +9,7 @@ import socket
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import cache
 from itertools import cycle
 from math import inf
 from time import monotonic
@@ -183,13 +184,18 @@ class Connector:
                 ". If the password has changed, restart this node, or pass a function as database_password="
             )
         kind = NotConnected if not sent else DatabaseProblem if fatal else _kind_of(refusal)
-        return kind(
+        if is_of_driver := sent and isinstance(error, asyncpg.PostgresError | asyncpg.InterfaceError):
+            kind = _with_type_of_driver(kind, type(error))
+        problem = kind(
             f"the database {self.url.where} {meaning} ({cause})",
             in_doubt=sent and writes and (refusal is None or fatal),
             lasting=lasting,
             needs_restart=outdated,
             crowded=not sent and refusal == _REFUSALS["53300"],
         )
+        if is_of_driver:
+            vars(problem).update(vars(error))
+        return problem
 
     async def _connect_to(self, host: Host) -> Any:
         if host.name and not host.name.startswith("/"):
@@ -247,6 +253,16 @@ def _kind_of(refusal: tuple[str, bool] | None) -> type[DatabaseProblem]:
         if refusal in (_REFUSALS["3F000"], _REFUSALS["42883"], _REFUSALS["42P01"])
         else DatabaseProblem
     )
+
+
+@cache
+def _with_type_of_driver(kind: type[DatabaseProblem], driver: type[Exception]) -> type[DatabaseProblem]:
+    """Programs that call a state store may catch either. A copy for another process has only the first type."""
+
+    def reduce(problem: DatabaseProblem) -> tuple[object, ...]:
+        return kind, problem.args, vars(problem)
+
+    return type(kind.__name__, (kind, driver), {"__module__": kind.__module__, "__reduce__": reduce})
 
 
 def _refusal_of_login(error: Exception) -> tuple[str, bool] | None:
