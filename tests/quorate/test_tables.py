@@ -128,18 +128,18 @@ def test_the_tables_are_those_in_the_schema_of_the_log(postgres):
 
 
 @pytest.mark.long
-def test_restored_tables_take_no_changes_before_the_next_era(postgres):
+def test_restored_tables_take_changes_only_from_owners_of_the_next_era(postgres):
     async def main():
         url = f"{postgres}&schema=restored"
         log, claim = database_at(url), Fence(0, 1, 1)
         tables = tables_of(log)
         await log.open(new_identity(RealEntropy()))
         await tables.save(b"owner", b"", claim, {})
-        numbers = count(2)
+        numbers, era = count(2), (await log.read(0, ())).era
 
-        async def stores():
+        async def stores(owned=era):
             one, two = ({b"key": dict.fromkeys(parts, b"value")} for parts in ([b"a"], [b"a", b"b"]))
-            writes = [StateWrite(b"owner", Fence(0, 1, next(numbers)), claim, own) for own in (one, two)]
+            writes = [StateWrite(b"owner", Fence(0, owned, next(numbers)), claim, own) for own in (one, two)]
             return {(await tables.save_all([write]))[0] for write in writes}
 
         assert await stores() == {True}
@@ -149,11 +149,11 @@ def test_restored_tables_take_no_changes_before_the_next_era(postgres):
                     servers.run_postgres_program, *command, folder / "dump", "-d", postgres
                 )
         assert await stores() == {False}
-        era = (await log.read(0, ())).era
         await log.begin_era(era, era + 1)
-        assert await stores() == {False}
+        assert await stores() == await stores(era + 2) == {False}
         await log.append(era + 1, 0, b"")
-        assert await stores() == {True}
+        assert await stores() == {False}
+        assert await stores(era + 2) == {True}
         await tables.close()
         await log.close()
 

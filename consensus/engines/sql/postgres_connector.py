@@ -185,7 +185,8 @@ class Connector:
             )
         kind = NotConnected if not sent else DatabaseProblem if fatal else _kind_of(refusal)
         if is_of_driver := sent and isinstance(error, asyncpg.PostgresError | asyncpg.InterfaceError):
-            kind = _with_type_of_driver(kind, type(error))
+            driver: type = type(error)
+            kind = _with_type_of_driver(kind, driver)
         problem = kind(
             f"the database {self.url.where} {meaning} ({cause})",
             in_doubt=sent and writes and (refusal is None or fatal),
@@ -256,7 +257,7 @@ def _kind_of(refusal: tuple[str, bool] | None) -> type[DatabaseProblem]:
 
 
 @cache
-def _with_type_of_driver(kind: type[DatabaseProblem], driver: type[Exception]) -> type[DatabaseProblem]:
+def _with_type_of_driver(kind: type[DatabaseProblem], driver: type) -> type[DatabaseProblem]:
     """Programs that call a state store may catch either. A copy for another process has only the first type."""
 
     def reduce(problem: DatabaseProblem) -> tuple[object, ...]:

@@ -7,12 +7,16 @@ from copy import deepcopy
 import pytest
 
 from quorate import Node, Ref
+from quorate.cli.backup import _restore
 from quorate.consensus import Delete
 from quorate.jepsen_like import simulate
 from quorate.registry.records.keys import HAS_HINTS
 from tests.core.links.support import free_port
+from tests.registry.states.support import voter
 from tests.registry.states.test_databases import COOKIE
+from tests.registry.states.test_voters import trimmed
 from tests.support import run
+from tests.troubles.ledger import until
 
 from .support import Bell, deploy, seen
 from .test_hints import PARTITION, Audited, alone, bell
@@ -106,4 +110,24 @@ def test_a_node_with_its_store_in_memory_goes_on_after_a_restart(tmp_path, monke
             assert await node.entity(Heard, "x").within(60).call(Bell.look) == ([], [])
 
     restarted, heard = asyncio.Event(), {"reminder": asyncio.Event(), "message": asyncio.Event()}
+    run(main())
+
+
+@pytest.mark.long
+def test_restored_voters_go_on_with_what_is_newer_than_the_backup_of_the_store(tmp_path, monkeypatch):
+    name, old, backup = f"a@127.0.0.1:{free_port()}", tmp_path / "old", tmp_path / "backup"
+
+    async def main():
+        async with voter(name, old, exports=[Bell]) as node:
+            await node.entity(Bell, "known").within(60).call(Bell.set, "ring", "late", after_s=9000)
+            await trimmed(node)
+            backup.write_bytes(await node._operations._take_backup())
+            for key in ("known", "new"):
+                await node.entity(Bell, key).within(60).call(Bell.set, "ring", key, after_s=300)
+            await trimmed(node)
+        await _restore(backup, False, tmp_path / "new", name, old / "states.db")
+        monkeypatch.setattr(type(node.runtime.clock), "wall", lambda _: time.time() + 300)
+        async with voter(name, tmp_path / "new", exports=[Bell]):
+            await until(lambda: {*seen.rang} == {"known", "new"})
+
     run(main())

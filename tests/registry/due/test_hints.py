@@ -246,3 +246,48 @@ def test_a_new_cluster_delivers_the_reminders_of_a_database_in_the_first_format(
 
     simulate(main)
     assert sorted(seen.rang) == sorted(keys)
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("_short_horizon")
+@pytest.mark.parametrize("place", [ANNEX, PARTITION], ids=["to a page", "to the front"])
+def test_a_hint_that_moves_is_not_missing_after_the_loss_of_a_write(keys, place):
+    class Lossy(Audited):
+        armed = False
+
+        def _write(self, owner, key, fence, changes):
+            if self.armed and owner == place and sum(map(bool, changes.values())) > 1:
+                self.armed = False
+                return True
+            return super()._write(owner, key, fence, changes)
+
+    async def main():
+        async with alone(database := Lossy()) as sim:
+            await asyncio.gather(
+                *(bell(sim, key).call(Bell.set, "ring", key, after_s=20) for key in keys[:4])
+            )
+            if place == PARTITION:
+                await sim.run_for(1)
+                await deploy(sim, Bell)
+            database.armed = True
+            await sim.run_for(30)
+            assert not database.armed and not database.missing
+
+    simulate(main)
+    assert sorted(seen.rang) == sorted(keys[:4])
+
+
+def test_a_store_that_rejects_an_owner_of_a_later_release_is_told_the_cure(caplog):
+    class Strict(Audited):
+        async def save(self, owner, key, fence, changes):
+            assert owner == b"cluster" or not owner.startswith(b"cluster")
+            await super().save(owner, key, fence, changes)
+
+    async def main():
+        async with alone(Strict()) as sim:
+            await bell(sim, "x").call(Bell.ring, "x")
+            bell(sim, "x").cast(Bell.set, "ring", "x", after_s=1)
+            await sim.run_for(2)
+
+    simulate(main)
+    assert caplog.text.count("make it accept any bytes as owners and keys") == 1

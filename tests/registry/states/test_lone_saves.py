@@ -1,11 +1,15 @@
 """In PostgreSQL, a small save that is alone in its batch has a statement of its own, with the guards of the general one."""
 
+import pickle
 from uuid import uuid4
 
 import asyncpg
 import pytest
 
 from quorate import Fence, StateWrite
+from quorate.consensus.engines.sql.port import Identity
+from quorate.consensus.engines.sql.postgres import PostgresLog
+from quorate.registry.states.tables import tables_of
 from tests.support import run
 
 from .test_stores import new_store, opened
@@ -66,5 +70,42 @@ def test_it_is_left_out_at_a_locked_row(url, table):
                 await other.close()
             assert await store.read(owner, b"k") == (CLAIM, {b"a": b"old"})
             assert await store.save_all(writes) == [True]
+
+    run(main())
+
+
+@pytest.mark.parametrize("parts", [1, 7])
+def test_tables_beside_a_log_leave_out_the_save_of_an_earlier_era(url, parts):
+    changes = {b"%d" % part: b"v" for part in range(parts)}
+
+    async def stores(tables, ownership):
+        owner, claim = uuid4().bytes, Fence(0, ownership, 1)
+        await tables.save(owner, b"", claim, {})
+        return all(
+            await tables.save_all([StateWrite(owner, claim._replace(write=2), claim, {b"k": changes})])
+        )
+
+    async def main():
+        tables = tables_of(log := PostgresLog(f"{url}&schema=era{parts}"))
+        try:
+            await log.open(Identity(b"cluster", "a cookie for tests"))
+            era = (await log.read(0, [])).era
+            assert [await stores(tables, one) for one in (era - 1, era + 1, 0)] == [False, True, True]
+        finally:
+            await log.close()
+
+    run(main())
+
+
+def test_a_failed_statement_raises_an_os_error_that_is_also_that_of_asyncpg(url):
+    async def main():
+        async with opened(url) as store:
+            await store.save(owner := uuid4().bytes, b"", CLAIM, {})
+            store.condition = "1 / 0 = 1"
+            with pytest.raises(asyncpg.DivisionByZeroError, match="did not complete a statement") as caught:
+                await store.save(owner, b"", NEXT, {b"a": b"1"})
+        error = caught.value
+        assert isinstance(error, OSError) and (error.sqlstate, error.message) == ("22012", "division by zero")
+        assert str(pickle.loads(pickle.dumps(error))) == str(error)
 
     run(main())
