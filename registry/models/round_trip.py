@@ -77,11 +77,13 @@ class RoundTrip:
         return self._entries(mine, theirs, ".{}")
 
     def _members(self, value: Any, loaded: Any) -> list[tuple[Any, Any]]:
-        if isinstance(value, defaultdict) and not _same_default(value, loaded):
-            raise Unstorable(
-                "a defaultdict would be loaded with another default. Declare its values as "
-                "Annotated[..., pydantic.Field(default_factory=...)], or use a dict with setdefault()"
-            )
+        if isinstance(value, defaultdict):
+            if not _same_default(value, loaded):
+                raise Unstorable(
+                    "a defaultdict would be loaded with another default. Declare its values as "
+                    "Annotated[..., pydantic.Field(default_factory=...)], or use a dict with setdefault()"
+                )
+            value.default_factory = loaded.default_factory
         if isinstance(value, dict):
             return self._entries(value, loaded, "[{!r:.100}]")
         if len(value) != len(loaded) or (isinstance(value, set | frozenset) and value != loaded):
@@ -135,7 +137,10 @@ class RoundTrip:
 
 def _has_other_keys(value: Any, loaded: Any) -> bool:
     """Whether a load changes the type of a key or a member, as from "red" to that member of a `StrEnum`."""
-    return set(map(type, value)) != set(map(type, loaded))
+    kinds = set(map(type, value))
+    if tuple in kinds:
+        return set(map(repr, value)) != set(map(repr, loaded))
+    return kinds != set(map(type, loaded))
 
 
 def _take_keys(value: Any, loaded: Any) -> None:
@@ -171,7 +176,7 @@ def _origin(kind: type) -> Any:
 
 
 def _other_type(value: object, loaded: object) -> Unstorable:
-    mine, theirs = type(value).__qualname__, type(loaded).__qualname__
+    mine, theirs = ("dict" if type(one) is PartlySet else type(one).__qualname__ for one in (value, loaded))
     cure = f"Assign a value of the declared type, or declare {mine} in the annotation"
     if shape_of(type(value)) and shape_of(type(loaded)):
         cure = 'Declare a union of the classes, and give each a field that tells them apart, such as kind: Literal["a"] = "a"'

@@ -168,6 +168,8 @@ def test_a_typed_dict_keeps_its_order():
         (set[Size], {"m"}),
         (frozenset[float], frozenset({1})),
         (dict[Size, int], {"m": 1}),
+        (dict[tuple[Size, int], int], {("m", 1): 1}),
+        (defaultdict[str, float], defaultdict(int)),
         (dict[str, int], {Size.M: 1}),
     ],
 )
