@@ -6,6 +6,9 @@ The mark is saved in the same write as the copy:
     \\0checkpoint    INHERITED or OWN, then the digest of the checkpoint that was taken, if any
     \\0uncopied      in place of a mark: the digest of a checkpoint that `take_over` had not copied when the state began
 
+A *blank* checkpoint has only zeros, empty values and defaults of the model, so its copy may change nothing. It counts as copied,
+unless `take_over` has kept it in an attribute.
+
 A `Durable` may also make checkpoints of its own, and gets those at each start. The mark says so before the first one is stored.
 
 Releases up to 0.4 have left states with a checkpoint, but no mark. That checkpoint is either their own, or was copied long ago.
@@ -13,18 +16,21 @@ The class can say which, by `own_checkpoints` or by defining `hand_over`. Otherw
 """
 
 from asyncio import Lock
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from hashlib import blake2b
-from typing import Any
+from numbers import Number
+from typing import Any, cast
 
 from msgpack import ExtType, packb, unpackb
 
 from quorate.core import Code, current_log
+from quorate.core.values.message_types import field_names_of
 from quorate.registry.logs import LOGGER
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
 from quorate.registry.transactions.journal import Journal
 
 from .singleton import Singleton
+from .versions import unmarked
 
 MARK, UNCOPIED = b"\0checkpoint", b"\0uncopied"
 INHERITED, OWN = b"-", b"+"  # who has written any other checkpoint: a `Singleton`, or the `Durable`
@@ -44,10 +50,15 @@ class Conversion:
         self._has_own = has_own
         self._has_run = journal.parts.version() is not None
         self._digest = _digest(server._quorate_host().last_save().data)
+        self._attributes = dict(vars(server))
+        self._is_blank = False
 
     async def take_over(self, checkpoint: object, begin: Callable[[object], Awaitable[None]]) -> None:
         """Call `begin` with the checkpoint, or with None if the state has had it."""
-        mark = mark_of(self._journal)
+        mark, server = mark_of(self._journal), cast(Any, self._server)
+        if not mark.startswith(OWN) and not self._journal.parts.has_content():
+            # Decided now, because `take_over` may take values out of the checkpoint.
+            self._is_blank = _is_blank(unmarked(checkpoint), list(_pieces(server.state)))
         if mark[1:] == self._digest or mark == INHERITED + LARGE:
             await begin(None)
         elif mark.startswith(OWN) or (not mark and self._has_run and self._has_own):
@@ -94,7 +105,11 @@ class Conversion:
         finally:
             one.before_write = None
             journal.machine.release(since)
-        if server._quorate_checkpoint_at is None:
+        if server._quorate_checkpoint_at is not None:
+            return
+        if self._has_nothing_to_copy(checkpoint):
+            self._drop_at_first_change()
+        else:
             journal.host.warn(
                 f"has got a checkpoint in take_over that self.state may already contain. {CURE}"
             )
@@ -118,6 +133,8 @@ class Conversion:
             journal.change(MARK, INHERITED + self._digest)
         elif self._has_own:  # it stays in memory
             journal.change(MARK, None)
+        elif self._has_nothing_to_copy(checkpoint):
+            self._drop_at_first_change()
         elif self._has_own is None:
             journal.change(MARK, None)
             journal.machine.change_with_next(UNCOPIED, self._digest)
@@ -132,8 +149,53 @@ class Conversion:
                 "take_over gets None"
             )
 
+    def _has_nothing_to_copy(self, checkpoint: object) -> bool:
+        """Whether it is blank, and `take_over` has neither changed the state nor kept a piece of it in an attribute."""
+        if not self._is_blank or self._journal.parts.has_content():
+            return False
+        own = {name: value for name, value in vars(self._server).items() if not name.startswith("_quorate")}
+        assigned = [value for name, value in own.items() if value is not self._attributes.get(name)]
+        filled = [value for value in own.values() if isinstance(value, (dict, list, set)) and value]
+        return not any(_is_among(piece, assigned + filled) for piece in _pieces(unmarked(checkpoint)))
+
+    def _drop_at_first_change(self) -> None:
+        self._journal.machine.change_with_next(MARK, INHERITED + self._digest)
+        if self._has_own is None:
+            self._journal.host.warn(
+                "has an old checkpoint with only empty or default values, which counts as copied. After the first change of "
+                "self.state, take_over gets None. If the class makes checkpoints itself, set own_checkpoints = True"
+            )
+
     def _warn(self, text: str) -> None:
         current_log(LOGGER).warning("%s %r %s", type(self._server).__qualname__, self._server.name, text)
+
+
+def _is_blank(value: Any, defaults: list[object]) -> bool:
+    if members := _members(value):
+        return all(_is_blank(member, defaults) for member in members)
+    is_plain = isinstance(value, (Number, Mapping, Sequence, set, frozenset))
+    return value is None or (is_plain and not value) or _is_among(value, defaults)
+
+
+def _members(value: object) -> list[object]:
+    """The values of a dict, a tuple or a class with fields."""
+    if isinstance(value, (dict, tuple)):
+        return list(value.values() if isinstance(value, dict) else value)
+    return [getattr(value, name, None) for name in field_names_of(type(value)) or ()]
+
+
+def _pieces(value: object) -> Iterator[object]:
+    """A value, and its members at any depth, except None."""
+    if value is not None:
+        yield value
+    for member in _members(value):
+        yield from _pieces(member)
+
+
+def _is_among(value: object, others: list[object]) -> bool:
+    """False is not 0 here, and an array equals nothing."""
+    alike = (other for other in others if isinstance(other, bool) == isinstance(value, bool))
+    return any((other == value) is True for other in alike)
 
 
 def mark_of(journal: Journal) -> bytes:
