@@ -31,9 +31,18 @@ SETTINGS = ("tables", "separate", "shared")
 WALLETS = [f"wallet/{number}" for number in range(12)]
 NODES, CLIENTS = 3, 4
 PAYMENTS_IN_A_STEP = 25  # before a copy, after it, and after its restore
-PAUSE_S, LOOK_S = 0.1, 0.5
+PAUSE_S, SLOW_S, LOOK_S = 0.1, 0.4, 0.5
 PATIENCE_S = 300.0  # for one loss; a run that passes does not wait that long
 NO_LIFE = {"wallet": "", "closed_s": 0, "version": 1, "cents": 0, "totals": {"entries": 0}, "journal": []}
+
+
+class Wallet(PlainWallet, name="slow-wallet"):
+    @quorate.raises(Declined)
+    async def credit(self, payment: Payment) -> None:
+        """Some credits are slow, so that a loss finds them in progress."""
+        if payment.id % 3 == 0:
+            await asyncio.sleep(SLOW_S)
+        super().credit(payment)
 
 
 class Context:
@@ -134,7 +143,7 @@ class Bank:
         raise AssertionError(verdict)
 
     async def _statements(self):
-        wallets, archives = (self.nodes[0].entities(kind) for kind in (PlainWallet, Archive))
+        wallets, archives = (self.nodes[0].entities(kind) for kind in (Wallet, Archive))
         found = await asyncio.gather(*map(wallets.show, WALLETS), *map(archives.show, self._archives))
         return [one for info in found if info is not None for one in statements_in(info)]
 
@@ -144,9 +153,7 @@ class Bank:
         self._archives.append(key := next(self._ids))
         while True:
             with suppress(quorate.CallError):
-                await asyncio.gather(
-                    *(node.entity(PlainWallet, one).call(PlainWallet.read) for one in WALLETS)
-                )
+                await asyncio.gather(*(node.entity(Wallet, one).call(Wallet.read) for one in WALLETS))
                 await node.entity(Archive, key).call(Archive.keep, json.dumps(NO_LIFE))
                 return key
             await asyncio.sleep(LOOK_S)
@@ -175,15 +182,15 @@ class Bank:
         payment = Payment(
             id_, choice(WALLETS), 1 + id_ % 97, choice(PAYMENTS), choice(REMINDERS_S), monotonic()
         )
-        await self._call(PlainWallet.pay, vars(payment), payment, None)
+        await self._call(Wallet.pay, vars(payment), payment, None)
 
     async def _close(self, id_):
-        await self._call(PlainWallet.close, {"id": id_, "fate": "accepted"}, id_, "accepted")
+        await self._call(Wallet.close, {"id": id_, "fate": "accepted"}, id_, "accepted")
 
     async def _call(self, method, value, *args):
         self.operations.append(one := Operation(method.__name__, self._random.choice(WALLETS), value))
         try:
-            await self._random.choice(self.nodes).entity(PlainWallet, one.key).call(method, *args)
+            await self._random.choice(self.nodes).entity(Wallet, one.key).call(method, *args)
         except Declined:
             one.outcome = "fail"
         except quorate.QuorateError as error:
@@ -200,7 +207,7 @@ async def campaign(setting, restores, promotions, seed=1, patience_s=PATIENCE_S)
         options = {
             "store": (Server(stack) if setting == "separate" else server).url,
             "states": None if setting == "tables" else f"{server.url}&schema=states",
-            "exports": [quorate.factory(PlainWallet, Context()), Archive],
+            "exports": [quorate.factory(Wallet, Context()), Archive],
             "tune_gc": False,
         }
         bank = Bank([await running.enter_async_context(quorate.Node(**options)) for _ in range(NODES)], seed)
