@@ -67,7 +67,7 @@ from .kept_replies import KeptReplies, KeyedCaller
 from .reminder_moves import into_state, out_of_state
 from .singleton import LastSave, Singleton
 from .stored_state import PlainView, StoredState
-from .typed_state import ModelView, declared_model, is_open
+from .typed_state import OVERTAKEN, ModelView, declared_model, is_open
 from .versions import Versioned, require_readable, unmarked
 
 if TYPE_CHECKING:
@@ -288,7 +288,8 @@ class Durable(Singleton[Any], Generic[Model]):
     def retire(self: Any) -> Coroutine[Any, Any, None]:  # pyright: ignore[reportIncompatibleMethodOverride]  # `Done` is no native coroutine
         """See `Singleton.retire`. In a transaction of a class with a model, `await` is optional.
 
-        There, the deletion happens at the commit, so an error before that calls it off.
+        There, the deletion happens at the commit, so an error before that calls it off. Elsewhere, it waits for its turn, and also
+        deletes what is saved meanwhile. So if the state decides, read it and retire inside one `quorate.transaction()`.
         """
         journal = self._quorate_journal
         if journal is None:
@@ -299,8 +300,11 @@ class Durable(Singleton[Any], Generic[Model]):
             return Done()
 
         async def in_transaction() -> None:
+            before = journal.view.overtaken()
             async with transaction():
                 await Durable.retire(self)
+                if journal.view.overtaken() > before:
+                    journal.host.warn(OVERTAKEN)
 
         forgotten = partial(journal.host.warn, "has not awaited self.retire(), so nothing is deleted")
         return Awaited(in_transaction if journal.typed else partial(Singleton.retire, self), forgotten).run()

@@ -44,6 +44,10 @@ LEFT_BEHIND = (
     "has a task that has changed the state after its message or block had failed, so that change is dropped. asyncio.gather "
     "leaves its other tasks running after an error. Use asyncio.TaskGroup, which ends them"
 )
+OVERTAKEN = (
+    "has saved a change while self.retire() waited for its turn, and now deletes that change too. If the state decides whether "
+    "to retire, read it and retire inside one `async with quorate.transaction():`"
+)
 IN_THREAD = (
     "cannot use self.state in this thread, because the thread belongs to no open transaction. Read the values first, and pass "
     "them to the thread. Or await asyncio.to_thread(...) in a method that is not @reentrant, or inside "
@@ -71,6 +75,7 @@ def _before_step() -> Callable[[], None] | None:
 class _Reader:
     state: ModelState
     offended: bool = False  # it has made a change, and has not got its error yet
+    overtaken: int = 0  # how often a commit has changed what it showed
     timer: Timer | None = None
     delay_s: float = LOOK_S  # of that timer
 
@@ -167,6 +172,11 @@ class ModelView:
             self._look_in(0.0, task)
         return reader.state.instance()
 
+    def overtaken(self) -> int:
+        """A number that grows when a commit changes the state that the running task has read."""
+        reader = self._readers.get(current_task())
+        return 0 if reader is None else reader.overtaken
+
     def replace(self, new: object) -> None:
         is_read = any(reader.state.shows(new) for reader in self._readers.values())
         self._own.replace(copy(new) if is_read else new)
@@ -194,6 +204,7 @@ class ModelView:
         self._committed.thaw()
         readers, self._fresh, self._collected = self._fresh, {}, False
         for reader in readers:
+            reader.overtaken += 1
             if reader.state.is_held():
                 with suppress(Exception):  # of a validator; the reader's next `self.state` raises it
                     reader.compare(self._host)

@@ -365,6 +365,25 @@ async def test_a_reentrant_call_retires_without_a_block(bench):
     assert await bench.stored() == {}
 
 
+@pytest.mark.parametrize(("reads", "changes"), [(True, True), (True, False), (False, True)])
+@on_bench(Typed)
+async def test_retire_without_a_block_warns_if_a_change_overtakes_what_was_read(
+    bench, reads, changes, caplog
+):
+    async def close(self):
+        await asyncio.sleep(0.5)
+        if not (reads and self.state.cents):
+            await self.retire()
+
+    async def pay(self):
+        await asyncio.sleep(1)
+        self.state.cents += changes
+
+    await asyncio.gather(bench.do(close, how="beside"), bench.do(pay))
+    assert await bench.stored() == {}
+    assert ("while self.retire() waited" in caplog.text) == (reads and changes)
+
+
 @pytest.mark.parametrize("exits", [False, True])
 @on_bench(Typed)
 async def test_a_def_method_retires_without_await(bench, exits):
