@@ -18,6 +18,7 @@ import pytest
 import typer.main
 from hypothesis import HealthCheck, settings
 
+from tests.modelled import give_models
 from tests.servers import require_in_ci
 
 MEMORY = Path("/dev/shm")
@@ -109,6 +110,13 @@ def children_take_sigint() -> Iterator[None]:
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     yield
     signal.signal(signal.SIGINT, before)
+
+
+@pytest.fixture
+def modelled(request, monkeypatch):
+    """See `either_state`."""
+    if request.param:
+        give_models(request.module, monkeypatch)
 
 
 @pytest.fixture

@@ -4,6 +4,7 @@ import asyncio
 from typing import NamedTuple
 
 import quorate
+from tests.modelled import fields, has_model
 
 
 class Start(NamedTuple):
@@ -79,10 +80,16 @@ class Reconciles(Probe):
 class DurableProbe(Probe, quorate.Durable):
     """Saves each change, also that of `note`."""
 
+    fields = fields(words=list[str])
     hand_over = quorate.Singleton.hand_over
 
     def note(self, word):
         self._put(word)
+
+    def fail(self):
+        if has_model():  # an error would only undo the message
+            raise quorate.Exit("the tool has failed")
+        super().fail()
 
     def _words(self):
         return self.state.get("words", [])

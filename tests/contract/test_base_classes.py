@@ -3,6 +3,7 @@
 import pytest
 
 import quorate
+from tests.modelled import either_state, fields, for_this_case
 
 from .probes import DurableProbe, Probe
 from .stage import DEPLOYS, on_stage
@@ -71,6 +72,8 @@ class SaysThatItConvertsLate(ConvertsAtFirstWrite):
 
 
 class KeepsBoth(Checkpoints, quorate.Durable):
+    fields = fields(last=str, starts=int)
+
     def _put(self, word):
         super()._put(word)
         self.state["last"] = word
@@ -88,7 +91,7 @@ class KeepsBothByHelper(KeepsBoth):
 def rebase(stage, style):
     for one in stage.subjects:
         kept = {name: getattr(one.cls, name) for name in ("partitioned", "__module__", "__qualname__")}
-        one.cls = type(style.__name__, (style,), kept)
+        one.cls = type(style.__name__, (for_this_case(style),), kept)
 
 
 async def two_more_starts(stage, words):
@@ -107,6 +110,7 @@ async def two_more_starts(stage, words):
         for how in DEPLOYS
     ],
 )
+@either_state
 @on_stage(Probe, Checkpoints)
 async def test_a_singleton_becomes_durable(stage, style, how):
     await stage.tell("save", "old")

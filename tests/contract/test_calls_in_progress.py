@@ -7,6 +7,7 @@ import pytest
 
 import quorate
 from quorate.jepsen_like import NodeDied
+from tests.modelled import changing, has_model
 
 from .probes import DurableProbe, Probe
 from .stage import CALL_S, CLIENT, FIRST, SECOND, THIRD, on_stage
@@ -26,8 +27,9 @@ class Slow(Probe):
 
     async def close_if_empty(self, after_s=0):
         await asyncio.sleep(after_s)
-        if not self._words():
-            await self.retire()
+        async with changing(self):
+            if not self._words():
+                await self.retire()
 
     def close_by_task(self, after_s):
         self.closing = asyncio.create_task(self.close_if_empty(after_s))
@@ -47,6 +49,10 @@ class DurableSlow(Slow, DurableProbe):
 
 
 class DurableReentrant(Reentrant, DurableProbe):
+    async def save(self, word):
+        async with changing(self):
+            await super().save(word)
+
     @quorate.reentrant
     async def watch(self, takes_s):
         await asyncio.sleep(takes_s)
@@ -172,6 +178,8 @@ async def test_a_call_is_saved_or_fails_after_its_object_is_deleted(stage):
 )
 @on_stage(DurableReentrant)
 async def test_the_call_that_retires_is_answered_and_so_is_one_that_only_reads(stage, call, reply):
+    if has_model() and reply == ["last"]:
+        reply = []  # it reads only what is committed
     calls = asyncio.ensure_future(stage.ask(*call))
     await stage.sim.run_for(0.5)
     assert await stage.ask("close_slowly") == stage.all_are("closed")
@@ -188,4 +196,4 @@ async def test_a_reply_through_the_caller_is_kept_like_any_other(stage):
                 await ref.once(2).call(one.cls.reply_early, None)
 
     await stage.each(lambda one: stage.sim.start(CLIENT, story(one)))
-    assert await stage.ask("read") == stage.all_are(["word", "word"])
+    assert await stage.ask("read") == stage.all_are(["word"] if has_model() else ["word", "word"])

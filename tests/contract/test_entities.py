@@ -11,6 +11,7 @@ import pytest
 import quorate
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.keys import encode_name
+from tests.modelled import either_state, fields
 from tests.registry.states.support import Database
 
 from . import stage as stages
@@ -21,6 +22,7 @@ KEYS = ["user-1", "user-2", "7", 7, ("a", 1), UUID(int=5), ""]
 
 
 class Chat(quorate.Durable, name="chat"):
+    fields = fields(lines=quorate.Table[int, str], last=str)
     idle_after_s = 20.0
     state_version = 3
     starts = in_progress = most = 0
@@ -106,6 +108,7 @@ async def listed(entities, prefix=""):
 @pytest.mark.slow
 @pytest.mark.parametrize("states", [None, "voters", Listing, Database])
 @briefly_idle
+@either_state
 def test_entities_that_run_or_have_saved_anything_are_listed_once(states):
     async def story(sim, node):
         chats = node.entities(Chat)
@@ -167,6 +170,7 @@ def test_a_partition_with_many_keys_is_listed_in_pages(monkeypatch):
 
 @pytest.mark.long
 @pytest.mark.slow
+@either_state
 def test_a_store_that_cannot_list_is_listed_exactly_after_deletions_and_a_write_in_doubt():
     database = Database()
 
@@ -234,6 +238,7 @@ def test_each_gives_all_results_and_errors_with_bounded_concurrency():
 @pytest.mark.slow
 @pytest.mark.parametrize("states", [None, Listing])
 @briefly_idle
+@either_state
 def test_each_starts_the_entities_that_exist_and_skips_those_that_were_deleted_meanwhile(states):
     async def story(sim, node):
         chats = node.entities(Chat, concurrency=1)
@@ -330,6 +335,7 @@ def test_a_node_without_the_database_does_not_answer_for_those_that_have_it():
 
 @pytest.mark.long
 @pytest.mark.slow
+@either_state
 def test_a_listing_outlasts_a_failover_and_names_the_partitions_that_do_not_answer():
     database = Listing()
 
@@ -385,6 +391,7 @@ def test_the_count_for_the_page_never_waits_and_follows_changes():
     on_client(story, Chat)
 
 
+@either_state
 def test_stored_entities_are_listed_while_no_node_exports_their_class():
     async def main():
         async with cluster(Chat) as sim:
@@ -401,6 +408,7 @@ def test_stored_entities_are_listed_while_no_node_exports_their_class():
 
 @pytest.mark.parametrize("runs", [True, False])
 @briefly_idle
+@either_state
 def test_a_deletion_takes_its_turn_among_the_messages(runs):
     async def story(sim, node):
         chats, chat = node.entities(Chat), node.entity(Chat, "x")
@@ -424,6 +432,7 @@ def test_a_deletion_takes_its_turn_among_the_messages(runs):
 @pytest.mark.slow
 @pytest.mark.parametrize("trouble", ["move", "crash"])
 @briefly_idle
+@either_state
 def test_a_deletion_in_progress_delays_a_move_and_is_unknown_after_a_crash(trouble):
     database = Listing()
 
@@ -505,6 +514,7 @@ def test_a_state_that_cannot_be_decoded_is_shown_and_deleted(base):
 @pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("runs", [True, False])
+@either_state
 def test_a_parked_state_does_not_bring_a_deleted_entity_back(runs):
     async def main():
         async with staged([subject_of("entity", one) for one in (Probe, Reconciles, DurableProbe)]) as stage:

@@ -9,6 +9,7 @@ import pytest
 import quorate
 from quorate.core import Codec
 from quorate.core.values.canonical import fingerprint
+from tests.modelled import changing, fields, has_model
 
 from .stage import CLIENT, FIRST, SECOND, on_stage
 
@@ -19,6 +20,7 @@ class Order:
 
 
 class Account(quorate.Durable):
+    fields = fields(paid=int)
     idle_after_s = None
 
     def __init__(self, world):
@@ -52,7 +54,8 @@ class Account(quorate.Durable):
     @quorate.reentrant
     async def pay_beside(self):
         await asyncio.sleep(1)
-        return self.pay()
+        async with changing(self):
+            return self.pay()
 
     @quorate.reentrant
     async def pay_by_a_call(self):
@@ -61,7 +64,8 @@ class Account(quorate.Durable):
 
     @quorate.reentrant
     async def pay_and_wait(self):
-        self.pay()
+        async with changing(self):
+            self.pay()
         await asyncio.sleep(60)
         yield
 
@@ -119,19 +123,20 @@ async def kill_midway(stage, *call):
 
 @on_stage(Account)
 async def test_a_key_has_one_effect_and_one_reply_on_each_owner(stage):
+    total = 8 if has_model() else 9  # with a model, the declined payment is undone
     assert await once(stage, "a", "pay", 5) == stage.all_are(5)
     assert await once(stage, ("b", 1), "pay", 2, via=FIRST) == stage.all_are(7)
     assert await once(stage, "a", "pay", 5, via=FIRST) == stage.all_are(5)
     assert await once(stage, "no", "decline") == stage.all_are(KeyError)
-    assert await once(stage, "exit", "pay_and_exit") == stage.all_are(9)
+    assert await once(stage, "exit", "pay_and_exit") == stage.all_are(total)
     await stage.pin(SECOND)
     await stage.until_on(SECOND)
     assert await once(stage, "a", "pay", 5) == stage.all_are(5)
     stage.sim.kill(SECOND)
     assert await once(stage, ("b", 1), "pay", 2) == stage.all_are(7)
     assert await once(stage, "no", "decline") == stage.all_are(KeyError)
-    assert await once(stage, "exit", "pay_and_exit") == stage.all_are(9)
-    assert await stage.ask("paid") == stage.all_are(9)
+    assert await once(stage, "exit", "pay_and_exit") == stage.all_are(total)
+    assert await stage.ask("paid") == stage.all_are(total)
     assert await stage.ask("names") == stage.all_are(["paid"])
 
 

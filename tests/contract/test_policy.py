@@ -20,6 +20,7 @@ from itertools import count, pairwise
 import pytest
 
 import quorate
+from tests.modelled import has_model
 
 from .probes import DurableProbe, Probe, Reconciles
 from .stage import CLIENT, FIRST, KINDS, SECOND, on_stage
@@ -100,7 +101,9 @@ async def test_after_a_crash_singletons_start_again_and_entities_wait_for_a_mess
         "unsaved",
         subjects=[one for one in stage.subjects if not issubclass(one.cls, quorate.Durable)],
     )
-    assert await stage.ask("fail") == stage.all_are(quorate.RemoteError)
+    assert await stage.ask("fail") == stage.seen(
+        lambda key: quorate.CalleeExited if has_model() and "Durable" in key else quorate.RemoteError
+    )
     await stage.sim.run_for(2)
     again = [FIRST, FIRST]
     assert nodes_of(stage) == stage.by_kind(singleton=again, partitioned=again, entity=[FIRST])

@@ -116,7 +116,7 @@ def warnings(caplog):
 
 
 @pytest.mark.parametrize("how", LOST)
-@on_stage(Shelf)
+@on_stage(Shelf, modelled=False)
 async def test_a_change_of_a_copy_is_reported_once_and_not_saved(stage, how, caplog):
     await stage.tell("fill")
     await stage.tell("do", how)
@@ -126,7 +126,7 @@ async def test_a_change_of_a_copy_is_reported_once_and_not_saved(stage, how, cap
         assert state["rows"].pop("k", []) == [] and state == FULL
 
 
-@on_stage(Shelf)
+@on_stage(Shelf, modelled=False)
 async def test_a_copy_that_is_assigned_or_unchanged_is_not_reported(stage, caplog):
     for how in FINE:
         await stage.tell("fill")
@@ -134,7 +134,7 @@ async def test_a_copy_that_is_assigned_or_unchanged_is_not_reported(stage, caplo
         assert (how, warnings(caplog)) == (how, [])
 
 
-@on_stage(Shelf)
+@on_stage(Shelf, modelled=False)
 async def test_a_task_is_reported_only_if_it_drops_its_changed_copy(stage, caplog):
     await stage.tell("fill")
     for assigns, reports in ((True, 0), (False, 3)):
@@ -143,7 +143,7 @@ async def test_a_task_is_reported_only_if_it_drops_its_changed_copy(stage, caplo
         assert len(warnings(caplog)) == reports
 
 
-@on_stage(Shelf)
+@on_stage(Shelf, modelled=False)
 async def test_rows_are_in_the_order_of_their_keys_before_and_after_a_crash(stage):
     await stage.tell("edit", ["b", 10, ("x", 10), None, 2, "ab", 7], [])
     ordered = [-1, 2, 2.5, 10, "ab", "b", ("x", 9), ("x", 10), None]
@@ -153,13 +153,13 @@ async def test_rows_are_in_the_order_of_their_keys_before_and_after_a_crash(stag
     assert await stage.ask("edit", [], []) == stage.all_are(ordered)
 
 
-@on_stage(Shelf)
+@on_stage(Shelf, modelled=False)
 async def test_counting_from_a_missing_name_says_what_to_do(stage):
     told = "state['n'] has no value yet: assign one first, or read it with state.get('n', default)"
     assert await stage.ask("count") == stage.all_are(told)
 
 
-@on_stage(Shelf)
+@on_stage(Shelf, modelled=False)
 async def test_an_object_knows_its_node_from_its_start(stage):
     first = stage.sim.full(FIRST)
     assert await stage.ask("where") == stage.all_are((first, first, True))

@@ -9,6 +9,7 @@ import quorate
 from quorate.core.servers.channel import WINDOW_ITEMS
 from quorate.core.servers.generators import MIDWAY_S
 from quorate.jepsen_like import Simulation, simulate
+from tests.modelled import either_state, fields, for_this_case
 
 from .stage import CALL_S, CLIENT, FIRST, SECOND, on_stage
 
@@ -16,6 +17,8 @@ STEP_S = 0.1
 
 
 class Counter(quorate.Durable):
+    fields = fields(last=int, debit=int, credit=int, more=int, closed=bool)
+
     def __init__(self, world):
         self.world = world
 
@@ -291,14 +294,16 @@ class Log:
 
 
 class DurableLog(Log, quorate.Durable):
+    fields = fields(length=quorate.Table[str, int])
+
     def fill(self):
-        self.state["length"] = LINES
+        self.state["length"]["lines"] = LINES
 
     def empty(self):
         del self.state["length"]
 
     def length(self):
-        return self.state.get("length", 0)
+        return self.state["length"].get("lines", 0)
 
 
 class LogInMemory(Log, quorate.Singleton):
@@ -333,7 +338,10 @@ class LogWithCheckpoint(LogInMemory):
         (LogInMemory, "delete", quorate.ResultLost),
     ],
 )
+@either_state
 def test_a_stream_does_not_go_on_across_a_deletion_that_its_reader_has_missed(cls, meanwhile, error):
+    cls = for_this_case(cls)
+
     async def story(node):
         ref, logs = node.entity(cls, "a"), node.entities(cls)
         assert [number async for number in ref.stream(cls.lines)] == []

@@ -1,10 +1,11 @@
-"""An error for the caller is one inside a `TaskGroup` too."""
+"""An error for the caller is one inside a `TaskGroup` too. With a model, each error undoes the message, and none restarts the object."""
 
 import asyncio
 
 import pytest
 
 import quorate
+from tests.modelled import fields, has_model
 
 from .stage import on_stage
 
@@ -14,6 +15,8 @@ async def fail(error):
 
 
 class Cart(quorate.Durable):
+    fields = fields(orders=int)
+
     def __init__(self, world):
         self.calls = 0
 
@@ -43,17 +46,17 @@ async def test_the_caller_gets_the_first_expected_error_and_the_changes_are_save
     for one in stage.subjects:
         with pytest.raises(KeyError, match="first"):
             await stage.call(one, "order", how)
-    assert await stage.ask("read") == stage.all_are((1, 1))
+    assert await stage.ask("read") == stage.all_are((1, None if has_model() else 1))
 
 
 @on_stage(Cart)
 async def test_one_unexpected_error_in_the_group_is_a_crash(stage):
     assert await stage.ask("order", "mixed") == stage.all_are(quorate.RemoteError)
-    assert await stage.ask("read") == stage.all_are((0, None))
+    assert await stage.ask("read") == stage.all_are((1 if has_model() else 0, None))
 
 
 @on_stage(Cart)
 async def test_a_reminder_that_ends_with_expected_errors_is_done(stage):
     await stage.tell("order_later")
     await stage.sim.run_for(20)
-    assert await stage.ask("read") == stage.all_are((1, 1))
+    assert await stage.ask("read") == stage.all_are((1, None if has_model() else 1))

@@ -9,11 +9,14 @@ import pytest
 
 import quorate
 from quorate.jepsen_like import Simulation, simulate
+from tests.modelled import either_state, fields
 
 NEWS = quorate.Topic(str, "news")
 
 
 class Counter(quorate.Durable, name="cut-counter"):
+    fields = fields(n=int)
+
     def add(self):
         self.state["n"] = self.state.get("n", 0) + 1
 
@@ -40,6 +43,7 @@ def via(sim, here, there):
 
 @pytest.mark.long
 @pytest.mark.parametrize(("store", "one_way"), [("raft", False), ("sql", True)])
+@either_state
 def test_calls_streams_entities_and_topics_work_across_a_cut_link(store, one_way):
     async def main():
         members = {"members": 2} if store == "raft" else {}

@@ -13,6 +13,7 @@ from quorate.core import RealEntropy, RealNetwork
 from quorate.core.deadlocks.detector import SERVICE
 from quorate.core.processes.local_names import node_itself
 from quorate.jepsen_like import Simulation, simulate
+from tests.modelled import either_state, fields
 from tests.ports import free_ports
 
 NODES = ("n1", "n2", "n3")
@@ -130,6 +131,8 @@ class Starter(Plain, quorate.Singleton, name="starter"):
 
 
 class Wallet(quorate.Durable, name="wallet"):
+    fields = fields(cents=int)
+
     def credit(self, cents):
         self.state["cents"] = self.state.get("cents", 1000) + cents
         return self.state["cents"]
@@ -275,6 +278,7 @@ async def test_a_cycle_leads_through_calls_that_have_begun(cluster, kind, on):
         assert "waits for relay" in await cluster.one_was_refused(2)
 
 
+@either_state
 @in_cluster
 async def test_a_reminder_and_a_timer_are_named_by_their_methods(cluster):
     a, b = await cluster.pair("entity")
@@ -382,6 +386,7 @@ async def test_crossing_transfers_keep_their_sum(cluster):
 
 
 @pytest.mark.long
+@either_state
 @in_cluster
 async def test_crossing_reminders_all_deliver(cluster):
     wallets = [cluster.node.entity(Wallet, key) for key in "ab"]

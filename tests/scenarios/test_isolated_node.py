@@ -14,6 +14,7 @@ from quorate.jepsen_like import Simulation, simulate
 from quorate.metrics import NodeCollector
 from quorate.registry.records.keys import COMPLAINTS
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
+from tests.modelled import either_state, fields
 from tests.quorate.dashboard.support import Operator
 from tests.registry.conftest import no_bugs_in_the_log
 
@@ -39,6 +40,8 @@ class Rare(Text, name="isolated-rare"):
 
 
 class Counter(quorate.Durable, name="isolated-counter"):
+    fields = fields(n=int)
+
     def add(self):
         self.state["n"] = self.state.get("n", 0) + 1
         return self.state["n"], self.node.name
@@ -175,6 +178,7 @@ async def test_the_metrics_and_the_operators_page_show_an_isolated_node(sim):
 
 
 @pytest.mark.long
+@either_state
 @simulated(3)
 async def test_all_entities_leave_and_new_ones_start_elsewhere(sim):
     async def add(keys):

@@ -8,6 +8,7 @@ from quorate.cli.failures import USAGE
 from quorate.consensus import Put, WrongDataDir
 from quorate.consensus.storage import DataDir
 from quorate.jepsen_like import Simulation, simulate
+from tests.modelled import either_state, fields
 from tests.quorate.node_in_thread import free_port
 from tests.support import run
 
@@ -30,6 +31,8 @@ class Notes(quorate.Singleton[bytes]):
 
 
 class Account(quorate.Durable):
+    fields = fields(balance=int)
+
     def deposit(self, amount):
         self.state["balance"] = self.state.get("balance", 0) + amount
         return self.state["balance"]
@@ -86,6 +89,7 @@ async def stopped_cluster(sim):
 @pytest.mark.long
 @pytest.mark.parametrize("snapshot_after_bytes", [None, 2000])
 @pytest.mark.parametrize("lost", ["x", "y", "z"])
+@either_state
 def test_no_write_is_lost_although_one_directory_is_behind_and_one_is_lost(lost, snapshot_after_bytes):
     async def main():
         async with world(snapshot_after_bytes=snapshot_after_bytes) as sim:

@@ -5,6 +5,7 @@ import pytest
 import quorate
 from quorate.consensus import Put
 from quorate.jepsen_like import Simulation, simulate
+from tests.modelled import either_state, fields
 
 
 class Tally(quorate.Singleton[int]):
@@ -360,12 +361,15 @@ def test_a_healed_node_does_not_help_to_elect_a_leader_that_lacks_its_write():
 
 
 class Account(quorate.Durable):
+    fields = fields(balance=int)
+
     def deposit(self, amount):
         self.state["balance"] = self.state.get("balance", 0) + amount
         return self.state["balance"]
 
 
 @pytest.mark.long
+@either_state
 def test_a_healed_node_serves_the_states_on_the_voters():
     async def deposit(sim, at):
         async def work():

@@ -19,6 +19,7 @@ import quorate
 from quorate import Durable, JobStatus, Node, QuorateError, Ref
 from quorate.integrations import apscheduler, celery
 from quorate.jepsen_like import Simulation, simulate
+from tests.modelled import either_state, fields, for_this_case
 from tests.quorate.integrations.voter import COOKIE, voter
 from tests.support import run
 
@@ -70,6 +71,7 @@ def test_a_job_goes_on_with_its_next_time_after_a_long_pause_and_a_failover() ->
 @pytest.mark.long
 @pytest.mark.parametrize("trouble", ["none", "raise", "kill"])
 @pytest.mark.parametrize("periodic", [False, True])
+@either_state
 def test_a_reminder_that_replaces_or_cancels_itself_has_each_effect(periodic: bool, trouble: str) -> None:
     """dapr#1867: a reminder that had cancelled itself ran again. Here its last run may also be cut short."""
     begun: list[int] = []
@@ -77,7 +79,10 @@ def test_a_reminder_that_replaces_or_cancels_itself_has_each_effect(periodic: bo
     async def main() -> None:
         last = asyncio.Event()
 
+        @for_this_case
         class Plan(Durable):
+            fields = fields(billed=int)
+
             async def begin(self) -> None:
                 await self.set_reminder(self.bill, after_s=5, every_s=5 if periodic else None)
 
@@ -204,6 +209,8 @@ def test_a_crontab_with_a_zone_of_its_own_is_sent_once_a_day_across_restarts(clu
 
 
 class Room(Durable):
+    fields = fields(lines=quorate.Table[int, str])
+
     async def take_over(self, state: object) -> None:
         await self.set_reminder(self.tidy, every_s=3600)
 
@@ -219,6 +226,7 @@ class Room(Durable):
 
 @pytest.mark.long
 @pytest.mark.parametrize("sweep", [False, True])
+@either_state
 def test_deleted_entities_and_their_reminders_stay_deleted(sweep: bool) -> None:
     """service-fabric#388: the reminders of deleted actors went on. With `sweep`, an `each` is in progress."""
 
@@ -242,6 +250,7 @@ def test_deleted_entities_and_their_reminders_stay_deleted(sweep: bool) -> None:
 
 
 class Cart(Durable):
+    fields = fields(goods=quorate.Table[str, bool])
     idle_after_s = 1
     once_for_s = 5
     state_version = 1
@@ -250,16 +259,17 @@ class Cart(Durable):
         pass
 
     def add(self, item: str) -> None:
-        self.state["items"][item] = True
+        self.state["goods"][item] = True
 
     def remove(self, item: str) -> None:
-        self.state["items"].pop(item, None)
+        self.state["goods"].pop(item, None)
 
     async def close(self) -> None:
         await self.retire()
 
 
 @pytest.mark.parametrize("how", ["deleted", "retired", "emptied"])
+@either_state
 def test_an_entity_that_has_nothing_left_is_not_listed(how: str) -> None:
     """durable-extension#1364: listings had entities whose state had been deleted."""
 
@@ -283,6 +293,8 @@ def test_an_entity_that_has_nothing_left_is_not_listed(how: str) -> None:
 
 
 class Chat(Durable):
+    fields = fields(lines=quorate.Table[int, str], tokens=int)
+
     def say(self, text: str) -> None:
         self.state["lines"][self.length()] = text
 
@@ -316,6 +328,7 @@ class Chat(Durable):
 @pytest.mark.parametrize(
     ("trouble", "error"), [("raises", KeyError), ("hangs", TimeoutError), ("goes on", TimeoutError)]
 )
+@either_state
 def test_the_reader_of_a_stream_gets_the_error_of_its_method(trouble: str, error: type[Exception]) -> None:
     """orleans#9384: the error of a generator never reached its reader. Here it may be that of a time limit."""
 
@@ -332,6 +345,7 @@ def test_the_reader_of_a_stream_gets_the_error_of_its_method(trouble: str, error
 
 
 @pytest.mark.parametrize("then", ["call", "read"])
+@either_state
 def test_a_quiet_stream_ends_with_the_entity_that_is_deleted(then: str) -> None:
     """orleans#8958: a generator that waited for its next item could not be cancelled. Here a deletion ends it."""
     got: list[str] = []
@@ -364,6 +378,8 @@ def test_a_quiet_stream_ends_with_the_entity_that_is_deleted(then: str) -> None:
 
 
 class Account(Durable):
+    fields = fields(paid=int)
+
     def pay(self, order: object) -> int:
         self.state["paid"] = paid = int(self.state.get("paid", 0)) + 1
         return paid
@@ -383,6 +399,7 @@ EQUAL = {
 
 
 @pytest.mark.parametrize("case", EQUAL)
+@either_state
 def test_a_repetition_with_equal_arguments_gets_the_saved_reply(case: str) -> None:
     """powertools#638: the order of a request's attributes decided whether it counted as a repetition."""
 
@@ -394,6 +411,7 @@ def test_a_repetition_with_equal_arguments_gets_the_saved_reply(case: str) -> No
     simulate(main)
 
 
+@either_state
 def test_a_repetition_after_a_deploy_that_adds_a_field_gets_the_saved_reply() -> None:
     """powertools#638, with a dataclass that has gained a field with a default."""
     old = make_dataclass("Order", [("cents", int)], frozen=True)
@@ -415,6 +433,7 @@ def test_a_repetition_after_a_deploy_that_adds_a_field_gets_the_saved_reply() ->
 
 @pytest.mark.long
 @pytest.mark.parametrize("method", ["pay", "close"])
+@either_state
 def test_a_call_with_a_key_whose_reply_is_lost_is_not_answered_by_a_second_run(method: str) -> None:
     """powertools#8049: a request was carried out again after its first attempt had got no reply."""
 
@@ -443,6 +462,7 @@ def test_a_call_with_a_key_whose_reply_is_lost_is_not_answered_by_a_second_run(m
 
 
 class Lamp(Durable):
+    fields = fields(switched=quorate.Table[int, str])
     drop_late_calls = True
 
     def switch(self, to: str) -> None:
@@ -453,6 +473,7 @@ class Lamp(Durable):
 
 
 @pytest.mark.parametrize("ahead_s", [0, 50, -50])
+@either_state
 def test_clocks_that_differ_drop_no_call_that_is_in_time(ahead_s: float) -> None:
     """orleans#1524: calls expired on arrival at machines whose clocks were 50 s ahead."""
 

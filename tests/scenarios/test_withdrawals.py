@@ -12,6 +12,7 @@ from quorate.core import Pid
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.singleton_records import Owner
 from quorate.registry.routing.route_machine import Route
+from tests.modelled import either_state
 
 paid = []
 
@@ -69,8 +70,11 @@ async def give_up(ref, kind, *, keyed):
     return patient
 
 
-@pytest.mark.parametrize("kind", [Wallet, Strict])
-def test_calls_that_wait_for_an_owner_are_withdrawn(kind):
+@pytest.mark.parametrize("strict", [False, True])
+@either_state
+def test_calls_that_wait_for_an_owner_are_withdrawn(strict):
+    kind = Strict if strict else Wallet
+
     async def scenario(sim, node):
         ref = node.entity(kind, 1)
         await ref.call(kind.pay, "first")
@@ -101,6 +105,7 @@ def test_calls_that_wait_for_a_link_are_withdrawn():
 
 
 @pytest.mark.parametrize("keyed", [False, True])
+@either_state
 def test_a_withdrawn_repeat_is_a_timeout_with_an_unknown_outcome(keyed):
     async def scenario(sim, node):
         ref = node.entity(Wallet, 1).within(15)
@@ -114,6 +119,7 @@ def test_a_withdrawn_repeat_is_a_timeout_with_an_unknown_outcome(keyed):
     play(scenario)
 
 
+@either_state
 def test_a_call_that_has_waited_and_was_then_sent_has_an_unknown_outcome():
     async def scenario(sim, node):
         with pytest.raises(quorate.CallTimeout) as caught:
