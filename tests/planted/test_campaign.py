@@ -21,6 +21,12 @@ QUICK = (
     "restart-keeps-its-fence",
     "era-not-checked",
     "era-opened-without-the-wait",
+    # Of `bank`. Its runs are costly, so these are the bugs that most seeds find.
+    "sent-before-the-commit",
+    "receiver-forgets-at-a-start",
+    "reminder-without-a-hint",
+    "release-without-a-hint",
+    "front-without-reminders",
 )
 
 

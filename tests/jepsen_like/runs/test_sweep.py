@@ -1,41 +1,48 @@
-"""The sweep of `make long`: for half a minute, seed after seed, every workload keeps its promises.
+"""The sweep of `make long`: every workload keeps its promises on Raft and on SQL, under faults that are drawn from all kinds.
 
-The seeds are always the same, from 1 on, but their number depends on the speed of the machine. A failure prints the command
-that repeats it. `make sim` runs many more.
+Faults follow from the seed alone, so each case has a seed of its own. A failure prints the command that repeats it.
+`make sim` runs many more.
 """
 
-import itertools
-import os
-from collections import Counter
-from collections.abc import Iterator
+from dataclasses import replace
+from zlib import crc32
 
 import pytest
 
-from quorate.core.runtime.real import RealClock
-from quorate.jepsen_like.runs.campaign import run_campaign
-from quorate.jepsen_like.runs.runner import RunSpec
+from quorate.jepsen_like.nemesis.kinds import SIM_KINDS
+from quorate.jepsen_like.runs.campaign import quiet
+from quorate.jepsen_like.runs.runner import RunSpec, run
+from quorate.jepsen_like.workloads import WORKLOADS
 
-SWEEP_S = 30.0
-SHARES = ("registry", "singletons", "registry", "register", "messages")
-SMALLEST = 20  # the minimum number of runs, however slow the machine is
+pytestmark = pytest.mark.long
 
-
-def specs(until_s: float) -> Iterator[RunSpec]:
-    """Run one seed after the other until the time is over."""
-    clock = RealClock()
-    for number, workload in enumerate(itertools.cycle(SHARES)):
-        if number >= SMALLEST and clock.monotonic() >= until_s:
-            return
-        yield RunSpec(workload, nodes=3 + 2 * (number % 2), seed=1 + number // len(SHARES))
+STORES = ("raft", "sql")
+TRIES = 3  # a run with the outcome "unknown" proves nothing, so the next seed follows
 
 
-@pytest.mark.slow
-@pytest.mark.timeout(600)
-@pytest.mark.long
-def test_for_half_a_minute_no_seed_shows_a_broken_promise() -> None:
-    outcomes: Counter[str] = Counter()
-    until_s = RealClock().monotonic() + SWEEP_S
-    for result in run_campaign(specs(until_s), jobs=min(4, os.cpu_count() or 1)):
-        outcomes[result.outcome] += 1
-        assert result.outcome != "invalid", f"{result.summary.reason}\n{result.summary.command}"
-    assert outcomes["valid"] > 0.9 * outcomes.total()
+def spec_of(workload: str, store: str) -> RunSpec:
+    """A third of the clusters have five nodes. On Raft, these include a member and a spare voter."""
+    seed = crc32(f"{workload} {store}".encode()) % 100_000
+    if seed % 3 or workload == "crowd":
+        return RunSpec(workload, nodes=3, seed=seed, store=store)
+    extra = int(store == "raft")
+    return RunSpec(workload, nodes=5, members=extra, spares=extra, seed=seed, store=store)
+
+
+@pytest.mark.parametrize("store", STORES)
+@pytest.mark.parametrize("workload", WORKLOADS)
+def test_a_workload_keeps_its_promises_under_faults(workload: str, store: str) -> None:
+    first = spec_of(workload, store)
+    for seed in range(first.seed, first.seed + TRIES):
+        with quiet():
+            record = run(spec := replace(first, seed=seed))
+        if record.outcome != "unknown":
+            break
+    problems = [str(verdict) for verdict in record.verdicts if not verdict]
+    assert record.outcome == "valid", "\n".join([*problems, spec.command()])
+
+
+def test_the_sweep_plans_faults_of_every_group() -> None:
+    plans = [spec_of(workload, store).settled().plan for workload in WORKLOADS for store in STORES]
+    planned = {SIM_KINDS[fault.kind].group for plan in plans for fault in plan}
+    assert planned == {kind.group for kind in SIM_KINDS.values()}
