@@ -86,12 +86,11 @@ async def _round_trips(site: Site) -> Round:
     distance.delay_s = TRIP_S
 
     async def one_round() -> list[float]:
-        partitions, entities, later = list[float](), list[float](), list[float]()
+        partitions, entities = list[float](), list[float]()
         for first, second in itertools.islice(pairs, site.size.of(CALLS)):
             partitions.append(await (node := next(callers)).run(call_s, first, 3 * TRIP_S))
             entities.append(await node.run(call_s, second, 0))
-            later.append(await node.run(call_s, second, 0))
-        return [round(median(one) / median(later)) for one in (entities, partitions)]
+        return [median(entities) // TRIP_S, median(partitions) // TRIP_S]
 
     return one_round
 
@@ -105,8 +104,8 @@ def rows() -> list[Row]:
                 Figure("first write to a partition", "trips", Target(most=6, absolute=True)),
             ],
             f"Three workers reach PostgreSQL through a proxy that adds {1000 * TRIP_S:g} ms to each round trip. They take turns to "
-            "call an entity in a new partition, and then a new entity in the same partition. Each figure is the median time, "
-            "divided by that of a later write, which takes one round trip, and rounded.",
+            "call an entity in a new partition, and then a new entity in the same partition. Each figure is the number of whole "
+            "round trips in the median time of a call.",
             _round_trips,
             rounds=3,
         )

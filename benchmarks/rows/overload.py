@@ -126,7 +126,7 @@ def rows() -> list[Row]:
             name,
             [
                 Figure(f"{title}: capacity", "/s"),
-                Figure(f"{title}: offered", "% of capacity"),
+                Figure(f"{title}: offered", "% of capacity", Target(least=200, absolute=True)),
                 Figure(f"{title}: served", "% of capacity", Target(least=60, absolute=True)),
                 Figure(f"{title}: timed out", "% of capacity"),
                 Figure(f"{title}: until calls are normal", "s", Target(most=2, absolute=True)),
