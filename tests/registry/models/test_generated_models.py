@@ -108,7 +108,7 @@ def changed_into(value, target):
 
 
 @pytest.mark.long
-@settings(max_examples=100, deadline=None, suppress_health_check=list(HealthCheck))
+@settings(max_examples=200, deadline=None, suppress_health_check=list(HealthCheck))
 @given(st.data())
 def test_generated_models_come_back_equal(data):
     hint, values = data.draw(TYPES)
