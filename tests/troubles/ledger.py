@@ -8,12 +8,13 @@
     async with running(store=url, states=url) as node:
         await ledger.check(node)
 
-Without `states`, the writes go to the log of the store.
+Without `states`, the writes go to the log of the store. Every second account has a model.
 """
 
 import asyncio
 import itertools
 from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
 
 import quorate
 
@@ -29,10 +30,31 @@ class Account(quorate.Durable, name="account"):
         return list(self.state.get("numbers", []))
 
 
+@dataclass
+class Books:
+    rows: quorate.Table[int, int | str]
+    numbers: list[int | str] = field(default_factory=list)
+
+
+class TypedAccount(Account, quorate.Durable[Books], name="typed-account"):
+    """Keeps each number in a field and in a row, which have to agree."""
+
+    def post(self, number):
+        self.state.rows[len(self.state.numbers)] = number
+        self.state.numbers.append(number)
+
+    def numbers(self):
+        assert list(self.state.rows.values()) == self.state.numbers
+        return list(self.state.numbers)
+
+
+ACCOUNTS = (Account, TypedAccount)
+
+
 @asynccontextmanager
 async def running(*name, exports=(), **options):
     """A node that runs the accounts, and is ready."""
-    async with quorate.Node(*name, exports=[Account, *exports], **options) as node:
+    async with quorate.Node(*name, exports=[*ACCOUNTS, *exports], **options) as node:
         async with asyncio.timeout(PATIENCE_S):
             await node.ready()
         yield node
@@ -55,6 +77,9 @@ class Ledger:
         self.errors = []
         self._unknown = set()
         self._numbers = itertools.count(1)
+
+    def account(self, node, key):
+        return node.entity(ACCOUNTS[self.keys.index(key) % 2], key)
 
     async def attempt(self, node, timeout_s=1.0):
         """Try one write to each account, concurrently. Returns how many were acknowledged."""
@@ -100,7 +125,7 @@ class Ledger:
         until_s = asyncio.get_running_loop().time() + PATIENCE_S
         while True:
             try:
-                return await node.entity(Account, key).within(PATIENCE_S / 4).call(Account.numbers)
+                return await self.account(node, key).within(PATIENCE_S / 4).call(Account.numbers)
             except quorate.QuorateError:
                 if asyncio.get_running_loop().time() > until_s:
                     raise
@@ -109,7 +134,7 @@ class Ledger:
     async def _post(self, node, key, timeout_s):
         self._unknown.add(number := next(self._numbers))
         try:
-            await node.entity(Account, key).within(timeout_s).call(Account.post, number)
+            await self.account(node, key).within(timeout_s).call(Account.post, number)
         except quorate.QuorateError as error:
             self.errors.append(error)
             if error.outcome == "no":

@@ -121,8 +121,9 @@ def test_no_account_starts_empty_between_a_flush_and_the_end_of_a_restore(server
             for key in [key for key in dump if any(kind in key for kind in first)]:
                 server.admin.restore(key, 0, dump.pop(key))
             assert await server.ledger.attempt(node) == 0
-            with pytest.raises(DoesNotStart):
-                await node.entity(Account, "account 0").within(PATIENCE_S).call(Account.numbers)
+            for key in server.ledger.keys[:2]:
+                with pytest.raises(DoesNotStart):
+                    await server.ledger.account(node, key).within(PATIENCE_S).call(Account.numbers)
             for key, value in dump.items():
                 server.admin.restore(key, 0, value, replace=True)
             await server.ledger.write(node)
@@ -131,17 +132,18 @@ def test_no_account_starts_empty_between_a_flush_and_the_end_of_a_restore(server
     run(main())
 
 
-def test_lost_writes_are_reported_and_none_is_acknowledged_on_top_of_them(server, caplog):
+@pytest.mark.parametrize("key", ["account 0", "account 1"], ids=["plain", "modelled"])
+def test_lost_writes_are_reported_and_none_is_acknowledged_on_top_of_them(server, key, caplog):
     async def main():
         async with server.written() as node:
             server.admin.save()
-            await node.entity(Account, "account 0").within(PATIENCE_S).call(Account.post, "lost")
+            await server.ledger.account(node, key).within(PATIENCE_S).call(Account.post, "lost")
             server.restart()
             await server.ledger.write(node)
         await server.check()
 
     run(main())
-    assert "has gone back in time" in caplog.text and "'account 0'" in caplog.text
+    assert "has gone back in time" in caplog.text and repr(key) in caplog.text
 
 
 @pytest.mark.parametrize(("query", "limit"), [("", 4), ("?max_connections=6", 6)])
