@@ -357,10 +357,7 @@ def test_a_node_that_is_paused_before_any_packet_locks_no_row(place, user, more)
 # Connections
 
 
-# Two logins take turns. On a busy machine, a turn outlasts the patience of `hurry`, and the server sees two logins overlap.
-@pytest.mark.parametrize(
-    ("user", "way"), [*WAYS, pytest.param("two logins", "direct", marks=pytest.mark.alone)]
-)
+@pytest.mark.parametrize(("user", "way"), [*WAYS, ("two logins", "direct")])
 @pytest.mark.parametrize("trouble", ["locked", "without_standby"])
 def test_a_stall_takes_no_more_than_four_connections(place, user, way, trouble):
     async def main():
@@ -369,6 +366,24 @@ def test_a_stall_takes_no_more_than_four_connections(place, user, way, trouble):
             for _ in range(6):
                 assert not await stores.hurry()
                 assert await place.connections() <= 4
+        await stores.recover()
+
+    place.run(main)
+
+
+@pytest.mark.parametrize("trouble", ["locked", "without_standby"])
+def test_logins_that_outlast_their_callers_take_no_fifth_connection(place, trouble):
+    async def main():
+        relay = Relay(place)
+        stores = await place.stores("two logins", await relay.url())
+        async with getattr(place, trouble)():
+            relay.before = lambda: asyncio.sleep(0.08)  # a busy server
+            for _ in range(15):
+                calls, counts = asyncio.create_task(stores.hurry()), []
+                while (await asyncio.wait([calls], timeout=LOOK_S / 2))[1]:
+                    counts.append(await place.connections())
+                assert not calls.result() and max(counts, default=0) <= 4
+            relay.before = None
         await stores.recover()
 
     place.run(main)

@@ -106,6 +106,18 @@ class Seat:
     def __init__(self, line: "Line") -> None:
         self.turn = asyncio.Lock()
         self.line = line  # that has had the last turn
+        self.replies = 0  # to logins and statements
+        self._change: asyncio.Task[Any] | None = None
+        self._until = -inf
+
+    def keep_for(self, change: asyncio.Task[Any]) -> None:
+        """A login or logout outlives its caller's turn, and the server counts its connection meanwhile."""
+        self._change, self._until = change, monotonic() + NEXT_LOGIN_S
+
+    async def settled(self) -> None:
+        if self._change is not None:
+            await asyncio.wait([self._change], timeout=max(0.0, self._until - monotonic()))
+            self._change = None
 
 
 class Line:
@@ -114,14 +126,14 @@ class Line:
     A statement outlives a cancelled caller, and keeps the line. Closing the connection would leave its process on the server.
     A cancel request would end a wait for a synchronous standby, and show other nodes a row that the standby lacks.
 
-    A login outlives its caller too, because it may be slower than every statement's limit. It may also never end, so
-    the next statement starts another, and the first to succeed is used. Every second login is given up after two more have
+    A login outlives its caller too, because it may be slower than every statement's limit. It may also never end, so another starts
+    after `NEXT_LOGIN_S`, or with the next statement of an `urgent` line. The first to succeed is used. Every second login is given up after two more have
     begun, every fourth after four, and so on. So few are open, and some get as long as they need.
     """
 
-    def __init__(self, group: Group) -> None:
+    def __init__(self, group: Group, *, urgent: bool = False) -> None:
         self.connection: Connection | None = None
-        self._group = group
+        self._group, self._urgent = group, urgent
         self.seat = Seat(self)
         self._outdated: Connection | None = None
         self._attempts = 0
@@ -201,6 +213,7 @@ class Line:
                 await self._log_out(connection)
             return problem
         finally:
+            self.seat.replies += self.connection is connection
             self._end_turn(ended)
         if writes and connection.warnings:
             return DatabaseProblem(
@@ -226,11 +239,13 @@ class Line:
                 self.drop()
 
     async def _connect(self) -> Connection:
-        last, self.seat.line = self.seat.line, self
-        if last is not self and last.connection is not None:
-            await last._log_out(last.connection)
-        if self.connection is not None and (self.connection is self._outdated or not self.connected):
-            await self._log_out(self.connection)
+        seat = self.seat
+        if not self.connected or self.connection is self._outdated or seat.line is not self:
+            await seat.settled()
+            last, seat.line = seat.line, self
+            if (old := last.connection) and (last is not self or old is self._outdated or not self.connected):
+                seat.keep_for(self._group.start(last._log_out(old)))
+                await seat.settled()
         while self.connection is None:
             if self._group.closed:
                 raise self._closed()
@@ -254,6 +269,8 @@ class Line:
             if last <= self._attempts:
                 login.cancel()
         login = self._group.start(self._log_in())
+        if not self._urgent:
+            self.seat.keep_for(login)
         lowest_bit = self._attempts & -self._attempts
         self._logins[login] = self._attempts + 2 * lowest_bit
         login.add_done_callback(self._logins.pop)
@@ -275,6 +292,7 @@ class Line:
             self._group.drop(connection)
             return None
         self.connection = connection
+        self.seat.replies += 1
         for login in self._logins:
             if login is not asyncio.current_task():
                 login.cancel()

@@ -104,7 +104,7 @@ class Lines:
     def __init__(self, url: PostgresUrl, password: Password | None = None) -> None:
         self.connector = Connector(url, password)
         self.closed = False
-        self.signs, self.main, self._lookout = Line(self), Line(self), Line(self)
+        self.signs, self.main, self._lookout = Line(self, urgent=True), Line(self, urgent=True), Line(self)
         self._for_states: list[Line] = []
         self._used: set[Line] = set()  # those that have logged in
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -234,12 +234,14 @@ class Lines:
             one.stalled for one in asked
         )
         for limit_s in (PROMPT_S, LOOK_S) if doubted else (LOOK_S,):
+            replies = seat.replies
             try:
                 with suppress(DatabaseProblem):
                     async with asyncio.timeout(limit_s):
                         return await self._lookout.run(look)
             except TimeoutError:
-                seat.line.drop()
+                if seat.replies == replies:  # otherwise it lives, and others have used up the time
+                    seat.line.drop()
         return None
 
     async def _end_dropped(self, connection: Connection) -> None:
