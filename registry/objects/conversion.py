@@ -28,6 +28,7 @@ from quorate.core.values.message_types import field_names_of
 from quorate.registry.logs import LOGGER
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
 from quorate.registry.transactions.journal import Journal
+from quorate.registry.transactions.transaction_machine import Savepoint, Transaction
 
 from .singleton import Singleton
 from .versions import unmarked
@@ -61,6 +62,8 @@ class Conversion:
             self._is_blank = _is_blank(unmarked(checkpoint), list(_pieces(server.state)))
         if mark[1:] == self._digest or mark == INHERITED + LARGE:
             await begin(None)
+        elif mark.startswith(OWN) and not self._has_own:
+            await self._pass_own(checkpoint, begin)
         elif mark.startswith(OWN) or (not mark and self._has_run and self._has_own):
             await begin(checkpoint)
         elif not mark and self._has_run and self._has_own is None:
@@ -75,6 +78,29 @@ class Conversion:
         else:
             await self._convert(checkpoint, begin, mark)
 
+    async def _pass_own(self, checkpoint: object, begin: Callable[[object], Awaitable[None]]) -> None:
+        journal, one = self._journal, self._journal.current()
+        assert one is not None
+        since = journal.savepoint(one)
+        try:
+            await begin(checkpoint)
+            journal.collect(one)
+            if self._may_have_copied(one, since):
+                journal.host.warn(
+                    "changes self.state in take_over, which gets the object's own checkpoint at each start. To copy that only once, "
+                    "delete it afterwards with checkpoint(None). If the class still makes checkpoints, set own_checkpoints = True"
+                )
+        finally:
+            journal.machine.release(since)
+
+    def _may_have_copied(self, one: Transaction, since: Savepoint) -> bool:
+        """Whether `take_over` has changed the state, and has neither replaced nor deleted the checkpoint."""
+        work, parts = self._journal.machine.work_of(one), self._journal.parts
+        before = since.before if work is since.work else work.before
+        return self._server._quorate_checkpoint_at is None and any(
+            part[0] and parts.get(part) != data for part, data in before.items()
+        )
+
     async def _pass_in_doubt(self, checkpoint: object, begin: Callable[[object], Awaitable[None]]) -> None:
         """Raises `RuntimeError` before anything is saved that may be a second copy."""
         journal, server, one = self._journal, self._server, self._journal.current()
@@ -86,13 +112,7 @@ class Conversion:
         since = journal.savepoint(one)
 
         def require_unchanged() -> None:
-            if (
-                server._quorate_checkpoint_at is not None
-            ):  # `take_over` has replaced or deleted the checkpoint
-                return
-            work = journal.machine.work_of(one)
-            before = since.before if work is since.work else work.before
-            if any(part[0] and journal.parts.get(part) != data for part, data in before.items()):
+            if self._may_have_copied(one, since):
                 raise RuntimeError(f"take_over may have copied its checkpoint twice, and is undone. {CURE}")
 
         one.before_write = require_unchanged

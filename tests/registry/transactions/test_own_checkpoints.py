@@ -78,6 +78,14 @@ async def test_a_checkpoint_without_a_mark_is_not_added_to_a_model_again(bench):
     assert [changes[b"cents"] for changes in bench.database.written if b"cents" in changes] == [b"\1"]
 
 
+@on_bench(Adds)
+async def test_copying_an_own_checkpoint_at_each_start_warns(bench, caplog):
+    await bench.do(lambda self: self.checkpoint(1))
+    await bench.ref.call(Adds.stop)
+    assert await bench.do(lambda self: self.state.cents) == 1
+    assert "delete it afterwards with checkpoint(None)" in caplog.text
+
+
 def test_the_setting_is_checked():
     with pytest.raises(TypeError, match="own_checkpoints must be"):
         type("Wrong", (quorate.Durable,), {"own_checkpoints": "no"})
