@@ -1,4 +1,4 @@
-"""`Guard`: takes back what some code changes in a state, and leaves the unsaved changes from before."""
+"""`Guard`: notices whether some code changes a state that may have unsaved changes already."""
 
 from collections import deque
 from collections.abc import Callable
@@ -28,9 +28,8 @@ class Guard:
                 values += self._cover(value)
         self._snapshot.take()
 
-    def take_back(self) -> bool:
-        """Returns whether anything had changed. No commit may precede it."""
-        return self._snapshot.restore() + sum(take_back() for take_back in self._tables) > 0
+    def changed(self) -> bool:
+        return not self._snapshot.is_intact() or any(changed() for changed in self._tables)
 
     def _cover(self, value: Any) -> list[Any]:
         """Returns its members."""

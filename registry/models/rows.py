@@ -4,7 +4,7 @@ from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Collection, Iterator, Sequence
 from enum import Enum
 from heapq import merge
-from itertools import filterfalse
+from itertools import filterfalse, starmap
 from threading import RLock
 from typing import Any, Protocol
 
@@ -139,35 +139,21 @@ class Rows:
             self._added[encoded] = self._source.admit(self._added[encoded], encoded)
 
     def guard(self) -> Callable[[], bool]:
-        """Returns a function that takes back the assignments and deletions from now on, and tells whether there were any.
+        """Returns a function that tells whether rows were assigned or deleted from now on, or were loaded and changed."""
+        touched, deleted, added = self.touched.copy(), self.deleted.copy(), set(self._added)
 
-        It also restores the rows that are read meanwhile.
-        """
-        touched, deleted, added, unchecked = (
-            self.touched.copy(),
-            self.deleted.copy(),
-            self._added.copy(),
-            self._unchecked,
-        )
+        def is_same(encoded: bytes, row: object) -> bool:
+            if encoded in touched:
+                return row is touched[encoded]
+            read = self._source.snapshot_of(encoded)
+            return read is not None and row is read.value and read.is_intact()
 
-        def take_back() -> bool:
+        def changed() -> bool:
             with self._lock:
-                changed = self.deleted != deleted or self._added.keys() != added.keys()
-                for encoded, row in self.touched.items():
-                    if (
-                        encoded not in touched
-                        and encoded not in deleted
-                        and (read := self._source.snapshot_of(encoded))
-                    ):
-                        changed |= read.restore()
-                        touched[encoded] = read.value
-                    changed |= encoded not in touched or row is not touched[encoded]
-                if changed:
-                    self.start_from(touched)
-                    self.deleted, self._added, self._unchecked = deleted, added, unchecked
-            return changed
+                same_keys = self.deleted == deleted and self._added.keys() == added
+                return not (same_keys and all(starmap(is_same, self.touched.items())))
 
-        return take_back
+        return changed
 
     def trim(self) -> None:
         """Drop the rows that are not needed. It waits until the rows have doubled, so that kept ones are seldom examined."""

@@ -12,7 +12,7 @@ the changes back, and `end` after each transaction.
 """
 
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, replace
@@ -283,15 +283,18 @@ class ModelState:
                 set_given(self._instance, self._given.names)
             self._release()
 
-    def guard(self) -> Guard:
-        """It also covers what the open transaction has taken out of the state, because that may be put back."""
+    def guard(self) -> Callable[[], bool]:
+        """Returns a function that tells whether anything has changed from now on.
+
+        It also covers what the open transaction has taken out of the state, because that may be put back.
+        """
         with self._lock:
             objects = [
                 one for snapshot in (*self._outdated, *self._snapshots()) for one in snapshot.objects()
             ]
-            return Guard(
-                [self._instance, self._replaced, *objects, *(one.table for one in self._tables.values())]
-            )
+            instance, tables = self._instance, [one.table for one in self._tables.values()]
+            guard = Guard([instance, self._replaced, *objects, *tables])
+        return lambda: instance is not self._instance or guard.changed()
 
     # The course of a transaction
 
@@ -321,24 +324,30 @@ class ModelState:
         if self._marks:
             self._marks = {}
 
-    def end(self) -> None:
-        """Make the state independent, as a load would: of what was assigned as a whole, and each place of the others."""
+    def end(self) -> Sequence[tuple[object, object]]:
+        """Make the state independent, as a load would: of what was assigned as a whole, and each place of the others.
+
+        Returns the instance and the tables that it has copied, each with its copy.
+        """
         if self._marks:
             self._marks = {}
         if not (self._is_assigned or self._homes or self._tables.assigned):
-            return
+            return ()
+        copies: list[tuple[object, object]] = []
         with self._lock:
             if (
                 self._is_assigned and sys.getrefcount(self._instance) > 2
             ):  # it may be a constant that all objects assign
                 self._outdated.add([(Snapshot.of_record(self._instance), STATE)])
-                self._instance = copy(self._instance)
+                copies.append((self._instance, copy(self._instance)))
+                self._instance = copies[0][1]
             self._is_assigned = False
             if self._homes:
                 self._separate()
                 self._release()
-            self._tables.end(self._instance)
+            copies += self._tables.end(self._instance)
             self._release()
+        return copies
 
     def _return_to(self, mark: _Mark) -> None:
         self._instance, self._is_assigned, self._homes = mark.instance, mark.is_assigned, mark.homes

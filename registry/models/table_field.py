@@ -120,8 +120,9 @@ class TableFields(dict[str, TableField]):
             self._connect(name, Table() if table is None else table).start_from({})
         self.assigned = earlier.assigned.copy()
 
-    def end(self, instance: object) -> None:
+    def end(self, instance: object) -> list[tuple[object, object]]:
         """Give each assigned field a table of its own. The program may assign the same one again, also in another object."""
+        copies: list[tuple[object, object]] = []
         assigned, self.assigned = self.assigned, {}
         for name in assigned:
             assign(instance, self._shape, name, self[name].table)
@@ -132,6 +133,8 @@ class TableFields(dict[str, TableField]):
                 self[name] = TableField(Table(rows), rows, source)
                 assign(instance, self._shape, name, self[name].table)
                 self._outdated.add([(_Entries.of_mapping(table), source.path)])
+                copies.append((table, self[name].table))
+        return copies
 
     def _disconnect(self, names: list[str]) -> None:
         for name in names:

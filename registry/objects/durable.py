@@ -298,6 +298,7 @@ class Durable(Singleton[Any], Generic[Model]):
             self._quorate_may_retire()
             one.retires = True
             return Done()
+        journal.refuse_left_behind("retire")
 
         async def in_transaction() -> None:
             before = journal.view.overtaken()
@@ -542,6 +543,9 @@ class _Process:
 
         with suppress(CalleeExited):  # nobody waits for it
             self._cell.need_control().submit(crash, concurrent=True).add_done_callback(Future.exception)
+
+    def attributes(self) -> dict[str, Any]:
+        return getattr(self._cell.server, "__dict__", {})
 
     def warn(self, text: str) -> None:
         """Warnings that begin alike share their rate limit."""

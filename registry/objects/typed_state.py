@@ -6,7 +6,8 @@ transaction, reply or `yield`, at its end, and at growing intervals. If the task
 brings that up to date. Otherwise its next `self.state` does.
 
 A task that a failed message or block has left behind may still refer to the object's own instance. While a transaction is open,
-that instance is compared around each step of such a task, and the task's changes are taken back.
+that instance is compared around each step of such a task, and a change fails the transaction: it may have asked for the change, so
+neither saving nor dropping it is safe. The same holds if an inner block fails after a task from outside of it has made a change.
 """
 
 from asyncio import Task, current_task
@@ -19,9 +20,7 @@ from threading import get_ident
 from typing import Any, TypeVar, get_args, get_origin
 
 from quorate.core import CallerError, Timer, slices
-from quorate.core.processes.cell import DEPENDENTS
 from quorate.core.scheduling.cleanup import PROGRAM
-from quorate.core.servers.dependents import Dependents
 from quorate.registry.models.copies import detached
 from quorate.registry.models.schema import Schema
 from quorate.registry.models.state import ModelState
@@ -40,9 +39,18 @@ OUTSIDE = (
     "and change self.state inside `async with quorate.transaction():`. A value that was read before the block is a copy. "
     "A thread or a callback must not change the state after its message has ended"
 )
+KEPT = (
+    "keeps in self.{} what it has assigned to its state. The state goes on with a copy, so that attribute will not show later "
+    "changes. Read self.state in each message. If the attribute is a template, assign a copy of it"
+)
+BESIDE_BLOCK = (
+    "has a task that made a change while an inner quorate.transaction() was open, and that block has failed. The block cannot be "
+    "undone alone, so the message is undone too. Await the task before the block, or start it inside"
+)
 LEFT_BEHIND = (
-    "has a task that has changed the state after its message or block had failed, so that change is dropped. asyncio.gather "
-    "leaves its other tasks running after an error. Use asyncio.TaskGroup, which ends them"
+    "has a task that has changed the state after the message or block that started it had failed. That change is dropped, and "
+    "the message in progress is undone too. Instead of asyncio.gather, use asyncio.TaskGroup, which ends its tasks after an "
+    "error. Start a worker that serves many messages in take_over"
 )
 OVERTAKEN = (
     "has saved a change while self.retire() waited for its turn, and now deletes that change too. If the state decides whether "
@@ -65,10 +73,9 @@ def _before_step() -> Callable[[], None] | None:
     for outer, block in _BLOCKS.get():
         if block.failed and outer is one and outer.task is not current_task():
             RUNNING.set((owner, one := block))
-    if one is None or not one.failed or (journal := running_journal()) is None:
+    if one is None or (journal := running_journal()) is None:
         return None
-    assert isinstance(journal.view, ModelView)
-    return journal.view.guard_against(one)
+    return journal.view.watch_step(one) if isinstance(journal.view, ModelView) else None
 
 
 @dataclass(slots=True, eq=False)
@@ -103,12 +110,13 @@ class ModelView:
         "_committed",
         "_fresh",
         "_host",
-        "_in_doubt",
         "_machine",
         "_own",
         "_program",
         "_readers",
+        "_refusal",
         "_schema",
+        "_templates",
         "_thread",
         "_upgrading",
     )
@@ -122,9 +130,8 @@ class ModelView:
         self._fresh: dict[_Reader, None] = {}  # the readers that show the last commit
         self._collected = False  # the next commit may change what readers see
         self._blocks: dict[Savepoint, Transaction] = {}  # see `_BLOCKS`
-        self._in_doubt = (
-            False  # a change that was taken back may have come from a thread of the open transaction
-        )
+        self._refusal: str | None = None  # why the open transaction must not commit
+        self._templates: tuple[str, ...] = ()  # the attributes that had the instance before it was assigned
         self._program = PROGRAM.get()
         self._thread = get_ident()
         self._upgrading = False
@@ -178,27 +185,71 @@ class ModelView:
         return 0 if reader is None else reader.overtaken
 
     def replace(self, new: object) -> None:
+        if not self._own.shows(new):
+            self._templates = self._attributes_with(new)
         is_read = any(reader.state.shows(new) for reader in self._readers.values())
         self._own.replace(copy(new) if is_read else new)
 
-    def guard_against(self, failed: Transaction) -> Callable[[], None] | None:
-        """Returns what to call after a step of a task that was left behind. Between transactions, `began` notices its changes."""
-        if not self._machine.turns or self._has_turn(failed) or failed.task is current_task():
+    def _attributes_with(self, value: object) -> tuple[str, ...]:
+        return tuple(name for name, one in self._host.attributes().items() if one is value)
+
+    def _follow(self, assigned: object, copied: object) -> None:
+        """An attribute that was read from `self.state` stays the state. Any other may be meant to stay as it is."""
+        for name in self._attributes_with(assigned):
+            if self._own.shows(copied) and name not in self._templates:
+                self._host.attributes()[name] = copied
+            else:
+                self._host.warn(KEPT.format(name))
+
+    def watch_step(self, origin: Transaction) -> Callable[[], None] | None:
+        """Returns what to call after a step of a task that `origin` has started. Between transactions, `began` notices changes."""
+        if not self._machine.turns or origin.task is current_task():
             return None
-        guard, one = self._own.guard(), self._machine.turns[0]
+        if self._has_turn(origin):
+            return self._watch_beside_blocks(origin) if self._blocks else None
+        return self._watch_left_behind(origin) if origin.failed and self._refusal is None else None
+
+    def _watch_left_behind(self, failed: Transaction) -> Callable[[], None]:
+        changed, one = self._own.guard(), self._machine.turns[0]
 
         def after_step() -> None:
-            if self._has_turn(one) and guard.take_back():
+            reader = self._readers.get(current_task()) if one in failed.serves else None
+            if self._has_turn(one) and (changed() or (reader is not None and reader.state.changed())):
+                self._refusal = LEFT_BEHIND
                 self._host.warn(LEFT_BEHIND)
-                if isinstance(owner := DEPENDENTS.get(), Dependents) and owner.offshoots().threads:
-                    self._in_doubt = True
 
         return after_step
+
+    def _watch_beside_blocks(self, one: Transaction) -> Callable[[], None] | None:
+        blocks = [
+            each for each in self._blocks.values() if each.undoable and (one, each) not in _BLOCKS.get()
+        ]
+        if not blocks:
+            return None
+
+        def outputs() -> tuple[int, bool, int]:
+            work = self._machine.unsaved.get(one)
+            return one.edits, one.retires, 0 if work is None else len(work.effects)
+
+        changed, before = self._own.guard(), outputs()
+
+        def after_step() -> None:
+            if changed() or outputs() != before:
+                for block in blocks:
+                    block.undoable = False
+
+        return after_step
+
+    def _watch_steps(self) -> None:
+        if self._program is not None:
+            self._program.before_step = _before_step
 
     def _on_commit(self, one: Transaction) -> None:
         if not self._has_turn(one):
             return
         self._own.committed()
+        for savepoint in self._blocks:
+            self._blocks[savepoint].undoable = True
         if not self._collected:
             return
         self._committed.thaw()
@@ -242,16 +293,15 @@ class ModelView:
     # `View`
 
     def began(self) -> None:
+        self._refusal = None
         if self._own.changed():
             self._own.forget()
             self._host.warn(OUTSIDE)
 
     def changes(self, one: Transaction | None) -> Changes:
         if self._has_turn(one):
-            if self._in_doubt:
-                raise RuntimeError(
-                    f"{self._host} {LEFT_BEHIND}. A thread ran at the same time, so this message is undone too"
-                )
+            if self._refusal is not None:
+                raise RuntimeError(f"{self._host} {self._refusal}")
             if changes := self._own.changes():
                 self._collected = True
             return changes
@@ -263,7 +313,8 @@ class ModelView:
         return {}
 
     def early_changes(self, one: Transaction) -> Iterator[Changes] | None:
-        return self._slices(one) if self._own.has_many_rows() and self._has_turn(one) else None
+        large = self._refusal is None and self._own.has_many_rows()
+        return self._slices(one) if large and self._has_turn(one) else None
 
     def _slices(self, one: Transaction) -> Iterator[Changes]:
         for changes in self._own.early_changes():
@@ -285,7 +336,8 @@ class ModelView:
     def block(self, one: Transaction, begin: Callable[[], Savepoint]) -> Generator[Savepoint]:
         self._own.mark()
         self._own.mark(savepoint := begin())
-        self._blocks[savepoint] = block = Transaction(EXCLUSIVE, phase=OVER)
+        self._blocks[savepoint] = block = Transaction(EXCLUSIVE, (one,), OVER, sender=one.sender)
+        self._watch_steps()
         _BLOCKS.set(blocks := (*_BLOCKS.get(), (one, block)))
         try:
             yield savepoint
@@ -298,10 +350,12 @@ class ModelView:
     def undoing(self, one: Transaction, since: Savepoint | None) -> None:
         if self._has_turn(one):
             self._own.forget(since)
-            self._in_doubt &= since is not None
+            if since is None:
+                self._refusal = None
+            elif not self._blocks[since].undoable:
+                self._refusal = BESIDE_BLOCK
             (one if since is None else self._blocks[since]).failed = True
-            if self._program is not None:
-                self._program.before_step = _before_step
+            self._watch_steps()
 
     def undone(self, one: Transaction) -> None:
         """The program may keep the instance, so that must not show undone parts until the next `self.state`."""
@@ -312,9 +366,9 @@ class ModelView:
     def ended(self, one: Transaction) -> None:
         """A later change through a kept reference is noticed by `began`."""
         if self._has_turn(one):
-            self._in_doubt = False
             try:
-                self._own.end()
+                for assigned, copied in self._own.end():
+                    self._follow(assigned, copied)
             except Exception as error:  # noqa: BLE001 -- copying runs the user's code, and the turn has to pass on
                 self._host.refused(error)
             if self._collected:

@@ -80,9 +80,9 @@ async def transaction() -> AsyncGenerator[None, None]:
     else:
         journal.write(one)
     finally:
-        journal.end(one)
         if RUNNING.get()[1] is one:  # the garbage collector closes a coroutine in any context
             RUNNING.set(running)
+        journal.end(one)
     await _durable(journal, one)
     if end is not None:
         raise end

@@ -51,6 +51,10 @@ class Host(Protocol):
 
     def alive(self) -> bool: ...
 
+    def attributes(self) -> dict[str, Any]:
+        """`vars` of the object."""
+        ...
+
     def occupied_by(self, task: object) -> AbstractContextManager[None]:
         """Tells the search for deadlocks that its messages wait for this task."""
         ...
@@ -198,6 +202,17 @@ class Journal:
                 f"{self.host} cannot use {what} here, so nothing happened. In run, jobs, tasks and @reentrant methods, "
                 "put it inside `async with quorate.transaction():`"
             )
+
+    def refuse_left_behind(self, what: str) -> None:
+        """Raise `RuntimeError` in a task of a failed message or block. It also warns, because `gather` drops such an error."""
+        journal, one = RUNNING.get()
+        if one is not None and one.failed and journal is ref(self) and one.sender == CURRENT_PID.get():
+            text = (
+                f"cannot {what} in a task whose message or block has failed, so nothing happened. Use asyncio.TaskGroup, which "
+                "ends its tasks after an error. If the task should go on, put this inside `async with quorate.transaction():`"
+            )
+            self.host.warn(text)
+            raise RuntimeError(f"{self.host} {text}")
 
     def read(self, name: bytes | None) -> None:
         """See `TransactionMachine.read`."""
@@ -456,6 +471,8 @@ class Journal:
 
     def end(self, one: Transaction) -> None:
         self.view.ended(one)
+        if one.failed and RUNNING.get()[1] is one:  # only the tasks that it has started are left behind
+            RUNNING.set((ref(self), None))
         if (following := self.machine.end(one)) is not None and following in self._awaited_turns:
             _resolve(self._awaited_turns[following], None)
 

@@ -44,6 +44,8 @@ class TransactionGate:
         self, to: object, send: Callable[..., object], args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> bool:
         if (found := _writer()) is None:
+            if (running := running_journal()) is not None:
+                running.refuse_left_behind("send a message")
             return False
         journal = found[0]
         args, kwargs = detached_arguments(journal, args, kwargs)

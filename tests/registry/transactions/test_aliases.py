@@ -1,7 +1,6 @@
 """Variables that refer to a typed state, across assignments, commits and failures."""
 
 import asyncio
-import threading
 from contextlib import suppress
 from decimal import Decimal
 
@@ -10,8 +9,6 @@ import pytest
 import quorate
 from quorate.registry.models.stored_table import StoredTable
 from tests.registry.models.support import Stored, holding
-from tests.registry.models.test_objects import TIMING
-from tests.support import run
 
 from .support import Purse, Refusal, Typed, Untyped, numbered, on_bench
 from .test_growth import counted
@@ -128,50 +125,97 @@ async def wake(self):
 
 @pytest.mark.parametrize("key", [None, "k"])
 @on_bench(Typed)
-async def test_a_task_of_a_failed_message_changes_nothing_and_harms_no_other(bench, key, caplog):
+async def test_a_task_of_a_failed_message_fails_the_message_whose_state_it_changes(bench, key):
     await bench.do(change)
     with pytest.raises(Refusal):
         await bench.do(leave_behind, key=key)
+    with pytest.raises(quorate.RemoteError, match=r"TaskGroup.*take_over"):
+        await bench.do(wake, key=key and "next")
     await bench.do(wake)
-    assert await bench.stored() == CHANGED | {"rows": {1: [1, 2]}} and "TaskGroup" in caplog.text
+    assert await bench.stored() == CHANGED | {"rows": {1: [1, 2]}}
 
 
+async def add(self):
+    self.state.cents += 1
+
+
+@pytest.mark.parametrize("held", [False, True])
 @on_bench(Typed)
-async def test_a_task_of_a_failed_block_is_no_part_of_the_message(bench):
-    async def add(self):
-        self.state.cents += 1
-
+async def test_a_change_by_a_task_of_a_failed_block_fails_the_message(bench, held):
     async def code(self):
         with suppress(Refusal):
             async with quorate.transaction():
-                late = asyncio.create_task(add(self))
+                late = asyncio.create_task(asyncio.sleep(0) if held else add(self))
                 await leave_behind(self)
-        await asyncio.gather(late, wake(self), add(self))
+        await (wake(self) if held else late)
 
     await bench.do(change)
-    await bench.do(code)
-    assert await bench.stored() == CHANGED | {"cents": 2, "rows": {1: [1, 2]}}
+    with pytest.raises(quorate.RemoteError, match="undone too"):
+        await bench.do(code)
+    assert await bench.stored() == CHANGED
 
 
-def test_a_message_fails_if_a_dropped_change_may_be_that_of_its_thread():
-    async def beside_thread(self):
-        done = threading.Event()
-        thread = asyncio.get_running_loop().run_in_executor(None, done.wait)
-        await wake(self)
-        done.set()
-        await thread
+@pytest.mark.parametrize("how", ["plain", "awaited"])
+@pytest.mark.parametrize("retires", [False, True])
+@on_bench(Typed)
+async def test_a_task_of_a_failed_message_can_neither_retire_nor_cast(bench, retires, how, caplog):
+    async def late(self):
+        if retires:
+            await self.retire()
+        else:
+            self.node.entity(Typed, self.name).cast(Typed.awaited, numbered(add))
 
-    async def main():
-        async with quorate.Node(store="memory", timing=TIMING, exports=[Typed], tune_gc=False) as node:
-            ref = node.entity(Typed, 1).within(60)
-            await ref.call(Typed.plain, numbered(change))
-            with pytest.raises(Refusal):
-                await ref.call(Typed.awaited, numbered(leave_behind))
-            with pytest.raises(quorate.RemoteError, match="undone too"):
-                await ref.call(Typed.awaited, numbered(beside_thread))
-            assert await ref.call(Typed.read) == CHANGED
+    def fail(self):
+        self.task = asyncio.gather(late(self), return_exceptions=True)
+        raise Refusal
 
-    run(main())
+    async def outcome(self):
+        return str(await self.task)
+
+    await bench.do(change)
+    with pytest.raises(Refusal):
+        await bench.do(fail, how=how)
+    assert "nothing happened" in await bench.do(outcome)
+    assert await bench.stored() == CHANGED and "TaskGroup" in caplog.text
+
+
+@on_bench(Typed)
+async def test_a_failed_block_does_not_undo_an_earlier_task_in_silence(bench):
+    async def code(self, beside, fails):
+        task = asyncio.create_task(beside(self))
+        with suppress(Refusal):
+            async with quorate.transaction():
+                await asyncio.gather(task, add(self))
+                if fails:
+                    raise Refusal
+
+    async def read(self):
+        return self.state.rows[1]
+
+    async def cast(self):
+        self.node.entity(Typed, self.name).cast(Typed.read)
+
+    await bench.do(change)
+    await bench.do(code, add, False)
+    await bench.do(code, read, True)
+    for beside in (add, cast):
+        with pytest.raises(quorate.RemoteError, match="Await the task before"):
+            await bench.do(code, beside, True)
+    assert await bench.stored() == CHANGED | {"cents": 3}
+
+
+@on_bench(Typed)
+async def test_an_attribute_that_was_read_after_an_assignment_stays_the_state(bench, caplog):
+    def reset(self):
+        self.template = self.state = Purse()
+        self.kept = self.state
+
+    await bench.do(reset)
+    await bench.do(change)
+    await bench.do(lambda self: setattr(self.kept, "cents", self.kept.cents + 1))
+    assert await bench.do(lambda self: self.template.cents) == 0
+    assert await bench.stored() == CHANGED | {"cents": 2}
+    assert "keeps in self.template" in caplog.text and "keeps in self.kept" not in caplog.text
 
 
 @pytest.mark.parametrize("in_task", [False, True])

@@ -1,5 +1,6 @@
 """Generated methods do the same to a `Durable[Model]` as to a plain object that is copied before each message.
 
+A task that a failure has left behind may fail a later message, which then returns to its last commit.
 A method keeps parts of the state in variables. For a campaign, run `python -m tests.registry.transactions.test_generated 1000`.
 """
 
@@ -185,6 +186,7 @@ class Plain(Method):
     def __init__(self, state):
         super().__init__(self, dict)
         self.state, self.points, self.valid = separated(state), [], []
+        self.commits = [separated(state)]
 
     def point(self):
         parts = parts_of(self.state)
@@ -215,6 +217,7 @@ class Plain(Method):
 
     async def commit(self):
         self.points = [self.point() for _ in self.points]
+        self.commits.append(separated(self.state))
 
     def leave_task(self):
         """It has no effect."""
@@ -223,9 +226,10 @@ class Plain(Method):
 
 
 class Real(Method):
-    def __init__(self, valid, left):
+    def __init__(self, valid, left, late):
         super().__init__(None, quorate.Table)
         self.valid, self.left = iter(valid), left
+        self.late, self.commits, self.disturbed = late, 0, False
 
     async def handle(self, owner, steps, in_block):
         self.owner = owner
@@ -243,20 +247,24 @@ class Real(Method):
             self.variables = {name: self.variables[name] for name in next(self.valid)}
             raise
 
-    commit = staticmethod(quorate.commit)
+    async def commit(self):
+        await quorate.commit()
+        self.commits += 1
 
     def leave_task(self):
         async def late(variables):
             await woken.wait()
-            for code in LATE:
+            for code in self.late:
                 with suppress(LookupError):
                     self.edit(code, 0, variables)
 
-        self.left.append((woken := asyncio.Event(), asyncio.create_task(late(dict(self.variables)))))
+        if self.late:
+            self.left.append((woken := asyncio.Event(), asyncio.create_task(late(dict(self.variables)))))
 
     async def wake(self):
         while self.left:
             woken, task = self.left.pop()
+            self.disturbed = True
             woken.set()
             await task
 
@@ -269,22 +277,31 @@ async def compare(bench, random):
         how, steps = random.choice(["plain", "awaited", "beside", "key"]), generated(random, edits)
         if not left and random.random() < 0.1:
             assert await bench.stored() == shown(state)
-        plain, expected = Plain(state), nullcontext()
+        plain, expected, failure = Plain(state), None, None
         try:
             async with plain.block():
                 await plain.run(steps)
                 plain.look()
         except (Refusal, LookupError) as error:
-            expected = (
-                pytest.raises(Refusal)
-                if isinstance(error, Refusal)
-                else pytest.raises(quorate.RemoteError, match=type(error).__name__)
-            )
-        state, real = plain.state, Real(plain.valid, left)
-        with expected:
+            expected = type(error)
+        state, real = (
+            plain.state,
+            Real(plain.valid, left, random.sample(LATE, random.choice([0, 1, len(LATE)]))),
+        )
+        try:
             await bench.do(
                 real.handle, steps, how == "beside", **({"key": number} if how == "key" else {"how": how})
             )
+        except Refusal:
+            failure = Refusal
+        except quorate.RemoteError as error:
+            if real.disturbed and "that started it had failed" in str(error):
+                state = plain.commits[real.commits]
+                del real.seen[real.commits :], plain.seen[real.commits :]
+            elif expected in (None, Refusal) or expected.__name__ not in str(error):
+                raise
+            failure = expected
+        assert failure is expected, steps
         assert real.seen == plain.seen, steps
         real.variables.clear()
     assert await bench.stored() == shown(state)
