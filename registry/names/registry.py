@@ -159,7 +159,8 @@ class Registry:
         or there is no majority. Each operation of the store may take `timeout_s` seconds (default: the store's).
 
         If the call is cancelled, as by `asyncio.timeout`, the process does not get the name. A registration that is under way
-        is undone, so others may see it for a moment. A process that had the name before keeps it.
+        is undone, so other nodes may see it for a moment. Later registrations and `whereis` on this node wait for that.
+        A process that had the name before keeps it.
 
         With the store in a database, a node that has just started believes an owner only when that renews its session. If the
         owner was killed, the call waits for the end of that session, and gets the name.
@@ -190,6 +191,8 @@ class Registry:
         never with `wait`), `EncodeError`, `TooLarge`, `ConfigError`.
         """
         _check_options(on_lost, resolve_conflict, merge)
+        if self._undoing.size:
+            await self._undone()
         call = RegistrationCall()
         (scope, key), asked = self._request(
             call, name, scope, process, metadata, on_lost, resolve_conflict, merge
@@ -214,6 +217,13 @@ class Registry:
         finally:
             call.end()
         raise StoreStopped(f"{self._node.name} has stopped; nothing was registered")
+
+    async def _undone(self) -> None:
+        """Wait until the calls that are cancelled by now have given up their claims."""
+        if self._undoing.size:
+            done = asyncio.Event()
+            self._undoing.add(asyncio.Event.set, [done])
+            await done.wait()
 
     def _request(
         self,
@@ -311,6 +321,7 @@ class Registry:
         strong names get `NoQuorum` without being tried. If the call is cancelled, the names that it has won are given up.
         """
         _check_options(on_lost, resolve_conflict, merge)
+        await self._undone()
         call = RegistrationCall()
 
         def prepare(name: object, process: Ref[Any] | Pid, metadata: object = None) -> Prepared:
@@ -379,6 +390,8 @@ class Registry:
     ) -> Entry | None:
         """Like `whereis`, but with the fence and the metadata."""
         scope, key = self._address(name, scope)
+        if self._undoing.size:
+            await self._undone()
         return self._unqualified(await self._scopes[scope].lookup(key, timeout_s))
 
     @overload

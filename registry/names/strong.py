@@ -123,7 +123,11 @@ class StrongNames:
                 async with timeout(self._clock, timeout_s):
                     await self._renewal_or_end(item.session)
                     item = await self._store.get(key)
-        return self.living(item)
+        entry = self.living(item)
+        if entry is not None and self._is_given_up(key, entry.fence):
+            await self._remove(key, entry.fence, timeout_s)  # so that no later look-up finds it, on any node
+            return await self.lookup(key, timeout_s)
+        return entry
 
     def peek_owner(self, key: bytes) -> Pid | None:
         entry = self.living(self._store.peek(key).value)
@@ -185,7 +189,12 @@ class StrongNames:
             local_cell(self._kernel, pid)  # it may have died while this call waited
             attempt, fence = line.seen
             owner = self.living(self._store.peek(key).value) if attempt > call else None
-            if owner is not None and owner.fence == fence and owner.pid != pid:
+            if (
+                owner is not None
+                and owner.fence == fence
+                and owner.pid != pid
+                and not self._is_given_up(key, fence)
+            ):
                 raise NameTaken(asked.term, owner.pid, fence)  # found while this call waited
             claim = self.claim(key)
             if claim is not None and claim.pid == pid and await self._update(key, asked, timeout_s):
@@ -273,6 +282,12 @@ class StrongNames:
                 line.seen = attempt, fence
                 return claim
             owner = decode_entry(self._codec, item)
+            if self._is_here(owner.pid) and owner.session == session:
+                if fence_of(self._store.peek(key).value) != fence:
+                    continue  # it was removed before the reply came
+                if self._is_given_up(key, fence):
+                    await self._remove(key, fence, timeout_s)
+                    continue
             if (owner.pid, owner.session) != (asked.pid, session):
                 session_given_up = self._is_here(owner.pid) and owner.session < session
                 if not session_given_up and not self._kernel.has_ended(owner.pid):
@@ -282,24 +297,25 @@ class StrongNames:
                 await self._remove(key, fence, timeout_s)
                 continue
             # An earlier attempt of this process has won.
-            if fence_of(self._store.peek(key).value) != fence:
-                continue  # it was removed before the reply came
-            if self._removals.has(key, fence):
-                await self._remove(key, fence, timeout_s)
-                continue
             self._doubts.settle(key, owner.attempt)
             claim = self._won(key, asked, owner.attempt, fence, session)
             if again or await self._update(key, asked, timeout_s):
                 line.seen = attempt, fence
                 return claim
 
+    def _is_given_up(self, key: bytes, fence: int) -> bool:
+        """Whether this node is removing a registration, such as that of a cancelled caller."""
+        if key in self._doubts.by_key:
+            self._resolve_doubt(self._store.peek(key).value)
+        return self._removals.has(key, fence)
+
     async def _remove(self, key: bytes, fence: int, timeout_s: float | None) -> None:
-        """Remove the record of a dead owner, if it is still there. Raises `NoQuorum`."""
+        """Remove the record of a former owner, if it is still there. Raises `NoQuorum`."""
         try:
             await self._delete(key, fence, timeout_s)
         except OutcomeUnknown as error:
             raise NoQuorum(
-                "nothing was registered, because the store has not confirmed that the record of the dead owner is gone"
+                "nothing was registered, because the store has not confirmed that the record of the former owner is gone"
             ) from error
 
     async def _update(self, key: bytes, asked: RegistrationRequest, timeout_s: float | None) -> bool:
