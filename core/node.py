@@ -31,11 +31,11 @@ from .errors import (
 )
 from .logs import node_closed, node_opened
 from .lowlevel import LinkLayer, LowLevel, NodeEvent, Subscription
-from .processes.calls import DownCallback, PendingCall
+from .processes.calls import DownCallback
 from .processes.config import ProcessConfig
 from .processes.crash_report import describe_process
 from .processes.kernel import Kernel
-from .processes.orphans import serve_orphans, stop_orphan
+from .processes.orphans import Orphans
 from .processes.process import Process, spawn
 from .processes.status import ProcessInfo
 from .processes.tasks.multicall import NodeResults
@@ -59,7 +59,7 @@ from .supervision.supervisor import ChildCounts, ChildInfo, Supervisor, begin
 from .values.address import NodeName
 from .values.codec import Code, Codec
 from .values.exports import Exports
-from .values.pid import SHUTDOWN, Alias, Down, MonitorRef, NodeUp, Pid, RemoteName
+from .values.pid import Alias, Down, MonitorRef, NodeUp, Pid, RemoteName
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -154,7 +154,7 @@ class ProcessNode:
         self._remote.open(kernel, self._start_exported)
         Tasks(kernel).serve()
         Sys(kernel).serve()
-        serve_orphans(kernel)
+        self._orphans = Orphans(kernel, self._config.call_timeout_s)
         self._applications = Applications(kernel, self, self.application_failed)
         if links is not None:
             self._remote.reach = links.reach
@@ -238,9 +238,12 @@ class ProcessNode:
 
         When this returns, a `Supervisor` has started its children. Raises `ChildStartFailed` if it could not.
         """
-        cell = start(self.kernel, server, args, kwargs)
+        kernel = self.kernel  # raises unless the node is open
+        if self._orphans.stopping and isinstance(server, type):
+            await self._orphans.gone((self.name, server))
+        cell = start(kernel, server, args, kwargs)
         if isinstance(cell.server, Supervisor):
-            await _begun(cell)
+            await self._begun(cell, server)
         return Ref(cell.kernel, cell.pid)
 
     def export(self, thing: T, name: str | None = None, *, formerly: Iterable[str] = ()) -> T:
@@ -275,17 +278,23 @@ class ProcessNode:
         self, node: str, thing: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[str, Any]
     ) -> Pid:
         kernel, name = self.kernel, self.exports.name_of(thing)
-        if node == self.name:
+        await self._orphans.gone((node, thing))
+        if node == kernel.name:
             started = self._start_exported(name, args, kwargs)
             return started if isinstance(started, Pid) else await started
-        call = PendingCall(kernel.loop.create_future(), f"the start of {name}", node)
-        call.undo = partial(stop_orphan, kernel)
-        pid = await kernel.deadlines.wait_for(
-            call,
-            self._config.call_timeout_s,
-            lambda pending: self._remote.start(node, name, args, kwargs, pending),
+        pid = await self._orphans.start(
+            (node, thing), name, partial(self._remote.start, node, name, args, kwargs)
         )
         return cast("Pid", pid)
+
+    async def _begun(self, cell: ServerCell, server: object) -> Pid:
+        """Wait until a supervisor has started its children. If the wait is cancelled, the supervisor exits."""
+        try:
+            await begin(cell)
+        except asyncio.CancelledError:
+            self._orphans.stop_here((self.name, server), cell.pid)
+            raise
+        return cell.pid
 
     def _start_exported(
         self, name: str, args: tuple[Any, ...], kwargs: dict[str, Any]
@@ -298,7 +307,7 @@ class ProcessNode:
         context = contextvars.Context()
         if isinstance(thing, type):
             cell = context.run(start, self.kernel, thing, args, kwargs)
-            return _begun(cell) if isinstance(cell.server, Supervisor) else cell.pid
+            return self._begun(cell, thing) if isinstance(cell.server, Supervisor) else cell.pid
         return context.run(spawn, self.kernel, thing, args, kwargs).pid
 
     @property
@@ -485,16 +494,6 @@ class ProcessNode:
     @property
     def kernel(self) -> Kernel:
         return self._kernel or self.lowlevel.kernel
-
-
-async def _begun(cell: ServerCell) -> Pid:
-    """Wait until a supervisor has started its children. If the wait is cancelled, the supervisor exits."""
-    try:
-        await begin(cell)
-    except asyncio.CancelledError:
-        cell.begin_exit(SHUTDOWN)
-        raise
-    return cell.pid
 
 
 def _ref(kernel: Kernel, pid: object) -> Ref[GenServer]:

@@ -82,7 +82,8 @@ class Events(Generic[E]):
         """Add the handler `kind(*args, **kwargs)`. Its id is the name of its class.
 
         Raises `HandlerExists`, `RemoteError` if its `__init__` raises, and `CalleeExited` if `__init__`
-        raises `Exit`. If the caller is cancelled, the handler is removed again.
+        raises `Exit`. If the caller is cancelled, the handler is removed again, unless another caller
+        has got `HandlerExists` for it.
         """
         return await self._add(kind, args, kwargs, None)
 
@@ -98,8 +99,12 @@ class Events(Generic[E]):
         ref: Any = self.ref
         kernel, handler = self.ref._kernel, (kind, args, kwargs, id, self._owner)
         token = f"{kernel.name}/{kernel.creation}/{kernel.new_id()}"
+        rival: object = None
         try:
-            return HandlerRef(self, await _answer(ref.call(Variant(OFFER), token, *handler)))
+            while True:
+                added, rival = await _answer(ref.call(Variant(OFFER), token, rival, *handler))
+                if rival is None:
+                    return HandlerRef(self, added)
         except (asyncio.CancelledError, GeneratorExit):
             with suppress(QuorateError, RuntimeError), ungated():  # the loop may be closed
                 ref.cast(Variant(RETRACT), token)  # now, so that it precedes the caller's next attempt

@@ -71,13 +71,14 @@ _NOTHING = object()
 class _Entry:
     """One handler in the list of its manager."""
 
-    __slots__ = ("handler", "id", "owner", "token", "waits")
+    __slots__ = ("handler", "id", "owner", "token", "waits", "wanted")
 
     def __init__(self, id: str, handler: EventHandler[Any], owner: Pid | None) -> None:
         self.id = id
         self.handler = handler
         self.owner = owner
         self.token: object = None  # of the call that has added it
+        self.wanted = False  # another caller was told that it exists, so it cannot be retracted
         self.waits = {
             hook
             for hook in ("handle_event", "handle_info")
@@ -156,16 +157,32 @@ class GenEvent(GenServer, Generic[E], behaviour=True):
         self._put(_Entry(id, handler, owner))
         return id
 
-    async def _quorate_offer(self, token: object, *args: Any) -> str:
-        """`add_handler` for a caller that retracts the handler if it is cancelled."""
-        added: Any = self.add_handler(*args)
-        id: str = await added if isawaitable(added) else added  # a subclass may override it
-        if (entry := self._handlers.get(id)) is not None and entry.token is None:
+    async def _quorate_offer(
+        self,
+        token: object,
+        seen: object,
+        kind: Kind,
+        args: Sequence[Any],
+        kwargs: Mapping[str, Any],
+        id: str | None,
+        owner: Pid | None,
+    ) -> tuple[str | None, object]:
+        """`add_handler` for a caller that retracts the handler if it is cancelled. Returns the id and None.
+
+        If another such call has taken the id, its retraction may be in the mailbox. The result is then None and the token of
+        that call. The caller asks again, behind the retraction, with that token as `seen`.
+        """
+        rival = self._handlers.get(id or getattr(kind, "__name__", ""))
+        if rival is not None and not rival.wanted and rival.token not in (None, seen):
+            return None, rival.token
+        added: Any = self.add_handler(kind, args, kwargs, id, owner)
+        new: str = await added if isawaitable(added) else added  # a subclass may override it
+        if (entry := self._handlers.get(new)) is not None and entry is not rival and entry.token is None:
             entry.token = token
-        return id
+        return new, None
 
     async def _quorate_retract(self, token: object) -> None:
-        for entry in [one for one in self._handlers.values() if one.token == token]:
+        for entry in [one for one in self._handlers.values() if one.token == token and not one.wanted]:
             await self._take_out(entry, NORMAL, NORMAL)
 
     async def delete_handler(self, id: str, reason: object = NORMAL) -> Any:
@@ -324,6 +341,7 @@ class GenEvent(GenServer, Generic[E], behaviour=True):
             raise CallRejected(NotCallable(f"{kind!r:.200} is not an EventHandler class; nothing happened"))
         id = id or kind.__name__
         if id != besides and id in self._handlers:
+            self._handlers[id].wanted = True
             raise CallRejected(
                 HandlerExists(f"{self.pid} already has a handler {id!r:.100}; nothing happened")
             )

@@ -98,10 +98,7 @@ class _Again:
 
 @dataclass(frozen=True, slots=True)
 class _Discard:
-    """A message to a supervisor: the caller that has added this child was cancelled."""
-
-    key: Key
-    spec: ChildSpec
+    """A message to a supervisor: a caller that has added a child was cancelled."""
 
 
 class Supervisor(GenServer):
@@ -169,6 +166,7 @@ class Supervisor(GenServer):
         self._ready: asyncio.Future[None] | None = None
         self._failure: ChildStartFailed | None = None
         self._failures: dict[Key, BaseException] = {}  # errors of children that could not be started
+        self._quorate_unwanted: list[tuple[Key, ChildSpec]] = []  # the children of cancelled callers
         self._tree = self._make_tree()
         specs = list(children)
         for spec in specs:
@@ -212,12 +210,16 @@ class Supervisor(GenServer):
         key = self._new_key(spec)
         request = self._quorate_cell.current_request()
         if request is not None and type(request.caller) is PendingCall:
-            request.caller.undo = partial(self._undo_start, _Discard(key, spec))
+            request.caller.undo = partial(self._undo_start, key, spec)
+        if key in self._the_tree().rows:
+            await asyncio.sleep(0)  # a caller that has just added it takes its reply, or is cancelled
+            await self._discard()
         return await self._asked_to_start(key, lambda tree: tree.add(spec.rule(key)))
 
-    def _undo_start(self, discard: _Discard, call: PendingCall, _: object) -> None:
+    def _undo_start(self, key: Key, spec: ChildSpec, call: PendingCall, _: object) -> None:
         if call.method == "start_child":  # another method of a subclass may have kept the pid
-            self._quorate_cell.accept_first(discard)  # before the caller's next attempt
+            self._quorate_unwanted.append((key, spec))
+            self._quorate_cell.accept_first(_Discard())  # before the caller's next attempt
 
     async def restart_child(self, id: str) -> Pid:
         """Start a stopped child. Raises `ChildStartFailed`, `ChildRunning`, `NoSuchChild`."""
@@ -279,7 +281,7 @@ class Supervisor(GenServer):
         if type(message) is _Again:
             return self._again(message.key)
         if type(message) is _Discard:
-            return self._discard(message.key, message.spec)
+            return self._discard()
         return super().handle_info(message)
 
     async def handle_exit(self, signal: ExitSignal) -> None:
@@ -308,13 +310,15 @@ class Supervisor(GenServer):
         if self._ready is not None and not self._ready.done() and self._quorate_cell.state == ALIVE:
             self._ready.set_result(None)
 
-    async def _discard(self, key: Key, spec: ChildSpec) -> None:
+    async def _discard(self) -> None:
         tree = self._the_tree()
-        if key in tree.rows and tree.row(key).rule.spec is spec:
-            tree.terminate(key)
-            await self._carry_out()
-            if key in tree.rows:
-                tree.delete(key)
+        while self._quorate_unwanted:
+            key, spec = self._quorate_unwanted.pop()
+            if key in tree.rows and tree.row(key).rule.spec is spec:
+                tree.terminate(key)
+                await self._carry_out()
+                if key in tree.rows:
+                    tree.delete(key)
 
     async def _again(self, key: Key) -> None:
         error = self._failures.pop(key, None)

@@ -39,6 +39,19 @@ class Tree(Supervisor):
         await asyncio.sleep(0.01)
 
 
+class Named(quorate.GenServer):
+    def __init__(self):
+        self.process.register("named")
+
+    async def terminate(self, reason):
+        await asyncio.sleep(0.01)
+
+
+class NamedTree(Supervisor):
+    def __init__(self):
+        super().__init__([child(Named)])
+
+
 class Shop(quorate.Application):
     async def start(self, node):
         return await node.start(Tree)
@@ -67,7 +80,7 @@ async def items():
 
 
 POOL = Pool("work", Subprocess("unused:node"), min=1, max=1)
-EXPORTS = [Idle, Deaf, Tree, Bus, Listener, forever, brief]
+EXPORTS = [Idle, Deaf, Tree, Named, NamedTree, Bus, Listener, forever, brief]
 
 
 class Cut:
@@ -277,6 +290,97 @@ def test_a_caller_that_tries_again_immediately_keeps_what_it_gets(name, after_s)
         assert await s.owned() != before
         if name.startswith("register"):
             assert all(claim.valid() for claim in (got if isinstance(got, list) else [got]))
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("how", ["register", "register_or_get", "register_many", "whereis_or_start"])
+def test_the_name_of_a_cancelled_caller_goes_to_the_next_one(how):
+    async def scenario(s):
+        for after_s in (0, 0.0001, 60):
+            name = quorate.Name(Idle, str(after_s))
+            args = {"register_many": [[(name, s.rival)]], "whereis_or_start": [name]}.get(
+                how, [name, s.rival]
+            )
+            assert await Cut(0, after_s).cancels(s.registry.register(name, s.me))
+            await getattr(s.registry, how)(*args)
+            await asyncio.sleep(SETTLE_S)
+            assert await s.registry.whereis(name) not in (None, s.me)
+
+    play(scenario)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("scope", ["strong", "available"])
+def test_the_last_of_many_names_of_a_cancelled_caller_goes_to_the_next_one(scope):
+    async def scenario(s):
+        many = s.registry.register_many([(name, s.me) for name in range(2500)], scope=scope)
+        assert await Cut(0, 60).cancels(many)
+        assert (await s.registry.register(2499, s.rival, scope=scope)).valid()
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("name", ["child", "handler", "remote handler"])
+@pytest.mark.parametrize("after_s", [0.00001, 60])
+def test_a_caller_that_waits_behind_cancelled_ones_keeps_what_it_asked_for(name, after_s):
+    async def scenario(s):
+        def acquire():
+            if name == "child":
+                return s.tree.call(Tree.start_child, child(Deaf))
+            return (s.far_events if "remote" in name else s.events).add(Listener)
+
+        before = await s.owned()
+        cuts = asyncio.gather(*(Cut(0, after_s).cancels(acquire()) for _ in range(2)))
+        s.tree.cast(Tree.nap)
+        s.events.notify("busy")
+        await asyncio.sleep(0)
+        await asyncio.create_task(acquire())
+        assert all(await cuts)
+        await asyncio.sleep(SETTLE_S)
+        assert await s.owned() != before
+
+    play(scenario)
+
+
+def test_a_handler_stays_if_a_caller_was_told_of_it_before_the_cancellation_arrived():
+    async def scenario(s):
+        there = quorate.Events(s.sim.node("n2").ref(s.far_events.pid, Bus))
+        there.notify("busy")
+        adding = asyncio.create_task(s.far_events.add(Listener))
+        await asyncio.sleep(0.005)
+        s.sim.hold("n1", "n2")
+        with pytest.raises(quorate.HandlerExists):
+            await there.add(Listener)
+        assert adding.cancel()
+        s.sim.release("n1", "n2")
+        await asyncio.sleep(SETTLE_S)
+        assert "Listener" in await there.which_handlers()
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("kind", [Named, NamedTree])
+@pytest.mark.parametrize("after_s", [0, 60])
+def test_the_local_name_of_a_cancelled_start_goes_to_the_next_one(kind, after_s):
+    async def scenario(s):
+        assert await Cut(0, after_s).cancels(s.node.start_on(s.far, kind))
+        await s.node.start_on(s.far, kind)
+        assert await Cut(0, after_s).cancels(s.node.start_on(s.far, kind))  # this one fails there
+        with pytest.raises(quorate.RemoteError):
+            await asyncio.wait_for(s.node.start_on(s.far, kind), SETTLE_S)
+        await asyncio.sleep(SETTLE_S)
+        assert s.sim.node("n2").whereis("named")
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("how", ["start", "start_on"])
+def test_the_names_in_a_cancelled_tree_on_this_node_go_to_the_next_one(how):
+    async def scenario(s):
+        start = s.node.start if how == "start" else partial(s.node.start_on, s.node.name)
+        assert await Cut(0, 60).cancels(start(NamedTree))
+        await start(NamedTree)
 
     play(scenario)
 
