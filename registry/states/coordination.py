@@ -38,7 +38,7 @@ Step = tuple[list[Op], bool]
 
 
 class CoordinationStates:
-    """The default `StateStore`, which also keeps all reminders."""
+    """The `StateStore` in the coordination store. It also keeps the reminders that are not parts of a state."""
 
     name = "the coordination store"
 

@@ -110,7 +110,7 @@ def reminders_of(name: bytes) -> bytes:
 
 
 class Stores:
-    """The stores of one node. Reminders are in the coordination store, and so are states if `states` is None.
+    """The stores of one node. `reminders` is the coordination store, for reminders that are not parts of a state.
 
     The properties are those of the present `Home`, which a move of the states replaces.
     """
