@@ -90,11 +90,13 @@ class Rows:
         "_unchecked",
         "deleted",
         "touched",
+        "watcher",
     )
 
     def __init__(self, source: Source | None = None, lock: "RLock | None" = None) -> None:
         self._lock = lock or RLock()
         self._source: Source = source or _NothingStored()
+        self.watcher: Callable[[Rows, bool], None] | None = None  # told of each write, and whether it assigns
         self.start_from({})
 
     def start_from(self, touched: dict[bytes, Any]) -> None:
@@ -188,6 +190,8 @@ class Rows:
             return self.touched[encoded]
 
     def put(self, key: object, row: object) -> None:
+        if self.watcher is not None:
+            self.watcher(self, True)
         encoded = encode_key(key)
         with self._lock:
             if encoded in self.deleted:
@@ -200,6 +204,8 @@ class Rows:
             self.touched[encoded] = row
 
     def delete(self, key: object) -> None:
+        if self.watcher is not None:
+            self.watcher(self, False)
         encoded = encode_key(key)
         if not self._has(encoded):
             raise KeyError(key)
@@ -213,6 +219,8 @@ class Rows:
             del self._added_order[bisect_left(self._added_order, position(encoded), key=position)]
 
     def clear(self) -> None:
+        if self.watcher is not None:
+            self.watcher(self, False)
         self.start_from({})
         self.deleted = dict.fromkeys(self._source.stored())
 

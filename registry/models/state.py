@@ -28,7 +28,7 @@ from .flattener import checked_fields, flatten
 from .guard import Guard
 from .layout import UNSET, Layout, difference, has_field, parts_of, require_format, row_part
 from .objections import Objections
-from .outdated import Outdated
+from .outdated import REPLACED, Outdated
 from .records import assign, given_in, reset, set_given
 from .round_trip import RoundTrip
 from .rows import Rows
@@ -45,6 +45,7 @@ from .validator import unreadable
 LARGE = 2000  # the `Snapshot.size` from which a field should be a `Table`: some 500 small records
 LARGE_BYTES = 128 * 1024
 MANY_ROWS, ROWS_AT_ONCE = 500, 50  # a commit of more rows than the first takes them in slices of the second
+RESTORED_ROWS = 100  # see `_keep_for_undo`
 STATE = "self.state"
 _OWN_UNSET = row_part(UNSET, b"")
 
@@ -109,7 +110,9 @@ class ModelState:
         self._fields: dict[str, _Field] = {}
         self._given: _Given | None = None  # only a pydantic model has it
         self._outdated = Outdated()
-        self._tables = TableFields(schema.shape, self._lock, self._outdated)
+        self._tables = TableFields(schema.shape, self._lock, self._outdated, warn)
+        self._leaving: Sequence[Snapshot] = ()  # of the instance that the open transaction has replaced
+        self._former = Outdated()  # those of earlier transactions; a change of one only warns
         self._others: list[str] = []  # stored names that are no fields, but that validation may read
         self._consumed: list[str] = []  # those that a validator has removed
         self._is_assigned = False  # the open transaction has assigned the instance
@@ -165,6 +168,9 @@ class ModelState:
         ):  # only an undo can reach it, so its tables need not keep rows in use
             for name in self._tables:
                 assign(self._instance, shape, name, None)
+        elif not self._is_assigned:
+            fields = [field.snapshot.copy() for field in self._fields.values()]
+            self._leaving = [Snapshot.of_record(self._instance), *fields]
         self.mark()
         self._replaced = self._instance if self._replaced is None else self._replaced
         self._instance, self._is_assigned = new, True
@@ -331,6 +337,8 @@ class ModelState:
         """
         if self._marks:
             self._marks = {}
+        if self._leaving or self._former:
+            self._watch_former()
         if not (self._is_assigned or self._homes or self._tables.assigned):
             return ()
         copies: list[tuple[object, object]] = []
@@ -349,6 +357,37 @@ class ModelState:
             self._release()
         return copies
 
+    def _watch_former(self) -> None:
+        live = [Snapshot.of_record(self._instance), *self._outdated, *self._snapshots()]
+        if not all(map(Snapshot.is_intact, self._former)):
+            self._former.clear()
+            self._warn(REPLACED.format(STATE))
+        self._former.readmit(ids_in(live))
+        for snapshot in self._leaving:
+            snapshot.take()
+        self._former.add([(one, STATE) for one in self._leaving], live)
+        self._leaving = ()
+        self._former.trim(self._unknown.by_id)
+
+    def _keep_for_undo(self, changed: list[tuple[TableField, bytes, Row]]) -> None:
+        """Add the rows that open blocks have loaded and changed to their marks. There is a limit, because each stays in use."""
+        if sum(len(one.rows.touched) for one in self._tables.values()) > RESTORED_ROWS:
+            return
+        for name, table in self._tables.items():
+            for key in [*table.rows.deleted, *(key for one, key, _ in changed if one is table)]:
+                for block, mark in self._marks.items():
+                    if (
+                        block is not None
+                        and (row := table.source.known.get(key))
+                        and row.saved_in < mark.releases
+                    ):
+                        mark.rows[name][key] = self._in_use(mark.rows[name].get(key, row), row)
+
+    def _in_use(self, marked: Row, known: Row) -> Row:
+        """The program may have let go of a marked row, and loaded it again."""
+        is_reloaded = known is not marked and known.stored == marked.stored
+        return known if is_reloaded and not marked.snapshot.is_held(self._unknown.by_id) else marked
+
     def _return_to(self, mark: _Mark) -> None:
         self._instance, self._is_assigned, self._homes = mark.instance, mark.is_assigned, mark.homes
         self._fields, self._is_complete, self._consumed = mark.fields, mark.is_complete, mark.consumed
@@ -358,7 +397,10 @@ class ModelState:
         for name, (_, _, source) in self._tables.items():
             later = [key for key, row in source.known.items() if row.saved_in >= mark.releases]
             undone += [(source.known.pop(key).snapshot, source.path_of(key)) for key in later]
-            source.known.update(mark.rows[name])
+            for key, row in mark.rows[name].items():
+                source.known[key] = self._in_use(row, known := source.known.get(key, row))
+                if known is not source.known[key]:
+                    undone.append((known.snapshot, source.path_of(key)))
         for snapshot in self._snapshots():
             snapshot.restore()
         self._outdated.add(undone, self._snapshots())
@@ -645,6 +687,8 @@ class ModelState:
             del table.source.known[key], table.rows.touched[key]
 
     def _accept_rows(self, checked: list[tuple[TableField, bytes, Row]], changes: Changes) -> None:
+        if self._marks:
+            self._keep_for_undo(checked)
         for one, key, row in checked:
             if row.stored != one.source.stored().get(key):
                 changes[row_part(one.source.name, key)] = row.stored

@@ -5,14 +5,15 @@ the encoded rows. So both keep their contents, and the rows of the former one ar
 """
 
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from itertools import islice
 from threading import RLock
 from typing import Any, NamedTuple
 from weakref import ref
 
 from .assigned import AssignedRows
-from .outdated import Outdated
+from .outdated import REPLACED, Outdated
 from .records import Shape, assign
 from .rows import Rows
 from .snapshot import Snapshot
@@ -50,11 +51,13 @@ class TableFields(dict[str, TableField]):
     if two fields share a table. The second then has a hidden table, which takes the shared rows at each commit.
     """
 
-    __slots__ = ("_lock", "_outdated", "_shape", "assigned")
+    __slots__ = ("_ends", "_lock", "_outdated", "_shape", "_warn", "assigned")
 
-    def __init__(self, shape: Shape, lock: "RLock", outdated: Outdated) -> None:
+    def __init__(self, shape: Shape, lock: "RLock", outdated: Outdated, warn: Callable[[str], None]) -> None:
         super().__init__()
         self._shape, self._lock, self._outdated = shape, lock, outdated
+        self._warn = warn
+        self._ends = 0  # counts the transactions that have assigned anything
         self.assigned: dict[str, str] = {}
 
     def shown(self, name: str) -> Table[Any, Any]:
@@ -91,6 +94,7 @@ class TableFields(dict[str, TableField]):
         unmoved = getattr(instance, name, None) is table
         if unmoved and snapshot.is_intact():
             table._quorate_rows = rows.sorted()
+            table._quorate_rows.watcher = partial(self._parts_from_dict, name, self._ends, id(rows.mapping))
             self._outdated.add([(snapshot, self[name].source.path)])
 
     def adopt(self, instance: object) -> None:
@@ -105,6 +109,8 @@ class TableFields(dict[str, TableField]):
             found.append((name, owner, table, table._quorate_rows.load_all()))
         self._outdated.readmit(set(owners))
         self._disconnect(names)
+        for name in names:
+            self[name].rows.watcher = partial(self._writes_to_former, name, self._ends)
         for name, owner, table, keys in found:
             self._connect(name, table).replace_stored(keys)
             self.assigned[name] = owner
@@ -124,6 +130,7 @@ class TableFields(dict[str, TableField]):
         """Give each assigned field a table of its own. The program may assign the same one again, also in another object."""
         copies: list[tuple[object, object]] = []
         assigned, self.assigned = self.assigned, {}
+        self._ends += 1
         for name in assigned:
             assign(instance, self._shape, name, self[name].table)
         for name in assigned:
@@ -135,6 +142,21 @@ class TableFields(dict[str, TableField]):
                 self._outdated.add([(_Entries.of_mapping(table), source.path)])
                 copies.append((table, self[name].table))
         return copies
+
+    def _writes_to_former(self, name: str, ends: int, rows: Rows, assigns: bool) -> None:
+        """Deleting is how a program drains a table that it has swapped out."""
+        if assigns and ends != self._ends:
+            rows.watcher = None
+            if not rows.is_connected():
+                self._warn(REPLACED.format(self[name].source.path))
+
+    def _parts_from_dict(self, name: str, ends: int, dict_id: int, rows: Rows, _: bool) -> None:
+        rows.watcher = None
+        if ends == self._ends and any(id(one.value) == dict_id for one in self._outdated):
+            self._warn(
+                f"keeps a dict that it has assigned to {self[name].source.path}. After a commit or an inner block, that dict "
+                "does not show the changes of the table. Assign and keep a quorate.Table(...) instead"
+            )
 
     def _disconnect(self, names: list[str]) -> None:
         for name in names:

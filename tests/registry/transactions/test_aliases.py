@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from dataclasses import field, make_dataclass
 from decimal import Decimal
 
 import pytest
@@ -87,6 +88,70 @@ async def test_a_row_is_shared_until_the_end_and_then_stays_at_its_place(bench):
     await bench.do(share)
     await bench.do(lambda self: self.row.append(4))
     assert (await bench.stored())["rows"] == {0: [1, 2, 3], 1: [1, 2, 3, 4]}
+
+
+@pytest.mark.parametrize("reloaded", [False, True])
+@pytest.mark.parametrize("held", [False, True])
+@on_bench(Typed)
+async def test_an_undo_puts_back_the_row_that_its_block_has_read(bench, held, reloaded):
+    async def move(self):
+        rows = self.state.rows
+        before = [rows[1]] if held else []
+        with suppress(Refusal):
+            async with quorate.transaction():
+                before.clear()
+                if not reloaded:
+                    row = rows[2] = rows.pop(1)
+                async with quorate.transaction():
+                    row = rows[1] if reloaded else row
+                raise Refusal
+        row.append(2)
+
+    await bench.do(change)
+    await bench.do(move)
+    assert (await bench.stored())["rows"] == {1: [1, 2]}
+
+
+@pytest.mark.parametrize("kept", ["table", "table of a state", "field", "list"])
+def test_a_later_write_to_what_was_replaced_warns_and_draining_does_not(kept):
+    model = make_dataclass(
+        "Shop", [("rows", quorate.Table[int, int]), ("log", list[int], field(default_factory=list))]
+    )
+    stored = Stored(model)
+    with stored.message() as old:
+        rows = old.rows
+        rows[1] = 1
+    with stored.message():
+        if kept == "table":
+            old.rows = quorate.Table()
+        else:
+            stored.state.replace(model(quorate.Table()))
+        rows[2] = 2
+        old.log.append(2)
+    with stored.message():
+        assert [rows.pop(key) for key in rows] == [1, 2]
+    assert not stored.warnings
+    with stored.message():
+        if kept == "field":
+            old.log = [5]
+        elif kept == "list":
+            old.log.append(5)
+        else:
+            rows[5] = 5
+    assert len(stored.warnings) == 1 and "is not saved" in stored.warnings[0]
+
+
+@on_bench(Typed)
+async def test_a_table_warns_when_it_parts_from_the_dict_that_was_assigned(bench, caplog):
+    async def drain(self, kind):
+        self.state.rows = todo = kind({1: [], 2: []})
+        await quorate.commit()
+        del self.state.rows[1]
+        return list(todo)
+
+    assert await bench.do(drain, quorate.Table) == [2] and "does not show" not in caplog.text
+    await bench.do(drain, dict)
+    assert "does not show" in caplog.text
 
 
 def test_two_objects_can_assign_the_same_constant():
