@@ -180,6 +180,11 @@ class Journal:
                 self.parts.set(part, data)
 
     @property
+    def token(self) -> Loaded:
+        """Names the claim under which the state was loaded."""
+        return self._token
+
+    @property
     def committed(self) -> EarlierParts:
         """The parts without the changes of open transactions."""
         return EarlierParts(self.parts, self.machine.uncommitted)
