@@ -255,7 +255,7 @@ class Renames:
             return
         self._read_declarations()
         keys = [item.key.removeprefix(PAIRS).decode() for item in self._store.peek_range(PAIRS).value]
-        pairs = [key.partition("\0")[::2] for key in keys]
+        pairs = [(one, other) for one, _, other in (key.partition("\0") for key in keys)]
         self._synonyms = synonyms(pairs)
         self._export_classes()
         own, key = self._own, DECLARATIONS + self._own.key()
