@@ -1,29 +1,20 @@
 """The calls with which a sender tries to deliver one message: see `protocol.py`. The answer is `TICKET` if it can no longer save."""
 
-from dataclasses import dataclass
+from collections.abc import Awaitable, Iterable
 from functools import partial
 from weakref import ref
 
-from quorate.core import CallTimeout
+from quorate.core import CallTimeout, QuorateError
 from quorate.registry.errors import PartlyDone
 from quorate.registry.states.owned import CLAIM_ID_BYTES
 from quorate.registry.transactions.journal import Journal
 
 from .post import Post, can_save, touch
-from .protocol import BEGUN, DELIVER, TICKET, TOUCH, UNMARKED, Answer
+from .protocol import BEGUN, DELIVER, DONE, TICKET, TOUCH, UNMARKED, Answer
 from .rows import Address, Row
 
 FIRST_TIMEOUT_S, MAX_TIMEOUT_S = 30.0, 3600.0  # it doubles after a timeout, so that a slow method can finish
-
-
-@dataclass(slots=True)
-class Anchor:
-    """Shared by messages that were durable when it was made. Once it has a `ticket`, the claim in that is anchored to them."""
-
-    ticket: bytes = TOUCH
-
-    def has_claim_of(self, ticket: bytes) -> bool:
-        return ticket[:CLAIM_ID_BYTES] == self.ticket[:CLAIM_ID_BYTES]
+AHEAD_S = 1.0  # after which no further message follows a delivered one whose row is still there
 
 
 async def deliver(post: Post, journal: "ref[Journal]", sender: Address, row: Row, *, again: bool) -> Answer:
@@ -39,29 +30,93 @@ async def deliver(post: Post, journal: "ref[Journal]", sender: Address, row: Row
     return kind, body
 
 
-async def deliver_anchored(post: Post, journal: Journal, anchor: Anchor, row: Row, *, again: bool) -> Answer:
-    """Like `deliver`, on a store that needs anchors."""
-    sender = journal.owned.name, journal.key
-    if row.attempts:  # a lost message must not be repeated for its effects outside
-        await touch(journal)
-    if row.to == sender:
-        return await deliver(post, ref(journal), sender, row, again=again)
-    call = partial(_call, post, sender, row, again=again)
-    while can_save(journal):
-        kind, body = await call(anchor.ticket)
-        if kind == UNMARKED or (kind != TICKET and anchor.ticket == TOUCH):  # the receiver cannot touch
-            return kind, body
-        if anchor.ticket == TOUCH:
-            if await touch(journal):
-                anchor.ticket = body
-        elif kind == TICKET:
-            anchor.ticket = body if anchor.has_claim_of(body) else TOUCH
-        elif await touch(journal):
-            touched, ticket = await call(TOUCH)
-            if touched != TICKET or anchor.has_claim_of(ticket):
+class Anchor:
+    """Delivers messages for one receiver that were durable when it was made, on a store that needs anchors.
+
+    It belongs to the sender's claim, so it outlasts an idle stop. Once it has a ticket, the claim in that is anchored to the messages.
+    """
+
+    def __init__(self, post: Post, journal: Journal) -> None:
+        self._post, self._clock = post, journal.clock
+        self._owned, self._token = journal.owned, journal.token
+        self._sender = journal.owned.name, journal.key
+        self._ticket = TOUCH
+        self._ahead: dict[int, Answer | Exception] = {}  # outcomes of messages that have followed another
+
+    def suits(self, journal: Journal) -> bool:
+        """Whether a later start of the sender may rely on it, and on its answers."""
+        return journal.owned is self._owned and journal.token.claim == self._token.claim
+
+    async def deliver(
+        self, journal: "ref[Journal]", row: Row, following: Iterable[Row], *, again: bool
+    ) -> Answer:
+        """Like the function `deliver`. The `following` messages of the lane may go along, and share the last two touches."""
+        if (outcome := self._ahead.pop(row.number, None)) is not None:
+            if isinstance(outcome, Exception):
+                raise outcome
+            return outcome
+        if row.attempts:  # a lost message must not be repeated for its effects outside
+            await self._touch(journal)
+        if row.to == self._sender:
+            return await deliver(self._post, journal, self._sender, row, again=again)
+        call = partial(_call, self._post, self._sender, row, again=again)
+        while can_save(journal()):
+            kind, body = await call(sent := self._ticket)
+            if kind == UNMARKED or (kind != TICKET and sent == TOUCH):  # the receiver cannot touch
                 return kind, body
-            anchor.ticket = TOUCH
-    return TICKET, b""
+            if kind == TICKET and sent != TOUCH:
+                self._ticket = body if _same_claim(sent, body) else TOUCH
+                continue
+            ahead: dict[int, Answer | Exception] = {}
+            if kind == DONE:
+                ahead, following = await self._send_ahead(journal, following, sent), ()
+            if not await self._touch(journal):
+                break
+            if sent == TOUCH:
+                self._ticket = body
+                continue
+            touched, ticket = await call(TOUCH)
+            if touched != TICKET or _same_claim(sent, ticket):
+                self._ahead = ahead
+                return kind, body
+            self._ticket = TOUCH
+        return TICKET, b""
+
+    async def _send_ahead(
+        self, journal: "ref[Journal]", rows: Iterable[Row], ticket: bytes
+    ) -> dict[int, Answer | Exception]:
+        """Each follows only a `DONE`, and runs only under the claim that has answered so."""
+        outcomes, until = dict[int, Answer | Exception](), self._clock.monotonic() + AHEAD_S
+        for row in rows:
+            if self._clock.monotonic() > until or not can_save(journal()):
+                break
+            outcome = await outcome_of(_call(self._post, self._sender, row, ticket, again=False))
+            if isinstance(outcome, Exception) or outcome[0] != TICKET:
+                outcomes[row.number] = outcome
+            if outcome != (DONE, b""):
+                break
+        return outcomes
+
+    async def _touch(self, journal: "ref[Journal]") -> bool:
+        """An object that runs makes the write itself, so that it starts again after a refusal."""
+        if (running := journal()) is not None and await touch(running):
+            return True
+        try:
+            await self._owned.touch(self._token.claim).result()
+        except QuorateError:
+            return False
+        return True
+
+
+async def outcome_of(attempt: Awaitable[Answer]) -> Answer | Exception:
+    try:
+        return await attempt
+    except Exception as error:  # noqa: BLE001 -- it is raised later
+        return error
+
+
+def _same_claim(ticket: bytes, other: bytes) -> bool:
+    return ticket[:CLAIM_ID_BYTES] == other[:CLAIM_ID_BYTES]
 
 
 async def _call(post: Post, sender: Address, row: Row, ticket: bytes, *, again: bool) -> Answer:

@@ -2,7 +2,7 @@
 
 from asyncio import Future, Task
 from collections import OrderedDict
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Protocol
@@ -42,6 +42,7 @@ class Stalled:
     rows: dict[int, Row]
     failed: set[int]
     calls: dict[str, Future[Answer | Exception]]
+    anchors: Mapping[int, object]  # see `attempts.py`
     until: float
 
     def left_s(self, now: float) -> float:

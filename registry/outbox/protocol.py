@@ -15,9 +15,11 @@ So a message costs two saves. An answer is a kind and a body: one of the kinds b
 
 A database may lose the write of one side, and keep the claim of the other. Where it can, each side is anchored to the other's write
 before it acts on that (`states/losses.py`). An attempt with the ticket `TOUCH` only has the receiver touch, and answer `TICKET`.
+It takes no turn of the receiver, so it passes the mailbox by.
 
     before 3   The receiver touches, then the sender. That serves all messages that the sender had saved for it by then.
-    before 4   The sender touches, then the receiver. If the receiver's claim has changed, the message begins again.
+    before 4   The sender touches, then the receiver. That serves all messages that were answered by then.
+               If the receiver's claim has changed, they begin again.
     in 5       The receiver touches, and asks again.
 
 A receiver of 0.4.0 does not touch. It takes `TOUCH` for a wrong ticket, so it may answer the message instead.

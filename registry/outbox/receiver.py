@@ -102,6 +102,11 @@ class Receiver:
             one.before_write = None
             del self._running[stream]
 
+    async def touch(self) -> Answer | None:
+        """Answer a `TOUCH` outside of the object's process. None if it can no longer save."""
+        ticket = self._journal.owned.claim_id + self._machine.ticket
+        return (TICKET, ticket) if await touch(self._journal) else None
+
     def _repeat(self, answer: Answer) -> Answer:
         if self._journal.listener is not None:
             self._journal.listener.recognises_repeat()

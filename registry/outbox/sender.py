@@ -5,7 +5,7 @@ An entity whose outbox is stalled may stop as idle. A repeated attempt goes on t
 """
 
 from asyncio import Future, Task, shield
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
@@ -23,7 +23,7 @@ from quorate.registry.states.hints import IMMEDIATELY
 from quorate.registry.states.losses import NO_PART
 from quorate.registry.transactions.journal import Journal
 
-from .attempts import MAX_TIMEOUT_S, Anchor, deliver, deliver_anchored
+from .attempts import MAX_TIMEOUT_S, Anchor, deliver, outcome_of
 from .post import SHOWN_BYTES, Post, Stalled, can_save
 from .protocol import DONE, REFUSED, TICKET, UNMARKED, Answer
 from .rows import ROWS, Address, Row, decode_row, describe, encode, row_part
@@ -78,16 +78,19 @@ class Sender:
         known = stalled.rows.get(row.number)
         if known is None or known.stream != row.stream or known.refused or row.refused:
             return row
-        if row.key in stalled.calls:
+        anchor = stalled.anchors.get(row.number)
+        if isinstance(anchor, Anchor) and anchor.suits(self._journal):
+            self._anchors[row.number] = anchor
+        if row.key in stalled.calls and anchor is self._anchors.get(row.number):
             self._calls[row.key] = stalled.calls.pop(row.key)
         return known._replace(arguments=row.arguments)
 
     @property
     def is_stalled(self) -> bool:
         """Whether it has messages, and each is refused, has failed, or waits behind one that has."""
-        waiting = len(self._resting)
-        if not self._anchors:  # an anchored attempt needs the object to its end
-            waiting += sum(not call.done() for call in self._calls.values())
+        if self._anchors and self._journal.machine.writes:  # an attempt is about to follow this touch
+            return False
+        waiting = len(self._resting) + sum(not call.done() for call in self._calls.values())
         return bool(self.failed) and not self._forced and waiting == self._machine.lanes
 
     def suspend(self) -> Stalled:
@@ -98,7 +101,9 @@ class Sender:
             for row in failed
         }
         calls, self._calls = self._calls, {}
-        stalled = Stalled(self._address, rows, set(rows), calls, min(self._resting.values(), default=inf))
+        anchors = {number: self._anchors[number] for number in rows if number in self._anchors}
+        until = min(self._resting.values(), default=inf)
+        stalled = Stalled(self._address, rows, set(rows), calls, anchors, until)
         self.close()
         self._post.failing[self._address] = stalled
         return stalled
@@ -278,7 +283,7 @@ class Sender:
     async def _repeat(self, row: Row) -> Answer:
         """Like `_deliver`, in a task that `suspend` can pass on to the next start."""
         if row.key not in self._calls:
-            self._calls[row.key] = call = self._post.task(_outcome(steps := self._deliver(row)))
+            self._calls[row.key] = call = self._post.task(outcome_of(steps := self._deliver(row)))
             call.add_done_callback(lambda _: steps.close())  # it may be cancelled before it begins
         try:
             outcome = await shield(self._calls[row.key])
@@ -295,8 +300,19 @@ class Sender:
         if not self._journal.owned.needs_anchors:
             return deliver(self._post, ref(self._journal), self._address, row, again=again)
         if row.number not in self._anchors:
-            self._anchors |= dict.fromkeys(self._machine.durable(row.stream, AT_ONCE), Anchor())
-        return deliver_anchored(self._post, self._journal, self._anchors[row.number], row, again=again)
+            durable = self._machine.durable(row.stream, AT_ONCE)
+            self._anchors |= dict.fromkeys(durable, Anchor(self._post, self._journal))
+        anchor = self._anchors[row.number]
+        following = () if row.attempts else self._following(row, anchor)
+        return anchor.deliver(ref(self._journal), row, following, again=again)
+
+    def _following(self, first: Row, anchor: Anchor) -> Iterator[Row]:
+        """The next messages of its lane, for as long as each has this anchor, and waits for its first attempt."""
+        for number in self._machine.durable(first.stream, AT_ONCE)[1:]:
+            is_ready = self._machine.stage(number) is Stage.READY and not self._closed
+            if not is_ready or self._anchors.get(number) is not anchor or self.rows[number].attempts:
+                return
+            yield self.rows[number]
 
     def _failed(self, row: Row) -> None:
         """`row` includes the failure."""
@@ -336,13 +352,6 @@ class Sender:
             await self._journal.save_apart({row_part(row.number): encode(row)})
             del self._pending[row.number]
             self._send(self._machine.remove(row.number))
-
-
-async def _outcome(attempt: Coroutine[Any, Any, Answer]) -> Answer | Exception:
-    try:
-        return await attempt
-    except Exception as error:  # noqa: BLE001 -- `_repeat` raises it
-        return error
 
 
 def _after_failure(row: Row, error: Exception) -> Row:

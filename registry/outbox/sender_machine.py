@@ -1,6 +1,7 @@
 """Decides which messages of one outbox are sent. Pure: `sender.py` is its shell.
 
-The messages for one receiver form a *lane*. Only the first of a lane is ever sent, and lanes do not wait for each other.
+The messages for one receiver form a *lane*. Only the first of a lane is sent, and lanes do not wait for each other.
+Once the first is done, its attempt may take the next ones along (`attempts.py`).
 
     UNSAVED -> READY -> SENT -> (removed)
                  ^       | \\
@@ -82,9 +83,9 @@ class SenderMachine:
         return None
 
     def durable(self, stream: bytes, most: int) -> list[int]:
-        """Those among the first messages of a stream's lane that are saved."""
+        """The first messages of a stream's lane, as far as all are saved."""
         first = islice(self._lanes[stream[-LANE_BYTES:]].items(), most)
-        return [number for number, entry in first if entry.stage is not Stage.UNSAVED]
+        return [number for number, _ in takewhile(lambda one: one[1].stage is not Stage.UNSAVED, first)]
 
     def may_repeat(self, stream: bytes, number: int) -> bool:
         """Whether the outbox has a message of this stream up to `number`. A no counts when all removals so far are durable."""

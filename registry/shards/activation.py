@@ -40,7 +40,9 @@ from quorate.registry.objects.singleton import LastSave, Parked, Singleton, begi
 from quorate.registry.objects.versions import marked, require_readable, version_of
 from quorate.registry.outbox.mail import Mail
 from quorate.registry.outbox.methods import suits_dormant
-from quorate.registry.outbox.post import Post
+from quorate.registry.outbox.post import Post, can_save
+from quorate.registry.outbox.protocol import DELIVER, TOUCH, Attempt
+from quorate.registry.outbox.receiver import Receiver
 from quorate.registry.outbox.rows import is_entity
 from quorate.registry.records.keys import HAS_HINTS, IN_USE, WANTS, decode_name
 from quorate.registry.records.troubles import CRASH, START, failure_in
@@ -274,9 +276,25 @@ class Activation:
             self._meet_dormant(message)
         elif self.control is None or self._returned:
             self.returned(message)
+        elif (
+            self.mail is not None and DELIVER in message.request.method and self._touches(message, self.mail)
+        ):
+            self.shard.site.task(self._touch(message, self.mail.receiver))
         else:
             size_bytes = message.origin.size_bytes if message.origin.size_bytes >= LARGE_BYTES else 0
             self.shard.site.kernel.request(self.control.pid, message.give(self), size_bytes)
+
+    def _touches(self, message: Message, mail: Mail) -> bool:
+        """Whether this attempt of an outbox only asks for a write, which can be made now."""
+        runs = self.stage is Stage.RUNNING and self.shard.is_open
+        return runs and Attempt(*message.request.args).ticket == TOUCH and can_save(mail.journal)
+
+    async def _touch(self, message: Message, receiver: Receiver) -> None:
+        if (answer := await receiver.touch()) is None:
+            message.refuse(NotCallable("the receiver is stopping"))
+        else:
+            message.reply(answer)
+        self.answered(message)
 
     def _meet_dormant(self, message: Message) -> None:
         if not self.is_entity:
