@@ -2,7 +2,7 @@
 
 An owner notices a loss at its next read or write, and the oldest member by its `Audit`. That node puts the record `LOSS`. Then all
 owners check their claims, the objects of an ended claim start again, and `hint_search.py` starts the released partitions.
-Safety does not depend on any of this: see `states/losses.py`.
+For the claims that end, see `states/losses.py`.
 """
 
 import logging
@@ -36,7 +36,7 @@ class LossWatch:
         self._watch: Watch | None = None
         self._audit: Audit | None = None
         self._round_at = -inf
-        self._announced = 0  # of `Stores.losses`
+        self._announced = 0  # of `Losses.count`
 
     def open(self) -> None:
         self._watch = self._site.store.watch(LOSS, self._lost)
@@ -62,7 +62,8 @@ class LossWatch:
             self._audit.close()
             self._audit = None
         if self._audit is None and tenancy is not None:
-            self._audit = Audit(tenancy, self._site.store, self._site.clock, partial(self._fence_of, tenancy))
+            site, fence_of = self._site, partial(self._fence_of, tenancy)
+            self._audit = Audit(tenancy, site.store, site.clock, site.stores.losses, fence_of)
 
     async def _fence_of(self, tenancy: Tenancy, name: bytes) -> Fence | None:
         """A node makes one call at a time for each owner."""
@@ -72,10 +73,11 @@ class LossWatch:
     async def _round(self) -> None:
         stores, audit = self._site.stores, self._audit
         with suppress(Exception):  # probes and owners report a database that does not reply
-            if audit is not None and await audit.finds_loss():
-                stores.losses += 1
-        if (losses := stores.losses) != self._announced:
+            if audit is not None:
+                await audit.look()
+        if (losses := stores.losses.count) != self._announced:
             with suppress(StoreError):
+                await stores.losses.announced()
                 await stores.store.txn([], [Put(LOSS, b"")])
                 self._announced = losses
                 log.warning(
@@ -89,6 +91,7 @@ class LossWatch:
 
     def _lost(self, _: Sequence[Event]) -> None:
         site = self._site
+        site.stores.losses.follow()
         site.starts.add(lambda shard: site.task(self._check(shard)), list(self._shards.values()))
         site.starts.add(_wake, list(site.post.failing.values()))
 

@@ -11,6 +11,7 @@ Before its first operation, an owner raises the fence in the store. After that, 
 That write begins a *claim*. A write has only the changed parts, so it is right only on the state that was loaded. Therefore:
 
 * A database must still have the last write that it has confirmed, at each read and each write. Otherwise the claim ends.
+* A claim also ends when its node learns that the database has lost a write of any owner.
 * A state can be changed only under the claim under which it was loaded. The next load begins another claim.
 
 The coordination store gets the fence of a recent write, so that the next owner notices a loss too. That is needless for
@@ -68,6 +69,7 @@ from .coordination import REMINDERS, CoordinationStates
 from .hints import DUE, FLUSH, FLUSHED, FRONT, Front, Watcher
 from .homes import Home, Homes, States
 from .key_index import KeyIndex, indexed_keys
+from .losses import Losses
 from .port import Changes, Fence, SaveAll, StateStore, StateWrite
 from .records import Stored, fence_in
 from .remains import deletion, only_remains
@@ -133,7 +135,7 @@ class Stores:
         self.reminders = CoordinationStates(store, groups)
         self.homes = Homes(store, clock, task, self.reminders, states)
         self._batches: dict[Home, Batcher[Owned, Batch]] = {}
-        self.losses = 0  # of confirmed writes, that this node has noticed
+        self.losses = Losses(store, task)
         self._report_at = -inf
         # The end of a save sends its replies. It gets as much time as the run queue, or a busy node would save less than it runs.
         self._ends = Backlog(clock, UNDER_WAY * BATCH_OWNERS, overtime)
@@ -348,6 +350,7 @@ class Owned:
         self._enter(stores.homes.present())
         self._accepted: tuple[KeyValue | None, int] = (None, 0)  # see `_is_accepted_after`
         self._claims = 0
+        self._epoch = 0  # of the latest claim: see `Losses`
         self._confirmed: Fence | None = None  # the last write under the present claim; None without a claim
         self._recent: deque[tuple[Fence, bytes]] | None = None  # the last changes, with their keys
         self._marking = False
@@ -362,7 +365,7 @@ class Owned:
     @property
     def needs_anchors(self) -> bool:
         """Whether a loss of writes may leave this claim intact, and end others. See `losses.py`."""
-        return self._home.tenancy is not None and not self._home.tenancy.has_eras
+        return self._home.tenancy is not None and not self._home.tenancy.is_beside_log
 
     def last_mark(self) -> list[Op]:
         """For the end of the ownership: what records its last change, unless the coordination store has that."""
@@ -432,7 +435,8 @@ class Owned:
     def next_write(self) -> tuple[StateWrite | None, int]:
         """For a batch: the saves at the head of the queue as one write, and its size. None if the first has to go alone."""
         since, states, size_bytes = self._confirmed, dict[bytes, Changes](), 0
-        if since is not None and self.lasts() and not self._is_accepted_after(since):
+        in_epoch = self._epoch == self._stores.losses.epoch
+        if since is not None and in_epoch and self.lasts() and not self._is_accepted_after(since):
             self._in_batch, states, size_bytes = self._merge(self._suits_batch)
         if since is None or not states:
             self._begin_alone()
@@ -573,11 +577,16 @@ class Owned:
         self, database: CheckedStore, key: bytes, fence: Fence, changes: Changes, since: Fence
     ) -> None:
         try:
+            if self._epoch != self._stores.losses.epoch:
+                raise StaleFence(
+                    f"the state store ({database.name}) has lost writes that this state may depend on, so nothing was stored. "
+                    "The state will be loaded again"
+                )
             await database.write(self.name, key, fence, changes, since)
         except StaleFence:
             last = await database.fence(self.name)
             self._confirmed = None
-            if self._went_back(last, since):
+            if self._went_back(last, since, self._epoch):
                 raise StaleFence(
                     f"the state store ({database.name}) has lost writes that it had confirmed, so nothing was stored. The "
                     "state will be loaded again"
@@ -590,7 +599,7 @@ class Owned:
             self._record, self._confirmed = seen, None  # see `Sweeper.accept_state_store`
         while True:
             parts = await (self._claim(key) if self._confirmed is None else self._read(key, self._confirmed))
-            if parts is not None:
+            if parts is not None and self._epoch == self._stores.losses.epoch:
                 if DUE in parts or (self.front is not None and key in self.front.stored):
                     self._saw(key, parts.get(DUE))
                 return Loaded(self._claims), parts
@@ -604,7 +613,9 @@ class Owned:
         else:
             last, parts = await self._home.tenancy.database.read(self.name, key)
             # A fence of another ownership has ended the claim too.
-            intact = not self._went_back(last, since) and last is not None and last[:2] == since[:2]
+            intact = (
+                not self._went_back(last, since, self._epoch) and last is not None and last[:2] == since[:2]
+            )
         return parts if intact else None
 
     async def _visit(self, database: CheckedStore, key: bytes) -> tuple[Loaded, dict[bytes, bytes]]:
@@ -636,9 +647,10 @@ class Owned:
         if first and (refusal := await self._home.setting.refusal()):
             raise StateUnavailable(refusal)
         marked = None if self._claims else fence_in(self._in_use)
-        if marked and self._went_back(last, marked) and self.keeps_hints:
+        marked_at = 0 if self._in_use is None else self._in_use.mod_revision
+        if marked and self._went_back(last, marked, marked_at) and self.keeps_hints:
             self._watcher().open()  # hints may be back, although the partition was released without any
-        era = stored.era
+        era, self._epoch = stored.era, await self._stores.losses.announced()
         if last is not None and (first or tenancy is not None):  # it may be that of another cluster
             era = max(era, last.era + (last > (last.era, self._lease.fence, self._writes)))
         # Only the present owner can write the record, so `last` is not of a later one. Once the record names a store, its era
@@ -696,12 +708,13 @@ class Owned:
             self._record = transfer.record
         self._enter(transfer.target)
 
-    def _went_back(self, last: Fence | None, confirmed: Fence) -> bool:
-        """Whether a database whose fence is `last` has lost the write `confirmed`. Logs what is known of the loss."""
+    def _went_back(self, last: Fence | None, confirmed: Fence, revision: int) -> bool:
+        """Whether a database whose fence is `last` has lost the write `confirmed`. Logs the loss, and calls `Losses.found`."""
         if last is not None and last >= confirmed:
             return False
         reachable("states: the database has lost confirmed writes")
-        self._stores.losses += 1
+        if self._home.tenancy is not None and not self._home.tenancy.has_eras:
+            self._stores.losses.found(revision)
         recent, self._recent = self._recent or (), None
         lost = [key for fence, key in recent if last is None or fence > last]
         if last is None:
@@ -720,7 +733,7 @@ class Owned:
             what,
             decode_name(self.name),
             keys and f", with changes of {keys}",
-            "Nothing is loaded from it"
+            "Nothing is loaded from it. If you have restored an older dump, run `quorate accept-states`"
             if last is None
             else "The older state is loaded, and is used from now on",
             extra=Subject(None, decode_name(self.name)).fields(),

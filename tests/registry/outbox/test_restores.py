@@ -9,7 +9,7 @@ import pytest
 
 import quorate
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.outbox import receiver
+from quorate.registry.outbox import control, receiver
 from quorate.registry.states.port import stale
 from tests.registry.states.support import Database
 
@@ -35,6 +35,22 @@ class Wallet(quorate.Durable[Purse], name="wallet"):
         while self.name in self.bank.held:  # noqa: ASYNC110 -- simulated time
             await asyncio.sleep(0.05)
         self.state.cents += cents
+
+    def pay_each(self, to, amounts):
+        for cents in amounts:
+            self.pay(to, cents)
+
+    def pay_slowly(self, to, cents):
+        self.state.cents -= cents
+        to.after_save(Wallet.work, 40, cents)
+
+    async def work(self, seconds, cents=0):
+        await asyncio.sleep(seconds)
+        self.state.cents += cents
+
+    async def pull(self, source, cents):
+        await self.node.entity(Wallet, source).call(Wallet.credit, -cents)
+        await self.work(20, cents)
 
     def add_later(self, cents, after_s):
         self.set_reminder(self.credit, cents, after_s=after_s)
@@ -64,6 +80,9 @@ class Bank:
     async def call(self, key, method, *args):
         await self.sim.node("n1").entity(self.kind, key).within(30).call(getattr(self.kind, method), *args)
 
+    async def show(self, key):
+        return await self.sim.node("n1").entities(self.kind).show(key)
+
     async def dump(self):
         """Returns the function that restores it."""
         if self.database is not None:
@@ -75,7 +94,7 @@ class Bank:
         """The stored balances. No entity is started for them."""
         await self.sim.run_for(SETTLED_S)
         self.held.update(keys)
-        found = await asyncio.gather(*map(self.sim.node("n1").entities(self.kind).show, keys))
+        found = await asyncio.gather(*map(self.show, keys))
         return [one.state["cents"] for one in found]
 
 
@@ -142,15 +161,96 @@ def test_restored_messages_and_reminders_run_without_a_call(kind, age_s):
     play(scene, "separate", kind)
 
 
+def test_a_known_loss_ends_the_claims_that_have_lost_nothing():
+    async def scene(bank):
+        restore = await bank.dump()
+        bank.sim.node("n1").entity(Wallet, "a").cast(Wallet.pull, "b", 30)
+        await bank.sim.run_for(1)
+        restore()
+        assert await bank.settled("ab") == [100, 100]
+
+    play(scene, "separate")
+
+
+def test_a_loss_that_is_found_again_ends_no_later_claim():
+    async def scene(bank):
+        restore = await bank.dump()
+        await bank.call("b", "credit", 1)
+        await bank.sim.run_for(5)
+        restore()
+        await bank.sim.run_for(11)
+        await asyncio.gather(bank.call("a", "work", 7, 5), bank.call("b", "credit", 1))
+
+    play(scene, "separate", IdleWallet)
+
+
+def test_a_transfer_to_a_partition_that_the_dump_lacks_runs_after_the_named_command(caplog):
+    async def scene(bank):
+        await bank.call("a", "pay", "z", 30)
+        restore = await bank.dump()
+        await bank.sim.run_for(1)
+        restore()
+        await bank.sim.run_for(15)
+        assert "If you have restored an older dump, run `quorate accept-states`" in caplog.text
+        await bank.sim.node("n1").singletons.accept_state_store()
+        assert await bank.settled("az") == [70, 30]
+
+    play(scene, "separate")
+
+
+def test_a_message_waits_in_the_mailbox_of_a_busy_receiver_only_once():
+    async def work(bank):
+        for _ in range(25):
+            await bank.call("b", "work", 0.1)
+
+    async def scene(bank):
+        await bank.call("a", "pay", "b", 1)
+        working = asyncio.gather(*(work(bank) for _ in range(5)))
+        for _ in range(15):
+            await bank.call("a", "pay", "b", 1)
+            await bank.sim.run_for(0.7)
+        assert (await bank.show("b")).state["cents"] == 116
+        await working
+
+    play(scene, "separate")
+
+
+def test_waiting_messages_share_their_touches():
+    async def scene(bank):
+        bank.database.written.clear()
+        await bank.call("a", "pay_each", "b", [1] * 50)
+        await bank.sim.run_for(2)
+        assert (await bank.show("b")).state["cents"] == 150 and len(bank.database.written) < 60
+
+    play(scene, "separate")
+
+
+def test_an_anchored_attempt_goes_on_while_its_sender_is_stopped():
+    async def scene(bank):
+        node, name = bank.sim.node("n1"), quorate.Name(IdleWallet, "paused")
+        to = await node.singleton(name)
+        await node.singletons.pause(name)
+        await bank.call("a", "pay_slowly", to, 30)
+        await bank.sim.run_for(35)
+        assert not (await bank.show("a")).running
+        await node.singletons.resume(name)
+        await bank.sim.run_for(20)
+        assert not (await bank.show("a")).running
+        await bank.sim.run_for(30)
+        assert await control.unsent(node.entity(IdleWallet, "a")) == []
+
+    play(scene, "separate", IdleWallet)
+
+
 @pytest.mark.parametrize("seed", [1, 2])
 def test_the_sum_outlasts_many_short_losses(seed, monkeypatch):
-    """Receivers forget their marks as soon as they may."""
+    """Receivers forget their marks as soon as they may. The seed is also the number of messages in a payment."""
     monkeypatch.setattr(receiver, "MARKS_LIMIT", 0)
     random = Random(seed)
 
     async def pay(bank, sender, to):
         with suppress(quorate.CallError):
-            await bank.call(sender, "pay", to, random.randrange(1, 1000))
+            await bank.call(sender, "pay_each", to, random.sample(range(1, 1000), seed))
 
     async def scene(bank):
         for _ in range(40):
