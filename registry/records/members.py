@@ -10,7 +10,6 @@ from quorate.consensus import KeyValue
 from quorate.core import Codec, ConfigError, DecodeError, Pid
 from quorate.hashing import WEIGHT_LIMIT
 
-from .capabilities import OWN, REQUIRED, UNSTATED
 from .keys import MEMBERS
 
 
@@ -90,17 +89,14 @@ class Member:
     says nothing.
 
     `states_version`: the latest format of states in the coordination store that the node can read (`states/buckets.py`).
-    Only nodes of 0.4.0 use it.
 
-    `library`: its version of Quorate, only for display. `has_states`: it runs `Durable` classes on the cluster's state store.
+    `library`: its version of Quorate; "" before 0.4.0. `has_states`: it runs `Durable` classes on the cluster's state store.
 
     `may_hand_over`: False if none of its classes has `hand_over`, so that what it owns has no state but the saved one.
 
     `isolated`: no other node can reach it (`singletons/isolation.py`). Only then does `keeps` list its loops and jobs.
 
     `passes_on`: it may link with all nodes, and takes part in the ring of a large cluster (`groups/overlay.py`).
-
-    `capabilities`: see `capabilities.py`. A member that `is_too_old` is decoded as draining, so that it gets no singletons.
     """
 
     node: str
@@ -122,13 +118,6 @@ class Member:
     isolated: bool = False
     keeps: frozenset[str] = frozenset()
     passes_on: bool = False
-    capabilities: frozenset[str] = OWN
-
-    def can(self, capability: str) -> bool:
-        return capability in self.capabilities
-
-    def is_too_old(self) -> bool:
-        return not self.capabilities >= REQUIRED
 
     def placed_like(self, other: "Member | None") -> bool:
         """Whether singletons are placed on this node as if it were `other`, an earlier state of it."""
@@ -173,7 +162,7 @@ def encode_member(codec: Codec, member: Member) -> bytes:
     later += [list(labels.roles), labels.zone, labels.version, member.cordoned, member.stopping]
     later += [member.states_version, member.library, member.has_states, member.may_hand_over]
     later += [member.isolated, sorted(member.keeps)]
-    later += [member.passes_on, sorted(member.capabilities)]
+    later += [member.passes_on]
     return codec.encode([member.node, member.creation, member.host, weight, member.draining, exports, *later])
 
 
@@ -203,16 +192,12 @@ def decode_member(codec: Codec, item: KeyValue) -> Member:
                     labels = Labels(tags=pairs)
             cordoned, stopping = more[6:7] == [True], more[7:8] == [True]
             keeps = more[13] if len(more) > 13 and isinstance(more[13], list) else []
-            if len(more) > 15 and isinstance(more[15], list):
-                capabilities = frozenset(map(str, more[15]))
-            else:
-                capabilities = UNSTATED if len(more) >= 15 else frozenset[str]()
             return Member(
                 node,
                 creation,
                 host,
                 weight,
-                draining or not capabilities >= REQUIRED,
+                draining,
                 kinds,
                 item.session,
                 nothing_before,
@@ -227,6 +212,5 @@ def decode_member(codec: Codec, item: KeyValue) -> Member:
                 more[12:13] == [True],
                 frozenset(map(str, keeps)),
                 more[14:15] == [True],
-                capabilities,
             )
     raise DecodeError(f"{item.key!r} does not hold a member record")
