@@ -34,7 +34,7 @@ class IsolationProbe:
         if cut_off is None:
             self._since_s = {}
             return
-        self._since_s = {wait: earlier.get(wait, now) for wait in self._waits(cut_off)}
+        self._since_s = {wait: earlier.get(wait, now) for wait in self._waits(cut_off, earlier)}
         self._checked += len(earlier.keys() - self._since_s.keys())
         for (caller, name), since_s in self._since_s.items():
             if now - since_s > self.bound_s:
@@ -66,13 +66,15 @@ class IsolationProbe:
                 return name
         return None
 
-    def _waits(self, cut_off: str) -> Iterator[Wait]:
+    def _waits(self, cut_off: str, earlier: Collection[Wait]) -> Iterator[Wait]:
+        """A wait lasts until the object has left, also if its call has timed out and was withdrawn."""
         sim, there = self._sim, self._sim.full(cut_off)
         for caller in sim.names:
             survey = sim.node(caller).singletons.survey
             directory = survey.directory
             others = [one for one in directory.members.values() if one.node != there]
-            for name in () if caller == cut_off else survey.awaited():
+            names = {*survey.awaited(), *(name for node, name in earlier if node == caller)}
+            for name in () if caller == cut_off else sorted(names):
                 own, want = directory.owners.get(name), directory.wants.get(name)
                 is_there = own is not None and own.node == there
                 if is_there and want is not None and any(one.takes(want.kind, want.where) for one in others):
