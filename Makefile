@@ -18,7 +18,7 @@ TESTS = $(BIN)/python -m pytest -q -p tests.durations -n $(WORKERS) --dist works
 # Tests start many processes. Without bytecode files, each of them would compile the library again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo test long fast lint lowest pins docs bench large evidence sim explore jepsen jepsen-ci fuzz etcd restores planted mutants format clean
+.PHONY: help demo test long nightly fast lint lowest pins docs bench large evidence sim explore jepsen jepsen-ci fuzz etcd restores planted mutants format clean
 help:            ## what there is
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 12
 
@@ -46,9 +46,12 @@ demo: $(PACKAGE) ## three nodes, a kill, a partition, a heal; about a minute, af
 test: $(READY)   ## the tests, in some minutes
 	@$(TESTS) -m 'not long'
 
-long: $(READY)   ## the remaining tests, which are long and seldom fail; CI runs them too
-	@$(TESTS) -m 'long and not alone' --timeout 400
-	@$(TESTS) -m alone -n 0
+long: $(READY)   ## the tests that are long and seldom fail; CI runs them too
+	@$(TESTS) -m 'long and not alone and not nightly' --timeout 400
+	@$(TESTS) -m alone -n 0 $$(grep -rl --include='*.py' mark.alone tests)
+
+nightly: $(READY) ## what is too slow for CI: each benchmark at a tiny size, and more variants of long tests
+	@$(TESTS) -m nightly --timeout 400
 
 fast: $(READY)   ## the tests without the slow ones
 	@$(TESTS) -m 'not slow and not long'

@@ -125,6 +125,7 @@ def test_a_wheel_built_from_a_clone_is_whole_and_runs_the_example_of_the_readme(
     installation.passes(EXAMPLE)
 
 
+@pytest.mark.nightly
 def test_an_install_from_a_git_url_is_whole_and_runs_the_example_of_the_readme(
     repository: Path, tmp_path: Path
 ) -> None:

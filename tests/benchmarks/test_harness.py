@@ -129,6 +129,7 @@ def test_names_are_unique_and_methods_refer_to_rows_that_exist():
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.timeout(600)
 @pytest.mark.skipif(sys.platform != "linux", reason="the benchmarks need Linux")
 @pytest.mark.parametrize("group", [SAMPLES.get(group, group) for group in GROUPS])

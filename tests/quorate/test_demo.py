@@ -40,7 +40,9 @@ def is_running(pid: int) -> bool:
 
 @pytest.mark.long
 @pytest.mark.slow
-@pytest.mark.parametrize("store", ["raft", "etcd", "pysyncobj"])
+@pytest.mark.parametrize(
+    "store", ["raft", *(pytest.param(store, marks=pytest.mark.nightly) for store in ("etcd", "pysyncobj"))]
+)
 @pytest.mark.timeout(400)
 def test_every_check_of_the_demo_holds(tmp_path: Path, store: str) -> None:
     if store == "etcd" and shutil.which("etcd") is None:

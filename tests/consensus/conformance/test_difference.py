@@ -21,6 +21,7 @@ from tests.consensus.engines.sql.engine import SIMULATED, SQLITE
 from .conformance import Cluster, Engine
 
 ENDED = 1 << 40  # no session has this id
+HALVES = (1, pytest.param(2, marks=pytest.mark.nightly))
 KEYS = (b"a", b"ab", b"b", b"\xff")
 
 
@@ -182,14 +183,14 @@ def alike(*engines: Engine) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("half", [1, 2])
+@pytest.mark.parametrize("half", HALVES)
 @pytest.mark.long
 def test_the_built_in_engines_answer_alike(half: int) -> None:
     alike(RAFT, MEMBER, PYSYNCOBJ)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("half", [1, 2])
+@pytest.mark.parametrize("half", HALVES)
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
 @pytest.mark.long
 def test_etcd_answers_like_them(half: int) -> None:
