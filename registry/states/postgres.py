@@ -206,8 +206,8 @@ class PostgresStates(CheckedStore):
         self._has_seen_tables = True
         if not (await connection.fetch(sql.COMPLETE, schema))[0][0]:
             return ""
-        if tables := await connection.fetch(sql.WITHOUT_IDENTITY, schema):
-            await _add_primary_keys(connection, schema, [name for (name,) in tables])
+        for (table,) in await connection.fetch(sql.WITHOUT_IDENTITY, schema):
+            await _add_primary_key(connection, schema, table)
         return schema
 
     def _incomplete(self) -> DatabaseProblem:
@@ -229,18 +229,18 @@ def _login(url: PostgresUrl) -> PostgresUrl:
     return replace(url, schemas=(), connection_limit=None)
 
 
-async def _add_primary_keys(connection: Connection, schema: str, tables: list[str]) -> None:
-    """The store works without them, so a refusal is only logged."""
+async def _add_primary_key(connection: Connection, schema: str, table: str) -> None:
+    """The store works without it, so a refusal is only logged."""
     try:
-        await connection.execute(entrance(schema) + sql.MIGRATION)
+        await connection.execute(entrance(schema) + sql.MIGRATION.format(table=table))
     except asyncpg.PostgresError as error:
         why = f"{error}. States work without it, but not with logical replication. The next start tries again"
     else:
-        tables = [name for (name,) in await connection.fetch(sql.WITH_FULL_IDENTITY, schema, tables)]
+        if not await connection.fetch(sql.WITH_FULL_IDENTITY, schema, table):
+            return
         why = "it is large or published. It has REPLICA IDENTITY FULL instead, with which replication works, but slowly"
-    for table in tables:
-        log.warning(
-            "the table %s did not get a primary key: %s. To add the key, which makes all writes wait, run as its owner: "
-            "ALTER TABLE %s %s, REPLICA IDENTITY DEFAULT",
-            *(table, why, f"{quoted(schema)}.{table}", sql.PRIMARY_KEY),
-        )
+    log.warning(
+        "the table %s did not get a primary key: %s. To add the key, which makes all writes wait, run as its owner: "
+        "ALTER TABLE %s %s, REPLICA IDENTITY DEFAULT",
+        *(table, why, f"{quoted(schema)}.{table}", sql.PRIMARY_KEY),
+    )

@@ -35,13 +35,14 @@ DO $$ BEGIN
 END $$
 """
 REWRITE_BYTES = 32 * 1024 * 1024  # of a table with its indexes; all writes wait while it is rewritten
-# One statement, so a paused node holds no lock. It locks in the order of a read. A table is not rewritten if it is large, or if
-# it may have subscribers, which would stop at an unknown column. Its whole rows identify it then.
+# One statement, so a paused node holds no lock. It is for one table, because reads and writes lock the two in opposite orders.
+# A node that comes second locks nothing. A table is not rewritten if it is large, or if it may have subscribers, which would stop
+# at an unknown column. Its whole rows identify it then.
 MIGRATION = f"""
 DO $$ DECLARE one name; BEGIN
     SET LOCAL lock_timeout = '2s';
-    LOCK quorate_fences, quorate_parts;
-    FOREACH one IN ARRAY ARRAY({WITHOUT_IDENTITY.replace("$1", "current_schema()")}) LOOP
+    FOREACH one IN ARRAY ARRAY({WITHOUT_IDENTITY.replace("$1", "current_schema()")} AND relname = '{{table}}') LOOP
+        LOCK {{table}};
         IF pg_total_relation_size(one::regclass) > {REWRITE_BYTES} OR pg_relation_size(one::regclass) > 0 AND EXISTS (
             SELECT FROM pg_publication_tables WHERE tablename = one AND schemaname = ANY (current_schemas(false))
         ) THEN
@@ -52,7 +53,7 @@ DO $$ DECLARE one name; BEGIN
     END LOOP;
 END $$
 """
-WITH_FULL_IDENTITY = f"{TABLES} AND relname = ANY ($2::text[]) AND relreplident = 'f'"
+WITH_FULL_IDENTITY = f"{TABLES} AND relname = $2 AND relreplident = 'f'"
 
 # $1 is the schema. The catalog is read with the snapshot of the rows.
 COMPLETE = """

@@ -370,24 +370,20 @@ def test_nodes_add_the_primary_keys_together_while_an_earlier_version_writes(fol
     assert "primary key" not in caplog.text
 
 
-def test_a_read_does_not_deadlock_with_the_addition_of_the_primary_keys(folder, stack):
-    url = start("postgres", folder, stack)
-
-    async def main():
-        store, migration = state_store(url), await asyncpg.connect(url)
-        await store.fences()
-        await migration.execute("BEGIN; LOCK quorate_fences")
-        reading = asyncio.create_task(store.load(b"owner", b""))
-        try:
-            while not await migration.fetch("SELECT FROM pg_locks WHERE NOT granted"):
-                assert not reading.done()
-            await migration.execute("LOCK quorate_parts NOWAIT")
-        finally:
-            await migration.close()
-            await reading
-            await store.close()
-
-    run(main())
+def test_the_primary_keys_are_added_under_one_lock_at_a_time(folder, stack):
+    """Reads and writes lock the tables in opposite orders, so a transaction that locks out both could deadlock."""
+    url = start("postgres", folder, stack, released=True)
+    watch = """
+    CREATE TABLE held (tables bigint);
+    CREATE FUNCTION note() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN
+        INSERT INTO held SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid() AND mode = 'AccessExclusiveLock'
+        AND relation IN ('quorate_fences'::regclass, 'quorate_parts'::regclass);
+    END $$;
+    CREATE EVENT TRIGGER note ON ddl_command_end WHEN TAG IN ('ALTER TABLE') EXECUTE FUNCTION note()
+    """
+    run(sql(url, watch))
+    run(use(url))
+    assert run(sql(url, "SELECT * FROM held")) == [(1,), (1,)]
 
 
 @pytest.mark.parametrize("why", ["published", "large"])
