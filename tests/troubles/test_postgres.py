@@ -4,6 +4,8 @@ Nodes log in as `app`, which is no superuser, and the default isolation level is
 """
 
 import asyncio
+import os
+import signal
 import threading
 import uuid
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
@@ -14,6 +16,7 @@ import pytest
 from quorate import ConfigError, Fence, Node
 from quorate.consensus.engines.sql.port import DatabaseProblem, Identity
 from quorate.consensus.engines.sql.postgres import PostgresLog
+from quorate.consensus.engines.sql.postgres_lines import Lines
 from quorate.consensus.engines.sql.postgres_url import read_url
 from quorate.registry import state_store
 from tests import servers
@@ -210,6 +213,9 @@ class Relay:
                 if from_client and self.before:
                     await self.before()
                 target.write(data)
+            if from_client:  # the client sees the end only when the server has closed
+                target.write_eof()
+                return
         target.close()
 
 
@@ -357,8 +363,36 @@ def test_a_node_that_is_paused_before_any_packet_locks_no_row(place, user, more)
 # Connections
 
 
+@pytest.fixture
+def live_network(monkeypatch):
+    """However long this machine stalls, a connection is not written off as one of a dead network."""
+    for bound in ("SILENT_S", "NEXT_LOGIN_S"):
+        monkeypatch.setattr(f"quorate.consensus.engines.sql.postgres_line.{bound}", PATIENCE_S)
+
+
+@pytest.mark.usefixtures("live_network")
+@pytest.mark.parametrize("end", ["drop", "renew"])
+def test_a_connection_is_replaced_only_when_its_process_has_ended(place, end):
+    async def main():
+        lines = Lines(read_url(place.url()))
+        place.stack.push_async_callback(lines.close)
+        [(pid,)] = await lines.signs.fetch("SELECT pg_backend_pid()")
+        await place.until(f"SELECT count(*) {place.backends} AND wait_event = 'ClientRead'")
+        os.kill(pid, signal.SIGSTOP)
+        try:
+            getattr(lines.signs, end)()
+            counting = asyncio.create_task(lines.signs.fetch(f"SELECT count(*) {place.backends}"))
+            await asyncio.wait([counting], timeout=0.5)
+        finally:
+            os.kill(pid, signal.SIGCONT)
+        assert await counting == [(1,)]
+
+    place.run(main)
+
+
 @pytest.mark.parametrize(("user", "way"), [*WAYS, ("two logins", "direct")])
 @pytest.mark.parametrize("trouble", ["locked", "without_standby"])
+@pytest.mark.usefixtures("live_network")
 def test_a_stall_takes_no_more_than_four_connections(place, user, way, trouble):
     async def main():
         stores = await place.stores(user, place.url(way))
@@ -372,6 +406,7 @@ def test_a_stall_takes_no_more_than_four_connections(place, user, way, trouble):
 
 
 @pytest.mark.parametrize("trouble", ["locked", "without_standby"])
+@pytest.mark.usefixtures("live_network")
 def test_logins_that_outlast_their_callers_take_no_fifth_connection(place, trouble):
     async def main():
         relay = Relay(place)
@@ -389,6 +424,7 @@ def test_logins_that_outlast_their_callers_take_no_fifth_connection(place, troub
     place.run(main)
 
 
+@pytest.mark.usefixtures("live_network")
 def test_states_that_are_given_as_an_object_count_towards_the_four_connections(place):
     async def main():
         states = state_store(place.url())

@@ -7,7 +7,7 @@ import logging
 import os
 import socket
 import ssl
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cache
 from itertools import cycle
@@ -101,15 +101,18 @@ class Connector:
         self._first = 0  # the host to try first
         self._tls: ssl.SSLContext | None = None
 
-    async def connect(self) -> Any:
-        """Returns a connection of asyncpg, or raises its error. With several hosts, that is the one most likely to pass."""
+    async def connect(self, accepted: Callable[[], None] = lambda: None) -> Any:
+        """Returns a connection of asyncpg, or raises its error. With several hosts, that is the one most likely to pass.
+
+        It calls `accepted` when the server has accepted the login.
+        """
         hosts, first = _with_ports(self.url.hosts), self._first
         errors: list[Exception] = []
         for index in (*range(first, len(hosts)), *range(first)):
             self._first = (index + 1) % len(hosts)  # a silent host can use up the caller's time
             try:
                 async with asyncio.timeout(self.url.connect_timeout_s):
-                    connection = await self._connect_to(hosts[index])
+                    connection = await self._connect_to(hosts[index], accepted)
             except Exception as error:  # noqa: BLE001 - one of them is raised below
                 errors.append(error)
                 if self.password is None and _refusal_of_login(error) == _REFUSALS["28"]:
@@ -198,7 +201,7 @@ class Connector:
             vars(problem).update(vars(error))
         return problem
 
-    async def _connect_to(self, host: Host) -> Any:
+    async def _connect_to(self, host: Host, accepted: Callable[[], None]) -> Any:
         if host.name and not host.name.startswith("/"):
             _check_files(self.url)
         if self.url.system_roots and self._tls is None:
@@ -214,6 +217,7 @@ class Connector:
             max_cached_statement_lifetime=0,
         )
         try:
+            accepted()
             FORK_GUARD.add(connection._transport.get_extra_info("socket").fileno())
             # A pooler invents the process id that it reports at the login.
             probe = f"SELECT WHERE pg_backend_pid() = {connection.get_server_pid()}"
@@ -225,7 +229,7 @@ class Connector:
             raise
         connection.terminate()
         self.pooled = True
-        return await self._connect_to(host)
+        return await self._connect_to(host, accepted)
 
 
 def _with_ports(hosts: tuple[Host, ...]) -> list[Host]:

@@ -2,6 +2,7 @@
 
 import asyncio
 import secrets
+import socket
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from math import inf
@@ -10,6 +11,8 @@ from typing import Any, Protocol, TypeVar
 
 import asyncpg
 
+from quorate.core.runtime.fork_guard import FORK_GUARD
+
 from .patience import Contended
 from .port import DatabaseProblem
 from .postgres_connector import Connector, Dropped
@@ -17,7 +20,9 @@ from .postgres_connector import Connector, Dropped
 T = TypeVar("T")
 
 NEXT_LOGIN_S = 2.0  # after a login that was refused while others are connected, or that has no reply
-LOGOUT_S = 0.25
+SILENT_S = (
+    0.35  # without a reply, after which the network may be dead, and a login can still save the session
+)
 # A server does not notice that the client of a waiting statement has left. The routines of the log set their own limit.
 LOCK_TIMEOUT = "lock_timeout = '100ms'"
 # A pooler keeps no settings, and a statement locks its tables before it could change any.
@@ -34,14 +39,17 @@ class Connection:
         self.pooled = pooled
         self.tag = f"/* {secrets.token_hex(8)} */"
         self.warnings: list[str] = []
+        self.asked_at = inf  # of the statement in progress
         self._described: dict[str, Any] = {}
         driver.add_log_listener(self._on_message)
 
     async def execute(self, script: str) -> None:
         """Run statements as one message, and one transaction."""
+        self.asked_at = monotonic()
         await self.driver.execute(self.tag + script)
 
     async def fetch(self, statement: str, *arguments: object) -> Any:
+        self.asked_at = monotonic()
         if not self.pooled:
             return await self.driver.fetch(self.tag + statement, *arguments)
         return await (await self._describe(statement)).fetch(*arguments)
@@ -52,6 +60,16 @@ class Connection:
             return await self.fetch(statement, *arguments)
         described = await self._describe(statement)
         return await self._briefly(lambda: described.fetch(*arguments))
+
+    def copy_socket(self) -> socket.socket | None:
+        """A second handle, which still receives after the driver has closed its own. None if the connection has ended."""
+        with suppress(OSError):
+            if not self.driver.is_closed() and (own := self.driver._transport.get_extra_info("socket")):
+                copy: socket.socket = own.dup()
+                copy.setblocking(False)
+                FORK_GUARD.add(copy.fileno())
+                return copy
+        return None
 
     async def _describe(self, statement: str) -> Any:
         """Ask for a statement's types only once, because the server then waits for the node with the tables locked.
@@ -97,27 +115,43 @@ class Group(Protocol):
 
     def abandoned(self, line: "Line", statement: asyncio.Task[Any]) -> None: ...
 
-    def drop(self, connection: Connection) -> None: ...
+    def drop(self, connection: Connection, seat: "Seat") -> None: ...
 
 
 class Seat:
-    """The right to one connection. Lines that share a seat take turns, and each logs the last one out."""
+    """The right to one connection. Lines that share a seat take turns, and each logs the last one out.
+
+    The server also counts a connection during its login, and until its process has ended. So the seat stays taken meanwhile.
+    A dead network shows the end of neither: the limit is `SILENT_S`, or `NEXT_LOGIN_S` once the server has replied.
+    """
 
     def __init__(self, line: "Line") -> None:
         self.turn = asyncio.Lock()
         self.line = line  # that has had the last turn
         self.replies = 0  # to logins and statements
-        self._change: asyncio.Task[Any] | None = None
-        self._until = -inf
+        self._changes: dict[asyncio.Task[Any], float] = {}  # logins and logouts, with their deadlines
 
-    def keep_for(self, change: asyncio.Task[Any]) -> None:
-        """A login or logout outlives its caller's turn, and the server counts its connection meanwhile."""
-        self._change, self._until = change, monotonic() + NEXT_LOGIN_S
+    def keep_for(self, change: asyncio.Task[Any], silent_since: float) -> None:
+        self._changes[change] = silent_since + SILENT_S
+        change.add_done_callback(self._changes.pop)
+
+    def extend(self, change: asyncio.Task[Any] | None = None) -> None:
+        """Give the longer limit to a change, by default the current task."""
+        if (change := change or asyncio.current_task()) and change in self._changes:
+            self._changes[change] = monotonic() + NEXT_LOGIN_S
 
     async def settled(self) -> None:
-        if self._change is not None:
-            await asyncio.wait([self._change], timeout=max(0.0, self._until - monotonic()))
-            self._change = None
+        while (left_s := max(self._changes.values(), default=-inf) - monotonic()) > 0:
+            await asyncio.wait(self._changes, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
+
+    async def log_out(self, copy: socket.socket) -> None:
+        """Wait until the server has closed its end, which PostgreSQL leaves to the exit of the process."""
+        with suppress(OSError):
+            copy.shutdown(socket.SHUT_WR)
+            async with asyncio.timeout(SILENT_S + NEXT_LOGIN_S):
+                while await asyncio.get_running_loop().sock_recv(copy, 1 << 16):
+                    self.extend()
+                    await asyncio.sleep(0)  # the rest of a large result must not hold the loop
 
 
 class Line:
@@ -127,8 +161,8 @@ class Line:
     A cancel request would end a wait for a synchronous standby, and show other nodes a row that the standby lacks.
 
     A login outlives its caller too, because it may be slower than every statement's limit. It may also never end, so another starts
-    after `NEXT_LOGIN_S`, or with the next statement of an `urgent` line. The first to succeed is used. Every second login is given up after two more have
-    begun, every fourth after four, and so on. So few are open, and some get as long as they need.
+    after `NEXT_LOGIN_S`, or with the next statement of an `urgent` line if the server is silent. The first to succeed is used. Every second login
+    is given up after two more have begun, every fourth after four, and so on. So few are open, and some get as long as they need.
     """
 
     def __init__(self, group: Group, *, urgent: bool = False) -> None:
@@ -180,22 +214,23 @@ class Line:
         """Close the connection immediately, which fails its statement."""
         connection, self.connection = self.connection, successor
         if connection is not None:
-            self._group.drop(connection)
+            self._group.drop(connection, self.seat)
 
-    def take(self) -> Connection | None:
-        """Remove the connection for another line, unless it is in use."""
-        return None if self.busy else self._take()
+    def replace_from(self, other: "Line") -> None:
+        """`drop`, and take the connection of `other` unless that is in use. The line that is left without one waits for the logout."""
+        if not other.busy and other.connected:
+            self.connection, other.connection = other.connection, self.connection
+            other.drop()
+        else:
+            self.drop()
 
     async def lend(self) -> Connection | None:
         """Remove the connection for another line, when it is no longer in use."""
         async with self.seat.turn:
-            return self._take()
-
-    def _take(self) -> Connection | None:
-        if not self.connected:
-            return None
-        connection, self.connection = self.connection, None
-        return connection
+            if not self.connected:
+                return None
+            connection, self.connection = self.connection, None
+            return connection
 
     async def _perform(
         self, connection: Connection, action: Action[T], ended: asyncio.Event, *, writes: bool
@@ -206,13 +241,13 @@ class Line:
             result = await action(connection)
         except Exception as error:  # noqa: BLE001 - asyncpg's errors have no common base
             problem = connector.problem(error, sent=True, writes=writes)
-            usable = (
-                isinstance(problem, Contended | Dropped) and self.connected and self.connection is connection
-            )
-            if not usable:
-                await self._log_out(connection)
+            usable = isinstance(problem, Contended | Dropped) and self.connected
+            if not usable and self.connection is connection:
+                connection.asked_at = inf
+                self.drop()
             return problem
         finally:
+            connection.asked_at = inf
             self.seat.replies += self.connection is connection
             self._end_turn(ended)
         if writes and connection.warnings:
@@ -228,23 +263,13 @@ class Line:
             ended.set()
             self.seat.turn.release()
 
-    async def _log_out(self, connection: Connection) -> None:
-        """Wait until the server has closed it, so that it does not count beside the next one."""
-        try:
-            with suppress(Exception):
-                async with asyncio.timeout(LOGOUT_S):
-                    await connection.driver.close()
-        finally:
-            if self.connection is connection:
-                self.drop()
-
     async def _connect(self) -> Connection:
         seat = self.seat
         if not self.connected or self.connection is self._outdated or seat.line is not self:
             await seat.settled()
             last, seat.line = seat.line, self
             if (old := last.connection) and (last is not self or old is self._outdated or not self.connected):
-                seat.keep_for(self._group.start(last._log_out(old)))
+                last.drop()
                 await seat.settled()
         while self.connection is None:
             if self._group.closed:
@@ -269,8 +294,9 @@ class Line:
             if last <= self._attempts:
                 login.cancel()
         login = self._group.start(self._log_in())
+        self.seat.keep_for(login, monotonic())
         if not self._urgent:
-            self.seat.keep_for(login)
+            self.seat.extend(login)
         lowest_bit = self._attempts & -self._attempts
         self._logins[login] = self._attempts + 2 * lowest_bit
         login.add_done_callback(self._logins.pop)
@@ -288,8 +314,9 @@ class Line:
             connection = await self._group.log_in(self)
         except Exception as error:  # noqa: BLE001 - a statement raises it, if one still waits
             return error
+        connection.asked_at = inf
         if self._group.closed or self.connection is not None or self.seat.line is not self:
-            self._group.drop(connection)
+            self._group.drop(connection, self.seat)
             return None
         self.connection = connection
         self.seat.replies += 1

@@ -31,7 +31,7 @@ from quorate.core import RealClock
 from .patience import repeat
 from .port import DatabaseProblem, Password
 from .postgres_connector import Connector
-from .postgres_line import LOCK_TIMEOUT, Action, Connection, Line
+from .postgres_line import LOCK_TIMEOUT, SILENT_S, Action, Connection, Line, Seat
 from .postgres_url import PostgresUrl
 
 log = logging.getLogger("quorate.consensus")
@@ -40,7 +40,6 @@ T = TypeVar("T")
 
 CONNECTIONS = 4  # of one node, unless its URL has a higher `connection_limit`
 LATE_S = 0.02  # before the first look for a statement, because a paused node may just not have read the reply
-PROMPT_S = 0.35  # after which the lookout's own connection counts as dead, early enough to save the session
 LOOK_S, BETWEEN_LOOKS_S = 2.0, 0.25
 RENEW_S = 3.0  # between the lookout's logins in a stall, which may be that of a deposed primary
 UNSEEN_S = 30.0  # for which a statement keeps its connection, while the server cannot be asked
@@ -149,13 +148,13 @@ class Lines:
 
     async def log_in(self, line: Line) -> Connection:
         """Raises the errors of asyncpg."""
-        connection = Connection(await self.connector.connect(), pooled=self.connector.pooled)
+        connection = Connection(await self.connector.connect(line.seat.extend), pooled=self.connector.pooled)
         try:
             if not connection.pooled:
                 await connection.execute(SETTINGS)
             await self._end_dropped(connection)
         except BaseException:
-            self.drop(connection)
+            self.drop(connection, line.seat)
             raise
         readers = self._for_states[: len(self._for_states) // 2]
         if line in self._used and line not in readers:
@@ -169,9 +168,14 @@ class Lines:
         connected = (line for line in (self._lookout, *self._for_states, self.main) if line.connected)
         return min(connected, key=lambda line: (line is self.main, line.busy), default=None)
 
-    def drop(self, connection: Connection) -> None:
+    def drop(self, connection: Connection, seat: Seat) -> None:
         """Close a connection. The server may not notice that, so its process is ended later."""
+        copy = None if self.closed else connection.copy_socket()
         connection.driver.terminate()
+        if copy is not None:
+            logout = self.start(seat.log_out(copy))
+            logout.add_done_callback(lambda _: copy.close())  # it may be cancelled before it begins
+            seat.keep_for(logout, min(connection.asked_at, monotonic()))
         self._dropped.append(connection.tag)
 
     def abandoned(self, line: Line, statement: asyncio.Task[Any]) -> None:
@@ -207,7 +211,7 @@ class Lines:
             if monotonic() > one.seen_at + UNSEEN_S:
                 one.line.drop()
         elif (process := at_work.get(one.connection.tag)) is None:
-            one.line.drop(self._lookout.take())  # a login may take longer than the session has left
+            one.line.replace_from(self._lookout)  # a login may take longer than the session has left
         else:
             if not any(other.stalled for other in self._abandoned):
                 log.warning(
@@ -233,7 +237,7 @@ class Lines:
         doubted = (self._lookout.connected or (self._lookout.busy and seat.line.connected)) and not any(
             one.stalled for one in asked
         )
-        for limit_s in (PROMPT_S, LOOK_S) if doubted else (LOOK_S,):
+        for limit_s in (SILENT_S, LOOK_S) if doubted else (LOOK_S,):
             replies = seat.replies
             try:
                 with suppress(DatabaseProblem):
