@@ -9,7 +9,7 @@ run is `unknown`.
 
 import asyncio
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 
 from quorate.jepsen_like.nemesis import Fault
 from quorate.jepsen_like.nemesis.kinds import ALL_KINDS
@@ -18,15 +18,20 @@ from quorate.jepsen_like.record import FaultRecord
 
 from .cluster import RealCluster
 from .faults import WAYS, lane_of, ways_of
-from .injectors import HEAL_S, Strike
+from .injectors import HEAL_S, PATIENCE_S, Strike
 
 LEADER_S = 5.0  # how long a fault of the leader waits for one
 
 
 class RealNemesis:
-    """Injects faults into one cluster. Those of one lane (`faults.py`) wait for each other."""
+    """Injects faults into one cluster. Those of one lane (`faults.py`) wait for each other.
 
-    def __init__(self, cluster: RealCluster) -> None:
+    `served` says whether enough clients were served during faults. Until then, `run` goes on, and a fault that has stopped all nodes
+    includes their recovery. Each takes up to `PATIENCE_S` longer.
+    """
+
+    def __init__(self, cluster: RealCluster, served: Callable[[], bool] = lambda: True) -> None:
+        self._served = served
         self.under_way: list[Strike] = []
         self._cluster = cluster
         self._records: list[FaultRecord] = []
@@ -52,6 +57,8 @@ class RealNemesis:
             self.under_way.append(strike)
             self._note("fault", {"kind": fault.kind, "nodes": list(strike.nodes)})
             await ways_of(cluster.spec)[fault.kind].inject(strike)
+            if ALL_KINDS[fault.kind].group in ("kill", "pause") and {*strike.nodes} == {*cluster.spec.names}:
+                await cluster.until(self._served, PATIENCE_S)
             self._note("fault over", {"kind": fault.kind, "nodes": list(strike.nodes)})
             self.under_way.remove(strike)
             self._records.append(_record(strike, cluster.context.now))
@@ -65,10 +72,13 @@ class RealNemesis:
         end_s = context.now + time_s
         missing = set(required)
 
+        def over() -> bool:
+            return context.now >= end_s and (context.now >= end_s + PATIENCE_S or self._served())
+
         async def lane(faults: Iterator[Fault]) -> None:
             for fault in faults:
                 names = {fault.kind, ALL_KINDS[fault.kind].group}
-                if context.now >= end_s and not names & missing:
+                if over() and not names & missing:
                     if not any(lane_of(kind) == lane_of(fault.kind) for kind in _kinds_of(missing)):
                         return
                     continue

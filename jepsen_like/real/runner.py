@@ -16,7 +16,7 @@ from functools import partial
 from typing import Any, Literal, TypeVar
 
 from quorate.core import ConfigError
-from quorate.jepsen_like.checkers import check_evidence
+from quorate.jepsen_like.checkers import check_evidence, served_during
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.losses import LostEnd, excusing, lost_ends
 from quorate.jepsen_like.record import RunRecord, Window
@@ -52,11 +52,12 @@ class RealRun:
         self.choice = choose(spec)
         self.cluster = (AttachedCluster if spec.attach else RealCluster)(spec, self.choice.kinds)
         self.spec = replace(spec, network=self.cluster.network.name)
-        self.nemesis = RealNemesis(self.cluster)
+        self.nemesis = RealNemesis(self.cluster, self._served)
         self.phase: Phase = "starting"
         self.so_far: list[Verdict] = []
         """Provisional verdicts on the history so far."""
         self._verdicts: list[Verdict] = []
+        self._was_served = False
         self._time_s = spec.time_s  # until the heal
         self._stopping, self._giving_up = asyncio.Event(), asyncio.Event()
 
@@ -107,6 +108,12 @@ class RealRun:
         await _within(SETTLE_S, workload.settle(context), "the workload's last probes were not done")
         if cluster.writes:
             self._verdicts.append(await self._check_writes())
+
+    def _served(self) -> bool:
+        """Whether enough operations were acknowledged during faults. On a busy machine, that takes longer."""
+        if not self._was_served:
+            self._was_served = served_during(self.cluster.context.history, self.nemesis.records) >= SERVED_MIN
+        return self._was_served
 
     async def _check_writes(self) -> Verdict:
         acknowledged = dict(self.cluster.acknowledged)

@@ -1,4 +1,4 @@
-"""Workloads whose real runs must not be valid, and one for another program than a node."""
+"""Workloads whose real runs must not be valid, a slow one, and one for another program than a node."""
 
 import asyncio
 import os
@@ -28,6 +28,16 @@ class StaleReads(StoreWorkload):
         if op.f == "read":
             return await context.operation(process, op.f, op.key, None, read)
         return await super().act(context, node, process, op)
+
+
+class SlowToRecover(StoreWorkload):
+    """Valid, but a node serves no client in its first seconds."""
+
+    first_s: float | None = None
+
+    async def act(self, context: RunContext, node: str, process: int, op: PlannedOp) -> bool:
+        self.first_s = self.first_s or context.now
+        return context.now < self.first_s + 4 or await super().act(context, node, process, op)
 
 
 class Destructive(StoreWorkload):

@@ -111,6 +111,12 @@ def test_a_lost_write_and_an_unexplained_exit_are_convicted() -> None:
 
 
 @pytest.mark.long
+def test_a_run_goes_on_until_clients_are_served() -> None:
+    record = run(f"{PLANTS}:SlowToRecover", "kill-all", 1.0, nodes=1)
+    assert verdict(record, "evidence").valid, told(record)
+
+
+@pytest.mark.long
 def test_a_fault_without_an_effect_makes_the_run_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
     async def do_nothing(self: ProxyNetwork, shapes: Mapping[Link, Shape]) -> None:
         pass
