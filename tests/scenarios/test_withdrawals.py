@@ -1,6 +1,7 @@
 """A call that still waits for an owner or a link is withdrawn when its caller gives up."""
 
 import asyncio
+import itertools
 import signal
 import threading
 
@@ -153,11 +154,10 @@ def test_a_call_that_has_waited_and_cannot_be_sent_raises_the_errors_of_both_rel
 
 
 def test_a_blocking_caller_that_is_interrupted_cancels_its_call():
-    thread, cancelled = LoopThread(), threading.Event()
+    thread, cancelled, waits = LoopThread(), threading.Event(), itertools.count(1)
 
     def interrupt(number, frame):
-        if frame.f_code.co_name == "wait":
-            signal.signal(number, signal.SIG_IGN)
+        if frame.f_code.co_name == "wait" and next(waits) == 3:  # an earlier signal may come before it blocks
             raise TimeoutError
 
     async def call():
