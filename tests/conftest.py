@@ -11,7 +11,6 @@ import os
 import signal
 import tempfile
 import threading
-import warnings
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -118,15 +117,6 @@ def modelled(request, monkeypatch):
     """See `either_state`."""
     if request.param:
         give_models(request.module, monkeypatch)
-
-
-@pytest.fixture
-def random_kills():
-    """With some seeds, a simulated node dies while a message waits behind a commit, so its coroutine never begins."""
-    yield
-    with warnings.catch_warnings():
-        warnings.filterwarnings("ignore", "coroutine .* was never awaited")
-        gc.collect()
 
 
 @pytest.fixture

@@ -27,7 +27,7 @@ import warnings
 from asyncio import events
 from collections import deque
 from collections.abc import Callable, Coroutine, Generator, Iterator, MutableSequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar, copy_context
 from heapq import heapify, heappop, heappush
 from typing import Any, Protocol, TypeVar, TypeVarTuple
@@ -201,6 +201,7 @@ class SimLoop(asyncio.BaseEventLoop):
         self._on_cancel = self._count_cancelled  # bound once for all timers
         self._halted = False
         self._tasks: list[tuple[asyncio.Task[Any], Group | None]] = []
+        self._parked: list[Coroutine[Any, Any, Any]] = []
         self._tasks_limit = 1024
         self._outside = copy_context()  # belongs to no process
         self._outside.run(_GROUP.set, None)
@@ -490,6 +491,10 @@ class SimLoop(asyncio.BaseEventLoop):
         if len(self._tasks) > self._tasks_limit:
             self._tasks_limit = max(1024, 2 * len(self.suspended()))
 
+    def close_at_end(self, coroutines: list[Coroutine[Any, Any, Any]]) -> None:
+        """`keep` for coroutines of an ended process that have no task. Python would take them for a forgotten `await`."""
+        self._parked += coroutines
+
     def suspended(self) -> list[tuple[asyncio.Task[Any], Group | None]]:
         """Return all unfinished tasks in the order of their creation, including those of ended processes."""
         self._tasks = [one for one in self._tasks if not one[0].done()]
@@ -510,6 +515,9 @@ class SimLoop(asyncio.BaseEventLoop):
         try:
             with warnings.catch_warnings():  # a closed task may have been about to await a coroutine
                 warnings.filterwarnings("ignore", "coroutine .* was never awaited")
+                while self._parked:
+                    with suppress(Exception):
+                        self._parked.pop().close()
                 while tasks:
                     for task in tasks:
                         _close(task)

@@ -13,6 +13,7 @@ from quorate.core import Clock, ConfigError, LinkConfig, Runtime, sleep
 from quorate.jepsen_like.simulation.disk import SimDisk
 from quorate.node import Node
 from quorate.presets import Preset
+from quorate.registry.objects.convoy import ConvoyCell
 
 from .children import SimChild
 from .clock import SimClock, WorldClock
@@ -682,6 +683,10 @@ class Simulation:
         boot, machine.boot = machine.boot, None
         assert boot is not None
         self.loop.end(boot.group)
+        if (kernel := boot.node._kernel) is not None:
+            for cell in kernel.cells.values():
+                if isinstance(cell, ConvoyCell):
+                    self.loop.close_at_end(cell.parked())
         if self.has_database:
             self.database.disconnect(machine.name)
         machine.held += boot.group.held_count

@@ -138,6 +138,14 @@ class ConvoyCell(InlineServerCell):
                 journal.abort(one)
                 journal.end(one)
 
+    def parked(self) -> list[Steps]:
+        """The coroutines that wait behind a commit, and have no task yet."""
+        if not self._ahead or type(outcome := self._ahead[-1][1]) is not CoroutineType:
+            return []
+        server: Any = self.server
+        journal: Journal = server._quorate_journal
+        return [outcome, *(steps for one in journal.machine.turns for steps in one.unbegun)]
+
     def finish(self) -> None:
         """If the process is abandoned, the messages that have run ahead fail after the one in progress."""
         while self._ahead:

@@ -33,8 +33,6 @@ QUICK = (
 @pytest.mark.parametrize("name", QUICK)
 @pytest.mark.long
 @pytest.mark.timeout(400)
-@pytest.mark.usefixtures("random_kills")
-@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 def test_the_campaign_finds_a_bug_within_a_few_seeds(name: str) -> None:
     found = search(name, SEEDS)
     assert found.seed is not None and found.checkers and found.problem

@@ -31,8 +31,6 @@ def spec_of(workload: str, store: str) -> RunSpec:
 
 @pytest.mark.parametrize("store", STORES)
 @pytest.mark.parametrize("workload", WORKLOADS)
-@pytest.mark.usefixtures("random_kills")
-@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 def test_a_workload_keeps_its_promises_under_faults(workload: str, store: str) -> None:
     first = spec_of(workload, store)
     for seed in range(first.seed, first.seed + TRIES):

@@ -5,8 +5,12 @@ import gc
 import warnings
 from collections.abc import Awaitable
 
+import pytest
+
 from quorate.core import Process
 from quorate.jepsen_like.simulation import Simulation, simulate
+from tests.registry.transactions.support import Typed, on_bench
+from tests.registry.transactions.test_convoy import add, queued
 
 
 async def body(self: Process) -> None:
@@ -46,3 +50,21 @@ def test_only_a_forgotten_await_is_warned_of_and_not_work_that_had_no_time_to_be
         gc.collect()
 
     assert [str(one.message) for one in caught] == ["coroutine 'forgotten' was never awaited"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("keyed", [False, True])
+def test_a_message_that_waits_behind_a_commit_when_its_node_dies_is_not_warned_of(keyed: bool) -> None:
+    @on_bench(Typed)
+    async def run(bench) -> None:
+        bench.database.down = True
+        await queued(bench, add, lambda _: asyncio.sleep(1), keyed=keyed)
+
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("ignore")
+        gc.collect()
+        warnings.simplefilter("always", RuntimeWarning)
+        run()
+        gc.collect()
+
+    assert not [str(one.message) for one in caught]
