@@ -78,9 +78,9 @@ class RoundTrip:
 
     def _members(self, value: Any, loaded: Any) -> list[tuple[Any, Any]]:
         if isinstance(value, defaultdict):
-            if not _same_default(value, loaded):
+            if not same_default(value, loaded):
                 raise Unstorable(
-                    "a defaultdict would be loaded with another default. Declare its values as "
+                    "a defaultdict would be loaded with another default, because its function cannot be stored. Declare its values as "
                     "Annotated[..., pydantic.Field(default_factory=...)], or use a dict with setdefault()"
                 )
             value.default_factory = loaded.default_factory
@@ -155,7 +155,7 @@ def _take_keys(value: Any, loaded: Any) -> None:
         value.update(keys)
 
 
-def _same_default(value: Any, loaded: Any) -> bool:
+def same_default(value: Any, loaded: Any) -> bool:
     """Two factories may be the same under other names, as `int` and `lambda: 0` are."""
     mine, theirs = value.default_factory, loaded.default_factory
     if mine is theirs or mine is None:
@@ -165,7 +165,7 @@ def _same_default(value: Any, loaded: Any) -> bool:
     except Exception:  # noqa: BLE001 -- the program's function may raise anything
         return False
     if isinstance(one, defaultdict):
-        return isinstance(other, defaultdict) and _same_default(one, other)
+        return isinstance(other, defaultdict) and same_default(one, other)
     return bool(one == other) or (type(one) is type(other) and other != theirs())  # each has a new id
 
 

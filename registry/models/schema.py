@@ -1,5 +1,7 @@
 """`Schema`: what all states of one model share. It refuses a model that cannot be stored."""
 
+from collections import defaultdict
+from functools import partial
 from typing import Any, get_origin
 
 from quorate.core import Codec, EncodeError
@@ -7,7 +9,7 @@ from quorate.core import Codec, EncodeError
 from .declared import Types
 from .flattener import checked_fields, flatten
 from .records import Shape, shape_of
-from .round_trip import RoundTrip
+from .round_trip import RoundTrip, same_default
 from .table import Table
 from .unknown import UnknownFields
 from .unstorable import Unstorable
@@ -82,10 +84,28 @@ class Schema:
             with Unstorable.below(f".{name}"):
                 defaults[name] = flatten(values[name], unknown)[0]
         loaded = self.whole(flatten(defaults, unknown)[0] | tables)
-        for name in self.values:
+        for name, validator in self.values.items():
+            mine, theirs = values[name], getattr(loaded, name)
+            if type(mine) is type(theirs) is defaultdict and not same_default(mine, theirs):
+                validator.finish, self.whole.finish = (
+                    partial(_set_factory, mine.default_factory),
+                    self._finish,
+                )
+                validator.finish(theirs)
             with Unstorable.below(f".{name}"):
-                trip.settled(values[name], getattr(loaded, name))
+                trip.settled(mine, theirs)
         return defaults
+
+    def _finish(self, loaded: object) -> None:
+        for name, validator in self.values.items():
+            if validator.finish is not None:
+                validator.finish(getattr(loaded, name, None))
+
+
+def _set_factory(factory: Any, loaded: object) -> None:
+    """A field keeps the function of its default `defaultdict`. Pydantic would infer one from the type of the values."""
+    if isinstance(loaded, defaultdict):
+        loaded.default_factory = factory
 
 
 def _shape(model: Any) -> Shape:

@@ -1,5 +1,6 @@
 """Validates plain data against a part of a model, and words pydantic's errors."""
 
+from collections.abc import Callable
 from typing import Any
 
 from quorate.core import DecodeError
@@ -19,7 +20,7 @@ def unreadable(path: str, why: object) -> DecodeError:
 class Validator:
     """Fields are found by name or by alias. Strictness and `extra="forbid"` are meant for input, so they do not apply."""
 
-    __slots__ = ("_config", "_definitions", "_lenient", "_node", "_validate")
+    __slots__ = ("_config", "_definitions", "_lenient", "_node", "_validate", "finish")
 
     def __init__(self, types: Types, node: Node, record: Node | None = None) -> None:
         """The configuration is that of `record`, or else of the model."""
@@ -27,15 +28,19 @@ class Validator:
         self._config = (record or types.record).get("config")
         self._validate = self._compiled(node, types.definitions)
         self._lenient: Any = None  # built at the first failure
+        self.finish: Callable[[Any], None] | None = None  # may change each result in place
 
     def __call__(self, plain: object, overrule: Overrule | None = None) -> Any:
         """Raises `Unstorable`. If one of the program's own checks raises, `overrule` decides whether that counts."""
         try:
-            return self._run(self._validate, plain)
+            loaded = self._run(self._validate, plain)
         except Unstorable as error:
             if overrule is None:
                 raise
-            return self._overruled(plain, overrule, error)
+            loaded = self._overruled(plain, overrule, error)
+        if self.finish is not None:
+            self.finish(loaded)
+        return loaded
 
     def _overruled(self, plain: object, overrule: Overrule, failure: Unstorable) -> Any:
         """`failure` stands unless a check is overruled, because a failed conversion may have removed a part of `plain`."""

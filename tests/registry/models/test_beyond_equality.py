@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import defaultdict
+from dataclasses import field, make_dataclass
 from datetime import datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import StrEnum
@@ -184,3 +185,18 @@ def test_a_defaultdict_keeps_its_default_or_is_refused():
     assert saved(defaultdict[str, int], defaultdict(lambda: 0)).loaded().x["a"] == 0
     cured = defaultdict[str, Annotated[int, Field(default_factory=lambda: 100)]]
     assert saved(cured, defaultdict(lambda: 100)).loaded().x["a"] == 100
+
+
+@pytest.mark.parametrize("namespace", [{}, {"__post_init__": lambda self: None}])
+def test_a_defaultdict_is_loaded_with_the_default_that_its_field_declares(namespace):
+    declared = field(default_factory=lambda: defaultdict(lambda: 100))
+    stored = Stored(
+        make_dataclass("Quotas", [("x", defaultdict[str, int] | None, declared)], namespace=namespace)
+    )
+    with stored.message() as state:
+        state.x["a"] -= 1
+    assert (stored.loaded().x["a"], stored.loaded().x["b"], state.x["b"]) == (99, 100, 100)
+    with stored.message() as state:
+        state.x = None
+    with pytest.raises(EncodeError, match="another default"), stored.message() as state:
+        state.x = defaultdict(int)
