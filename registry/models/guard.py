@@ -1,7 +1,7 @@
 """`Guard`: notices whether some code changes a state that may have unsaved changes already."""
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from enum import Enum
 from typing import Any
 
@@ -16,7 +16,7 @@ class Guard:
 
     def __init__(self, values: list[Any]) -> None:
         self._snapshot = Snapshot(None)
-        self._tables: list[Callable[[], bool]] = []
+        self._tables: dict[int, Callable[[Collection[int]], bool]] = {}
         seen: set[int] = set()
         while values:
             if (
@@ -28,8 +28,15 @@ class Guard:
                 values += self._cover(value)
         self._snapshot.take()
 
-    def changed(self) -> bool:
-        return not self._snapshot.is_intact() or any(changed() for changed in self._tables)
+    def leave_out(self, ids: set[int]) -> None:
+        self._snapshot = self._snapshot.without(ids)
+        self._tables = {key: changed for key, changed in self._tables.items() if key not in ids}
+
+    def changed(self, free: Collection[int] = ()) -> bool:
+        """The objects with the ids in `free` do not count."""
+        if not self._snapshot.is_intact() and (not free or self._snapshot.changed_ids().difference(free)):
+            return True
+        return any(changed(free) for key, changed in self._tables.items() if key not in free)
 
     def _cover(self, value: Any) -> list[Any]:
         """Returns its members."""
@@ -46,5 +53,5 @@ class Guard:
             return []
         if isinstance(rows := value._quorate_rows, AssignedRows):
             return [rows.mapping]
-        self._tables.append(rows.guard())
+        self._tables[id(value)] = rows.guard()
         return list(rows.touched.values())

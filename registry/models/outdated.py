@@ -9,11 +9,6 @@ from collections.abc import Container, Iterable
 from .snapshot import Snapshot, ids_in
 from .unstorable import Unstorable
 
-REPLACED = (
-    "has changed the former {}, which an earlier transaction has replaced, so that change is not saved. Read it from self.state "
-    "in each message, instead of keeping it. To change it only for your own use, copy it first"
-)
-
 
 class Outdated(dict[Snapshot, str]):
     """The snapshots, with their paths. No object is in two, because each would take the other for a reference of the program."""

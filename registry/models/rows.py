@@ -4,7 +4,7 @@ from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Collection, Iterator, Sequence
 from enum import Enum
 from heapq import merge
-from itertools import filterfalse, starmap
+from itertools import filterfalse
 from threading import RLock
 from typing import Any, Protocol
 
@@ -96,7 +96,7 @@ class Rows:
     def __init__(self, source: Source | None = None, lock: "RLock | None" = None) -> None:
         self._lock = lock or RLock()
         self._source: Source = source or _NothingStored()
-        self.watcher: Callable[[Rows, bool], None] | None = None  # told of each write, and whether it assigns
+        self.watcher: Callable[[Rows], None] | None = None  # told of each write
         self.start_from({})
 
     def start_from(self, touched: dict[bytes, Any]) -> None:
@@ -140,20 +140,23 @@ class Rows:
         if self._unchecked and encoded in self._added:
             self._added[encoded] = self._source.admit(self._added[encoded], encoded)
 
-    def guard(self) -> Callable[[], bool]:
-        """Returns a function that tells whether rows were assigned or deleted from now on, or were loaded and changed."""
+    def guard(self) -> Callable[[Collection[int]], bool]:
+        """Returns a function that tells whether rows were assigned or deleted from now on, or were loaded and changed.
+
+        That function gets the ids of rows that may change in place.
+        """
         touched, deleted, added = self.touched.copy(), self.deleted.copy(), set(self._added)
 
-        def is_same(encoded: bytes, row: object) -> bool:
+        def is_same(encoded: bytes, row: object, free: Collection[int]) -> bool:
             if encoded in touched:
                 return row is touched[encoded]
             read = self._source.snapshot_of(encoded)
-            return read is not None and row is read.value and read.is_intact()
+            return read is not None and row is read.value and (id(row) in free or read.is_intact())
 
-        def changed() -> bool:
+        def changed(free: Collection[int]) -> bool:
             with self._lock:
                 same_keys = self.deleted == deleted and self._added.keys() == added
-                return not (same_keys and all(starmap(is_same, self.touched.items())))
+                return not (same_keys and all(is_same(key, row, free) for key, row in self.touched.items()))
 
         return changed
 
@@ -191,7 +194,7 @@ class Rows:
 
     def put(self, key: object, row: object) -> None:
         if self.watcher is not None:
-            self.watcher(self, True)
+            self.watcher(self)
         encoded = encode_key(key)
         with self._lock:
             if encoded in self.deleted:
@@ -205,7 +208,7 @@ class Rows:
 
     def delete(self, key: object) -> None:
         if self.watcher is not None:
-            self.watcher(self, False)
+            self.watcher(self)
         encoded = encode_key(key)
         if not self._has(encoded):
             raise KeyError(key)
@@ -220,7 +223,7 @@ class Rows:
 
     def clear(self) -> None:
         if self.watcher is not None:
-            self.watcher(self, False)
+            self.watcher(self)
         self.start_from({})
         self.deleted = dict.fromkeys(self._source.stored())
 

@@ -6,7 +6,7 @@ Members are compared by identity, in loops that run in C. So an unchanged value 
 import sys
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Collection, Container, Iterable, Iterator, Sequence
 from copy import copy
 from functools import lru_cache
 from itertools import accumulate, chain, compress, count, islice, repeat
@@ -117,6 +117,18 @@ class Snapshot:
             map(is_, chain.from_iterable(groups), self._members)
         )
 
+    def changed_ids(self) -> set[int]:
+        """Those of the objects whose members have changed."""
+        owners, members = (
+            [*self.sequences, *(self.dicts + self.slotted) * 2, *self.records],
+            iter(self._members),
+        )
+        return {
+            id(owner)
+            for owner, group, size in zip(owners, self._groups(), self._sizes, strict=True)
+            if list(map(id, group)) != list(map(id, islice(members, size)))
+        }
+
     def assignments(self, value: object) -> list[Assignment] | None:
         """The attributes of records that had a simple value, and were assigned. None if anything else may have changed."""
         if value is not self.value or self.opaque:
@@ -171,25 +183,41 @@ class Snapshot:
         return True
 
     def is_held(
-        self, also_in: Container[int], also_value: int = 0, apart_from: "Snapshot | None" = None
+        self,
+        also_in: Container[int],
+        also_value: int = 0,
+        apart_from: "Snapshot | None" = None,
+        beside: "Collection[Snapshot]" = (),
     ) -> bool:
         """Whether the program refers to a part of the value, and so can still change it.
 
         The library's only references must be this snapshot, one for each object whose id is `also_in`, and `also_value` to the value.
-        The objects of the snapshot `apart_from` do not count.
+        The objects of the snapshot `apart_from` do not count. The snapshots `beside` count as parts of this one.
         """
-        objects = self.objects()
-        inner = self._references() if len(objects) > 1 else {}
+        whole = self._joined(beside) if beside else self
+        objects = whole.objects()
+        inner = whole._references() if len(objects) > 1 else {}
+        if beside:  # `whole` has a second reference for each one in a snapshot
+            inner = Counter(inner) + Counter(
+                map(id, chain(objects, whole._members, (one.value for one in beside)))
+            )
         ignored = () if apart_from is None else ids_in([apart_from])
         for index, key in enumerate(list(map(id, objects))):
             own = inner.get(key, 2) + (1 + also_value) * (key == id(self.value)) + (key in also_in)
             if key not in ignored and sys.getrefcount(objects[index]) > own + 1:  # and the argument
                 return True
-        for record in chain(self.records, self.slotted):
+        for record in chain(whole.records, whole.slotted):
             for name in ("__dict__", "__pydantic_extra__"):  # as `vars` and `model_extra` return them
                 if getattr(record, name, None) is not None and sys.getrefcount(getattr(record, name)) > 2:
                     return True
         return False
+
+    def _joined(self, others: "Collection[Snapshot]") -> "Snapshot":
+        whole = Snapshot(None)
+        for one in (self, *others):
+            for kind in (*_KINDS, "opaque", "_members"):
+                getattr(whole, kind).extend(getattr(one, kind))
+        return whole
 
     def _references(self) -> dict[int, int]:
         """How many references to each id there are in the objects, in this snapshot, and in one result of `objects`."""

@@ -25,17 +25,19 @@ from quorate.registry.transactions.parts import Changes, Readable
 
 from .draft import Draft, come_back
 from .flattener import checked_fields, flatten
+from .former import Former
 from .guard import Guard
 from .layout import UNSET, Layout, difference, has_field, parts_of, require_format, row_part
 from .objections import Objections
-from .outdated import REPLACED, Outdated
+from .originals import Originals, Row
+from .outdated import Outdated
 from .records import assign, given_in, reset, set_given
 from .round_trip import RoundTrip
 from .rows import Rows
 from .schema import Schema
 from .sharing import Homes, Place, Separation, homes_after
 from .snapshot import Snapshot, ids_in
-from .stored_table import Row, StoredTable
+from .stored_table import StoredTable
 from .table import Table
 from .table_field import Assignments, TableField, TableFields
 from .unknown import Census, UnknownFields, census, only_name
@@ -45,7 +47,6 @@ from .validator import unreadable
 LARGE = 2000  # the `Snapshot.size` from which a field should be a `Table`: some 500 small records
 LARGE_BYTES = 128 * 1024
 MANY_ROWS, ROWS_AT_ONCE = 500, 50  # a commit of more rows than the first takes them in slices of the second
-RESTORED_ROWS = 100  # see `_keep_for_undo`
 STATE = "self.state"
 _OWN_UNSET = row_part(UNSET, b"")
 
@@ -79,17 +80,16 @@ class _Given(NamedTuple):
 
 
 class _Mark(NamedTuple):
-    """The objects of a state at a point to which an undo may return. It has only the rows that the program could refer to."""
+    """The objects of a state at a point to which an undo may return."""
 
     instance: Any
     is_assigned: bool
     fields: dict[str, _Field]
     tables: Assignments
-    rows: dict[str, dict[bytes, Row]]
+    number: int  # in `Originals`
     homes: Homes
     is_complete: bool
     consumed: list[str]
-    releases: int
     given: _Given | None
 
 
@@ -111,19 +111,16 @@ class ModelState:
         self._given: _Given | None = None  # only a pydantic model has it
         self._outdated = Outdated()
         self._tables = TableFields(schema.shape, self._lock, self._outdated, warn)
-        self._leaving: Sequence[Snapshot] = ()  # of the instance that the open transaction has replaced
-        self._former = Outdated()  # those of earlier transactions; a change of one only warns
+        self.former = Former()
         self._others: list[str] = []  # stored names that are no fields, but that validation may read
         self._consumed: list[str] = []  # those that a validator has removed
         self._is_assigned = False  # the open transaction has assigned the instance
         self._replaced: object = None  # the instance of the last `changes`, if there is another one now
         self._homes: Homes = {}
         self._marks: dict[object, _Mark] = {}  # by open block; None: at the last commit
-        self._releases = 0  # counts commits and undos
+        self._originals = Originals()
         self._large: tuple[str, ...] = ()
-        self._early: Census | None = (
-            None  # if `early_changes` has yielded any: by what they have changed the census
-        )
+        self._early: Census | None = None  # by what `early_changes`, if any, have changed the census
 
     def instance(self) -> Any:
         """Raises `DecodeError` with the path of what does not validate."""
@@ -158,19 +155,16 @@ class ModelState:
         if type(new) is not model:
             raise TypeError(f"{STATE} must be a {model.__qualname__}, not {new!r:.100}")
         try:
-            checked_fields(new, shape)
+            values = checked_fields(new, shape)
         except Unstorable as error:
             raise error.at(STATE) from None
         if new is self.instance():
             return
-        if (
-            sys.getrefcount(self._instance) == 2
-        ):  # only an undo can reach it, so its tables need not keep rows in use
+        if sys.getrefcount(self._instance) == 2:  # only an undo can reach it, so its tables may go
             for name in self._tables:
                 assign(self._instance, shape, name, None)
         elif not self._is_assigned:
-            fields = [field.snapshot.copy() for field in self._fields.values()]
-            self._leaving = [Snapshot.of_record(self._instance), *fields]
+            self.former.add_instance(self._instance, STATE, set(map(id, values.values())))
         self.mark()
         self._replaced = self._instance if self._replaced is None else self._replaced
         self._instance, self._is_assigned = new, True
@@ -250,19 +244,24 @@ class ModelState:
         if None in self._marks:
             self._tables.restore(self._marks[None].tables)
         for _, rows, source in list(self._tables.values()):
-            keys = list(rows.touched | rows.deleted | source.known)
+            keys = list(rows.touched | rows.deleted | source.known | source.pinned)
             for start in range(0, len(keys), ROWS_AT_ONCE):
                 with self._lock:
                     for key in keys[start : start + ROWS_AT_ONCE]:
                         rows.touched.pop(key, None)
                         rows.mark_stored(key)
-                        if (row := source.known.get(key)) is not None:
+                        if (row := source.exchange(key, None)) is not None:
                             row.snapshot.restore()
-                            if row.snapshot.is_held(self._unknown.by_id):
-                                rows.touched[key] = row.snapshot.value
-                            else:
-                                del source.known[key]
+                            if source.is_held(key, row):
+                                source.known[key], rows.touched[key] = row, row.snapshot.value
                 yield
+        for originals in list(self._originals.values()):
+            for count, (name, key) in enumerate(list(originals), 1):
+                row, known = originals[name, key], self._tables[name].source.known
+                if key not in known and not (row and row.snapshot.is_held(self._unknown.by_id)):
+                    del originals[name, key]
+                if count % ROWS_AT_ONCE == 0:
+                    yield
 
     def forget(self, block: object = None) -> None:
         """Undo the changes since the mark of a block, or since the last commit. Call it before the parts are undone.
@@ -276,7 +275,10 @@ class ModelState:
             for snapshot in (*self._outdated, *self._snapshots()):
                 snapshot.restore()
             if self._marks:
-                self._return_to(self._marks.pop(block if block in self._marks else None))
+                self._return_to(self._marks.get(block) or self._marks[None])
+                if block is None or block not in self._marks:
+                    self.committed()
+                self.unmark(block)
             for field in self._fields.values():
                 field.draft = None
             values = {name: field.snapshot.value for name, field in self._fields.items()}
@@ -312,23 +314,23 @@ class ModelState:
                 self._is_assigned,
                 {name: replace(one, snapshot=one.snapshot.copy()) for name, one in self._fields.items()},
                 self._tables.assignments(),
-                {
-                    name: {key: source.known[key] for key in source.kept if key in source.known}
-                    for name, (_, _, source) in self._tables.items()
-                },
+                self._originals.mark(),
                 self._homes,
                 self._is_complete,
                 self._consumed.copy(),
-                self._releases,
                 self._given,
             )
 
     def unmark(self, block: object) -> None:
-        self._marks.pop(block, None)
+        if block in self._marks:
+            del self._originals[self._marks.pop(block).number]
 
     def committed(self) -> None:
         if self._marks:
             self._marks = {}
+            self._originals.clear()
+            for one in self._tables.values():
+                one.source.pinned.clear()
 
     def end(self) -> Sequence[tuple[object, object]]:
         """Make the state independent, as a load would: of what was assigned as a whole, and each place of the others.
@@ -336,16 +338,14 @@ class ModelState:
         Returns the instance and the tables that it has copied, each with its copy.
         """
         if self._marks:
-            self._marks = {}
-        if self._leaving or self._former:
-            self._watch_former()
+            self.committed()
+        if self.former:
+            self.former.ended(self.live_ids(), self._warn)
         if not (self._is_assigned or self._homes or self._tables.assigned):
             return ()
         copies: list[tuple[object, object]] = []
         with self._lock:
-            if (
-                self._is_assigned and sys.getrefcount(self._instance) > 2
-            ):  # it may be a constant that all objects assign
+            if self._is_assigned and sys.getrefcount(self._instance) > 2:  # other objects may assign it too
                 self._outdated.add([(Snapshot.of_record(self._instance), STATE)])
                 copies.append((self._instance, copy(self._instance)))
                 self._instance = copies[0][1]
@@ -357,36 +357,10 @@ class ModelState:
             self._release()
         return copies
 
-    def _watch_former(self) -> None:
-        live = [Snapshot.of_record(self._instance), *self._outdated, *self._snapshots()]
-        if not all(map(Snapshot.is_intact, self._former)):
-            self._former.clear()
-            self._warn(REPLACED.format(STATE))
-        self._former.readmit(ids_in(live))
-        for snapshot in self._leaving:
-            snapshot.take()
-        self._former.add([(one, STATE) for one in self._leaving], live)
-        self._leaving = ()
-        self._former.trim(self._unknown.by_id)
-
-    def _keep_for_undo(self, changed: list[tuple[TableField, bytes, Row]]) -> None:
-        """Add the rows that open blocks have loaded and changed to their marks. There is a limit, because each stays in use."""
-        if sum(len(one.rows.touched) for one in self._tables.values()) > RESTORED_ROWS:
-            return
-        for name, table in self._tables.items():
-            for key in [*table.rows.deleted, *(key for one, key, _ in changed if one is table)]:
-                for block, mark in self._marks.items():
-                    if (
-                        block is not None
-                        and (row := table.source.known.get(key))
-                        and row.saved_in < mark.releases
-                    ):
-                        mark.rows[name][key] = self._in_use(mark.rows[name].get(key, row), row)
-
-    def _in_use(self, marked: Row, known: Row) -> Row:
-        """The program may have let go of a marked row, and loaded it again."""
-        is_reloaded = known is not marked and known.stored == marked.stored
-        return known if is_reloaded and not marked.snapshot.is_held(self._unknown.by_id) else marked
+    def live_ids(self) -> set[int]:
+        """Those of the objects whose change is either saved or refused."""
+        tables = [one.table for one in self._tables.values()]
+        return {id(self._instance), *map(id, tables), *ids_in([*self._outdated, *self._snapshots()])}
 
     def _return_to(self, mark: _Mark) -> None:
         self._instance, self._is_assigned, self._homes = mark.instance, mark.is_assigned, mark.homes
@@ -394,13 +368,11 @@ class ModelState:
         self._given = mark.given
         self._tables.restore(mark.tables)
         undone = []
-        for name, (_, _, source) in self._tables.items():
-            later = [key for key, row in source.known.items() if row.saved_in >= mark.releases]
-            undone += [(source.known.pop(key).snapshot, source.path_of(key)) for key in later]
-            for key, row in mark.rows[name].items():
-                source.known[key] = self._in_use(row, known := source.known.get(key, row))
-                if known is not source.known[key]:
-                    undone.append((known.snapshot, source.path_of(key)))
+        for (name, key), row in self._originals[mark.number].items():
+            source = self._tables[name].source
+            if (later := source.exchange(key, row)) is not None:
+                undone.append((later.snapshot, source.path_of(key)))
+        self._outdated.readmit(ids_in(self._snapshots()))
         for snapshot in self._snapshots():
             snapshot.restore()
         self._outdated.add(undone, self._snapshots())
@@ -466,6 +438,7 @@ class ModelState:
                 self._layout,
                 self._unknown,
                 self._objections.to_stored,
+                self._originals,
             )
             self._tables[name] = TableField(Table(rows := Rows(source, self._lock)), rows, source)
             if self._instance is not None:
@@ -474,7 +447,8 @@ class ModelState:
         source.check()
         for key, row in list(source.known.items()):
             if row.stored != source.stored().get(key) or row.snapshot.opaque:
-                self._outdated[source.known.pop(key).snapshot] = source.path_of(key)
+                source.exchange(key, None)
+                self._outdated[row.snapshot] = source.path_of(key)
                 if key in rows.touched and rows.touched[key] is row.snapshot.value:
                     del rows.touched[key]
 
@@ -671,8 +645,8 @@ class ModelState:
                 self._early.update(new.snapshot.census if new else ())
                 self._early.subtract(old.snapshot.census if old else ())
         rows.mark_stored(key)
+        source.exchange(key, None)
         if new is None:
-            source.known.pop(key, None)
             return False
         source.known[key], rows.touched[key] = new, new.snapshot.value
         return True
@@ -683,21 +657,22 @@ class ModelState:
         # References come first, because a thread may change a row and let go of it between the two checks.
         if row.snapshot.is_held(self._unknown.by_id, also_value=1) or not row.snapshot.is_intact():
             row.supplied = True
-        elif not row.supplied:
-            del table.source.known[key], table.rows.touched[key]
+        table.source.exchange(key, None)
+        if row.supplied:
+            table.source.accept(key, row)
+        else:
+            del table.rows.touched[key]
 
     def _accept_rows(self, checked: list[tuple[TableField, bytes, Row]], changes: Changes) -> None:
-        if self._marks:
-            self._keep_for_undo(checked)
         for one, key, row in checked:
             if row.stored != one.source.stored().get(key):
                 changes[row_part(one.source.name, key)] = row.stored
             elif key in one.source.known:
                 row.steps = one.source.known[key].steps
-            one.source.known[key] = row
+            one.source.accept(key, row)
         for one in self._tables.values():
             for key in one.rows.deleted:
-                one.source.known.pop(key, None)
+                one.source.accept(key, None)
 
     def _changed_rows(self, changes: Changes, unchanged: list[Snapshot]) -> list[tuple[TableField, bytes]]:
         """The rows to check. Adds the deleted ones to `changes`, and the others to `unchanged`."""
@@ -720,7 +695,7 @@ class ModelState:
 
     def _adopt_tables(self) -> None:
         self.mark()
-        self._tables.adopt(self._instance)
+        self._tables.adopt(self._instance, self.former)
 
     def _checked_fields(
         self, names: list[str], values: dict[str, Any], trip: RoundTrip
@@ -776,7 +751,7 @@ class ModelState:
                 data, snapshot = self._layout.encode(mended[0], path), mended[1]
         except Unstorable as error:
             raise error.at(path) from error.__cause__
-        return Row(snapshot, data, saved_in=self._releases)
+        return Row(snapshot, data)
 
     def _is_stored(self, check: object, value: object, _: Exception) -> bool:
         """The `Overrule` of a change."""
@@ -833,7 +808,7 @@ class ModelState:
             changes[_OWN_UNSET] = self._given.stored
 
     def _release(self) -> None:
-        self._releases, self._replaced = self._releases + 1, None
+        self._replaced = None
         if self._objections.known:
             self._objections.known.clear()
         if self._outdated:  # first, because they may refer to rows

@@ -3,9 +3,8 @@
 A row stays in memory while it has unsaved changes, or the program refers to it. So a kept row can still be changed.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from copy import copy
-from dataclasses import dataclass
 from typing import Any
 
 from quorate.core import DecodeError
@@ -15,6 +14,7 @@ from quorate.registry.transactions.parts import Parts, Readable
 from .flattener import flatten
 from .layout import Layout
 from .lenient import Overrule
+from .originals import Originals, Row, RowPlace
 from .rows import encode_key
 from .schema import Schema
 from .snapshot import Snapshot
@@ -25,31 +25,24 @@ from .validator import unreadable
 MANY_ROWS, MANY_STEPS = 200, 50  # so many rows that stay for so many comparisons get a warning
 
 
-@dataclass(slots=True)
-class Row:
-    """A row as it was loaded or last saved."""
-
-    snapshot: Snapshot
-    stored: bytes
-    supplied: bool = False  # the next commit has to check it, as when a default factory has added to it
-    steps: int = 0  # the comparisons that it has stayed for
-    saved_in: int = -1  # the number of the commit that has last checked it
-
-
 class StoredTable:
     """The `Source` of one field's `Rows`."""
 
     __slots__ = (
+        "_earlier",
+        "_field",
         "_keys",
         "_layout",
+        "_on_load",
+        "_originals",
         "_overrule",
         "_parts",
         "_unknown",
         "is_live",
-        "kept",
         "known",
         "name",
         "path",
+        "pinned",
         "validate",
     )
 
@@ -62,12 +55,17 @@ class StoredTable:
         layout: Layout,
         unknown: UnknownFields,
         overrule: Overrule,
+        originals: Originals,
     ) -> None:
         self.name = name
         self.path = f"self.state.{field}"
         self.validate = schema.rows[field]
         self.known: dict[bytes, Row] = {}
-        self.kept: tuple[bytes, ...] = ()  # the keys that `keep_held` has returned
+        # The rows that keep their objects while a mark is open. Only those in `known` are compared.
+        self.pinned: dict[bytes, Row] = {}
+        self._earlier: Mapping[bytes, Row] | None = None  # what was known when it was frozen
+        self._field, self._originals = field, originals
+        self._on_load: Callable[[RowPlace, Row], None] | None = None
         self.is_live = True
         self._keys = schema.keys[field]
         self._parts = parts
@@ -75,15 +73,38 @@ class StoredTable:
         self._unknown = unknown
         self._overrule = overrule
 
-    def frozen(self) -> "StoredTable":
+    def frozen(self, *, undone: bool) -> "StoredTable":
         """A source that keeps the rows as they are stored now."""
         assert isinstance(self._parts, Parts)
         new = copy(self)
         new._parts, new.known, new.is_live = self._parts.copy_of_table(self.name), {}, False
+        new.pinned, new._on_load = {}, None if undone else self._originals.late_adder()
+        new._earlier = self.known | self.pinned
         return new
 
+    def accept(self, key: bytes, row: Row | None) -> None:
+        """Take a change, or a deletion, that an undo may take back."""
+        former = self.exchange(key, row)
+        if self._originals:
+            self._originals.add((self._field, key), former)
+
+    def exchange(self, key: bytes, row: Row | None) -> Row | None:
+        """Returns the row that was in memory."""
+        former = self.known.pop(key, self.pinned.pop(key, None))
+        if row is not None:
+            self.known[key] = row
+            if self._originals:
+                self.pin(key)
+        return former
+
+    def pin(self, key: bytes) -> None:
+        """An undo cannot restore the inside of an opaque object, so such a row has to be loaded again."""
+        if not (row := self.known[key]).snapshot.opaque:
+            self.pinned[key] = row
+
     def snapshot_of(self, encoded: bytes) -> Snapshot | None:
-        return self.known[encoded].snapshot if encoded in self.known else None
+        row = self.known.get(encoded) or (self._earlier or {}).get(encoded)
+        return None if row is None else row.snapshot
 
     def check(self) -> None:
         """Raises `DecodeError` if the field was stored as something else. Each lookup would miss, in silence."""
@@ -122,12 +143,17 @@ class StoredTable:
 
     def row(self, encoded: bytes) -> Any:
         data = self.stored()[encoded]
+        if encoded in self.pinned and (row := self.pinned[encoded]).stored == data:
+            self.known[encoded] = row
+            return row.snapshot.value
         try:
             value = self.validate(plain := self._layout.decode(data), self._overrule)
             supplied = self._unknown.collect(plain, value)
             self.known[encoded] = Row(flatten(value, self._unknown)[1], data, supplied)
         except (Unstorable, DecodeError) as error:
             raise unreadable(self.path_of(encoded) + getattr(error, "path", ""), error) from error.__cause__
+        if self._on_load is not None:
+            self._on_load((self._field, encoded), self.known[encoded])
         return value
 
     def drop_unneeded(self, touched: dict[bytes, Any], keys: Sequence[bytes]) -> None:
@@ -138,7 +164,7 @@ class StoredTable:
             snapshot = row.snapshot
             # References come first, because a thread may change a row and let go of it between the two checks.
             if (
-                not snapshot.is_held(self._unknown.by_id, also_value=1)
+                not self.is_held(key, row, also_value=1)
                 and snapshot.matches(touched[key])
                 and not any(names for _, names in snapshot.census)
             ):
@@ -160,12 +186,16 @@ class StoredTable:
 
     def keep_held(self) -> dict[bytes, Any]:
         """Drop the rows that the program has no reference to, and return the others."""
-        self.known = {
-            key: row for key, row in self.known.items() if row.snapshot.is_held(self._unknown.by_id)
-        }
-        self.kept = tuple(self.known)
+        self.known = {key: row for key, row in self.known.items() if self.is_held(key, row)}
         self.count_step()
         return {key: row.snapshot.value for key, row in self.known.items()}
+
+    def is_held(self, key: bytes, row: Row, also_value: int = 0) -> bool:
+        """See `Snapshot.is_held`."""
+        beside = (
+            self._originals.sharing_with((self._field, key), row) if self._originals and self.is_live else ()
+        )
+        return row.snapshot.is_held(self._unknown.by_id, also_value, beside=beside)
 
     def _loaded_key(self, encoded: bytes, overrule: Overrule | None = None) -> Any:
         key = self._keys(plain := decode_name(encoded), overrule)

@@ -13,7 +13,8 @@ from typing import Any, NamedTuple
 from weakref import ref
 
 from .assigned import AssignedRows
-from .outdated import REPLACED, Outdated
+from .former import Former
+from .outdated import Outdated
 from .records import Shape, assign
 from .rows import Rows
 from .snapshot import Snapshot
@@ -51,13 +52,12 @@ class TableFields(dict[str, TableField]):
     if two fields share a table. The second then has a hidden table, which takes the shared rows at each commit.
     """
 
-    __slots__ = ("_ends", "_lock", "_outdated", "_shape", "_warn", "assigned")
+    __slots__ = ("_lock", "_outdated", "_shape", "_warn", "assigned")
 
     def __init__(self, shape: Shape, lock: "RLock", outdated: Outdated, warn: Callable[[str], None]) -> None:
         super().__init__()
         self._shape, self._lock, self._outdated = shape, lock, outdated
         self._warn = warn
-        self._ends = 0  # counts the transactions that have assigned anything
         self.assigned: dict[str, str] = {}
 
     def shown(self, name: str) -> Table[Any, Any]:
@@ -94,10 +94,10 @@ class TableFields(dict[str, TableField]):
         unmoved = getattr(instance, name, None) is table
         if unmoved and snapshot.is_intact():
             table._quorate_rows = rows.sorted()
-            table._quorate_rows.watcher = partial(self._parts_from_dict, name, self._ends, id(rows.mapping))
+            table._quorate_rows.watcher = partial(self._parts_from_dict, name, id(rows.mapping))
             self._outdated.add([(snapshot, self[name].source.path)])
 
-    def adopt(self, instance: object) -> None:
+    def adopt(self, instance: object, former: Former) -> None:
         """Connect the assigned tables to their fields. All are read first, because two may be swapped, and reading may fail."""
         names = [name for name, one in self.items() if getattr(instance, name, None) is not one.table]
         owners = {id(one.table): name for name, one in self.items() if name not in names}
@@ -110,7 +110,9 @@ class TableFields(dict[str, TableField]):
         self._outdated.readmit(set(owners))
         self._disconnect(names)
         for name in names:
-            self[name].rows.watcher = partial(self._writes_to_former, name, self._ends)
+            for key in self[name].source.known:
+                self[name].source.pin(key)
+            former.add_table(self[name].table, self[name].source.path)
         for name, owner, table, keys in found:
             self._connect(name, table).replace_stored(keys)
             self.assigned[name] = owner
@@ -121,7 +123,7 @@ class TableFields(dict[str, TableField]):
     def restore(self, earlier: Assignments) -> None:
         """Call it before the parts are undone, so that the assigned tables keep their rows."""
         former = {name: table() for name, table in earlier.tables.items() if table() is not self[name].table}
-        self._disconnect(list(former))
+        self._disconnect(list(former), undone=True)
         for name, table in former.items():
             self._connect(name, Table() if table is None else table).start_from({})
         self.assigned = earlier.assigned.copy()
@@ -130,8 +132,8 @@ class TableFields(dict[str, TableField]):
         """Give each assigned field a table of its own. The program may assign the same one again, also in another object."""
         copies: list[tuple[object, object]] = []
         assigned, self.assigned = self.assigned, {}
-        self._ends += 1
         for name in assigned:
+            self[name].rows.watcher = None
             assign(instance, self._shape, name, self[name].table)
         for name in assigned:
             if sys.getrefcount(self[name].table) > 3:  # the field, the instance, and the argument
@@ -143,24 +145,21 @@ class TableFields(dict[str, TableField]):
                 copies.append((table, self[name].table))
         return copies
 
-    def _writes_to_former(self, name: str, ends: int, rows: Rows, assigns: bool) -> None:
-        """Deleting is how a program drains a table that it has swapped out."""
-        if assigns and ends != self._ends:
-            rows.watcher = None
-            if not rows.is_connected():
-                self._warn(REPLACED.format(self[name].source.path))
-
-    def _parts_from_dict(self, name: str, ends: int, dict_id: int, rows: Rows, _: bool) -> None:
+    def _parts_from_dict(self, name: str, dict_id: int, rows: Rows) -> None:
         rows.watcher = None
-        if ends == self._ends and any(id(one.value) == dict_id for one in self._outdated):
+        if any(id(one.value) == dict_id for one in self._outdated):
             self._warn(
                 f"keeps a dict that it has assigned to {self[name].source.path}. After a commit or an inner block, that dict "
                 "does not show the changes of the table. Assign and keep a quorate.Table(...) instead"
             )
 
-    def _disconnect(self, names: list[str]) -> None:
+    def _disconnect(self, names: list[str], *, undone: bool = False) -> None:
         for name in names:
-            self[name].rows.read_from(self[name].source.frozen(), self._lock)
+            _, rows, source = self[name]
+            rows.watcher = None
+            for key in source.pinned.keys() - rows.touched.keys() - rows.deleted.keys():
+                rows.touched[key] = source.pinned[key].snapshot.value
+            rows.read_from(source.frozen(undone=undone), self._lock)
 
     def _connect(self, name: str, table: Table[Any, Any]) -> Rows:
         rows, source = table._quorate_rows, self[name].source

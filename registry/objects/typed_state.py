@@ -82,7 +82,6 @@ def _before_step() -> Callable[[], None] | None:
 class _Reader:
     state: ModelState
     offended: bool = False  # it has made a change, and has not got its error yet
-    overtaken: int = 0  # how often a commit has changed what it showed
     timer: Timer | None = None
     delay_s: float = LOOK_S  # of that timer
 
@@ -107,6 +106,7 @@ class ModelView:
         "_clock",
         "_codec",
         "_collected",
+        "_commits",
         "_committed",
         "_fresh",
         "_host",
@@ -129,6 +129,7 @@ class ModelView:
         self._readers: dict[Task[Any] | None, _Reader] = {}
         self._fresh: dict[_Reader, None] = {}  # the readers that show the last commit
         self._collected = False  # the next commit may change what readers see
+        self._commits = 0  # counts those that did
         self._blocks: dict[Savepoint, Transaction] = {}  # see `_BLOCKS`
         self._refusal: str | None = None  # why the open transaction must not commit
         self._templates: tuple[str, ...] = ()  # the attributes that had the instance before it was assigned
@@ -181,8 +182,7 @@ class ModelView:
 
     def overtaken(self) -> int:
         """A number that grows when a commit changes the state that the running task has read."""
-        reader = self._readers.get(current_task())
-        return 0 if reader is None else reader.overtaken
+        return self._commits if current_task() in self._readers else 0
 
     def replace(self, new: object) -> None:
         if not self._own.shows(new):
@@ -252,10 +252,10 @@ class ModelView:
             self._blocks[savepoint].undoable = True
         if not self._collected:
             return
+        self._commits += 1
         self._committed.thaw()
         readers, self._fresh, self._collected = self._fresh, {}, False
         for reader in readers:
-            reader.overtaken += 1
             if reader.state.is_held():
                 with suppress(Exception):  # of a validator; the reader's next `self.state` raises it
                     reader.compare(self._host)
@@ -294,6 +294,8 @@ class ModelView:
 
     def began(self) -> None:
         self._refusal = None
+        if self._own.former:
+            self._own.former.began(self._own.live_ids())
         if self._own.changed():
             self._own.forget()
             self._host.warn(OUTSIDE)

@@ -12,6 +12,7 @@ SAVINGS = [
     "test_a_message_loads_and_writes_only_the_rows_that_it_touches",
     "test_a_dict_that_was_assigned_to_two_tables_is_let_go",
     "test_a_loop_over_the_keys_of_an_assigned_mapping_keeps_no_rows",
+    "test_a_loop_of_blocks_compares_few_rows_and_can_be_undone",
     "test_no_turn_handles_all_rows",
     "test_no_turn_undoes_all_rows",
     "test_no_turn_takes_all_rows_of_an_assigned_dict",

@@ -112,33 +112,93 @@ async def test_an_undo_puts_back_the_row_that_its_block_has_read(bench, held, re
     assert (await bench.stored())["rows"] == {1: [1, 2]}
 
 
-@pytest.mark.parametrize("kept", ["table", "table of a state", "field", "list"])
-def test_a_later_write_to_what_was_replaced_warns_and_draining_does_not(kept):
+@pytest.mark.parametrize("moves", [False, True])
+@on_bench(Typed)
+async def test_a_loop_of_blocks_compares_few_rows_and_can_be_undone(bench, moves):
+    async def code(self):
+        rows = self.state.rows
+        for key in range(120):
+            async with quorate.transaction():
+                rows[key].append(1)
+                if moves:
+                    rows[key + 1000] = rows.pop(key)
+        self.compared, self.row = len(rows._quorate_rows.touched), rows[110 + 1000 * moves]
+        raise Refusal
+
+    await bench.do(lambda self: self.state.rows.update({key: [] for key in range(120)}))
+    with pytest.raises(Refusal):
+        await bench.do(code)
+    await bench.do(lambda self: self.row.append(2))
+    assert await bench.do(lambda self: self.compared) < 5
+    assert (await bench.stored())["rows"] == {key: [] for key in range(120)} | {110: [2]}
+
+
+LATER = {
+    "assign": lambda old, rows: rows.update({5: []}),
+    "delete": lambda old, rows: rows.pop(1),
+    "clear": lambda old, rows: rows.clear(),
+    "stored row": lambda old, rows: rows[1].append(5),
+    "row in memory": lambda old, rows: rows[2].append(5),
+    "field": lambda old, rows: setattr(old, "log", [5]),
+    "list": lambda old, rows: old.log.append(5),
+}
+
+
+@pytest.mark.parametrize("whole", [False, True])
+@pytest.mark.parametrize("later", LATER)
+def test_a_later_change_of_what_was_replaced_warns(later, whole):
     model = make_dataclass(
-        "Shop", [("rows", quorate.Table[int, int]), ("log", list[int], field(default_factory=list))]
+        "Shop", [("rows", quorate.Table[int, list[int]]), ("log", list[int], field(default_factory=list))]
     )
     stored = Stored(model)
     with stored.message() as old:
         rows = old.rows
-        rows[1] = 1
+        rows.update({0: [], 1: []})
     with stored.message():
-        if kept == "table":
-            old.rows = quorate.Table()
+        rows[2] = []
+        if whole:
+            stored.state.replace(model(quorate.Table({0: rows[0]})))
         else:
-            stored.state.replace(model(quorate.Table()))
-        rows[2] = 2
-        old.log.append(2)
-    with stored.message():
-        assert [rows.pop(key) for key in rows] == [1, 2]
+            old.rows = quorate.Table({0: rows[0]})
+    with stored.message() as state:
+        state.rows[0].append(1)
+        assert rows == {0: [1], 1: [], 2: []}
     assert not stored.warnings
     with stored.message():
-        if kept == "field":
-            old.log = [5]
-        elif kept == "list":
-            old.log.append(5)
-        else:
-            rows[5] = 5
-    assert len(stored.warnings) == 1 and "is not saved" in stored.warnings[0]
+        LATER[later](old, rows)
+    lost = whole or later not in ("field", "list")
+    assert ["is not saved" in text for text in stored.warnings] == [True] * lost
+
+
+@pytest.mark.parametrize("later", [None, "cents", "assign", "delete", "stored row"])
+@on_bench(Typed)
+async def test_a_change_of_a_state_that_the_same_message_has_replaced_warns(bench, later, caplog):
+    def reset(self):
+        old, self.state = self.state, Purse()
+        self.state.rows[0] = old.rows[0]
+        self.state.rows[0] += old.rows[1]
+        if later == "cents":
+            old.cents += 1
+        elif later:
+            LATER[later](old, old.rows)
+
+    await bench.do(lambda self: self.state.rows.update({0: [], 1: [1]}))
+    await bench.do(reset)
+    assert await bench.stored() == {"rows": {0: [1]}} and ("is not saved" in caplog.text) == bool(later)
+
+
+@on_bench(Typed)
+async def test_a_task_drains_a_replaced_table_between_its_blocks(bench, caplog):
+    async def drain(self):
+        async with quorate.transaction():
+            batch, self.state.rows = self.state.rows, quorate.Table()
+        batch.popitem()
+        async with quorate.transaction():
+            self.state.cents += 1
+
+    await bench.do(change)
+    await bench.do(drain, how="beside")
+    assert "is not saved" not in caplog.text
 
 
 @on_bench(Typed)
@@ -198,6 +258,31 @@ async def test_a_task_of_a_failed_message_fails_the_message_whose_state_it_chang
         await bench.do(wake, key=key and "next")
     await bench.do(wake)
     assert await bench.stored() == CHANGED | {"rows": {1: [1, 2]}}
+
+
+class Staffed(Typed):
+    async def take_over(self, state):
+        async def work():
+            while True:
+                (await self.queue.get()).append(2)
+                self.queue.task_done()
+
+        self.queue, self.worker = asyncio.Queue(), asyncio.create_task(work())
+
+
+@on_bench(Staffed)
+async def test_a_worker_of_take_over_outlasts_a_failed_message(bench):
+    async def delegate(self, fails):
+        self.queue.put_nowait(self.state.rows[1])
+        await self.queue.join()
+        if fails:
+            raise Refusal
+
+    await bench.do(change)
+    with pytest.raises(Refusal):
+        await bench.do(delegate, True)
+    await bench.do(delegate, False)
+    assert (await bench.stored())["rows"] == {1: [1, 2]}
 
 
 async def add(self):

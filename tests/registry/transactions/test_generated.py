@@ -314,7 +314,77 @@ def test_a_durable_behaves_as_a_plain_object_that_is_copied_before_each_message(
         compare(random=Random(seed))
 
 
+class Keeper(Method):
+    """It keeps its rows through each undo, and from one message to the next."""
+
+    block, commit = staticmethod(quorate.transaction), staticmethod(quorate.commit)
+
+    async def handle(self, owner, steps):
+        self.owner = owner
+        self.variables.pop("table", None)
+        self.others = [owner.state.rows[key] for key in owner.state.rows if key > 2]
+        await self.run(steps)
+
+    def look(self):
+        """Reading a table would bring its rows into memory."""
+        self.seen.append([repr(self.variables.get(name)) for name in ("line", "notes", "lines")])
+
+    def leave_task(self):
+        self.look()
+
+    async def wake(self):
+        self.look()
+
+
+ROW_EDITS = [
+    "line = self.state.rows.setdefault(n, Line(n))",
+    "line = table.setdefault(n, Line(n))",
+    "table, self.state.rows = self.state.rows, Table()",
+    "self.state.rows.setdefault(n, Line(n)).notes.append(n)",
+    "line.count += 1",
+]
+
+
+def undone_and_used(random, edits):
+    """Some methods. Edits of one row, which empty blocks take in, are undone. Then the variables are used."""
+    n, uses = random.randrange(3), [("line.count += 1", 0), ("notes.append(n)", 0)]
+    steps = [[] if random.random() < 0.3 else (random.choice(edits), n) for _ in range(8)] + [("refuse", 0)]
+    return random.choice([[steps, uses], [[steps, *uses]], [generated(random, edits)]])
+
+
+@on_bench(Orders)
+async def observe(bench, random, seen):
+    def fill(self, count):
+        for key in range(count):
+            self.state.rows.setdefault(key, Line(key))
+
+    keeper, edits = Keeper(None, quorate.Table), 3 * ROW_EDITS + random.sample(EDITS, random.randrange(20))
+    keeper.seen = seen
+    await bench.do(fill, random.choice([3] * 7 + [110]))
+    for steps in [steps for _ in range(12) for steps in undone_and_used(random, edits)]:
+        await bench.do(fill, 3)
+        seen.append(steps)
+        try:
+            await bench.do(keeper.handle, steps)
+        except (Refusal, quorate.RemoteError) as error:
+            seen.append(type(error))
+        seen.append(await bench.do(lambda self: shown(self.state)))
+    assert await bench.stored() == seen[-1]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(8))
+def test_no_reference_count_changes_what_a_variable_means_after_an_undo(seed):
+    counted, held = [], []
+    with patch.multiple(model_state, MANY_ROWS=1, ROWS_AT_ONCE=2) if seed % 2 else nullcontext():
+        observe(random=Random(seed), seen=counted)
+        with patch.object(sys, "getrefcount", lambda _: sys.maxsize):
+            observe(random=Random(seed), seen=held)
+    assert counted == held
+
+
 if __name__ == "__main__":
     for seed in range(int(sys.argv[1])):
         print("seed", seed)
+        test_no_reference_count_changes_what_a_variable_means_after_an_undo(seed)
         test_a_durable_behaves_as_a_plain_object_that_is_copied_before_each_message(seed)
