@@ -66,7 +66,7 @@ class Receiver:
         if stream in self._running:  # the method is `@reentrant`
             raise CallRejected(NotCallable("an earlier attempt is still running"))
         self._confirmed.discard(stream)
-        claim = journal.owned.claim_id
+        claim = journal.token.claim_id
         if attempt.ticket == TOUCH:
             if journal.retired is not None:
                 raise CallRejected(NotCallable("the receiver is retiring"))
@@ -75,7 +75,8 @@ class Receiver:
         mark = self._mark(stream)
         its_claim, ticket = attempt.ticket[:CLAIM_ID_BYTES], attempt.ticket[CLAIM_ID_BYTES:]
         verdict = self._machine.judge(stream, attempt.number, ticket, None if mark is None else mark.number)
-        if verdict is Verdict.NEEDS_TICKET or (verdict is Verdict.RUN and its_claim != claim):
+        needs_claim = verdict is Verdict.RUN or journal.owned.history  # the sender compares the histories
+        if verdict is Verdict.NEEDS_TICKET or (needs_claim and its_claim != claim):
             return TICKET, claim + self._machine.ticket
         if verdict is Verdict.EARLIER:
             return self._repeat((DONE, b""))
@@ -104,7 +105,7 @@ class Receiver:
 
     async def touch(self) -> Answer | None:
         """Answer a `TOUCH` outside of the object's process. None if it can no longer save."""
-        ticket = self._journal.owned.claim_id + self._machine.ticket
+        ticket = self._journal.token.claim_id + self._machine.ticket
         return (TICKET, ticket) if await touch(self._journal) else None
 
     def _repeat(self, answer: Answer) -> Answer:

@@ -18,7 +18,8 @@ from quorate.registry.shards.activation import Activation
 from quorate.registry.shards.shard import Shard
 from quorate.registry.shards.site import Site
 from quorate.registry.states.checked import Adapted
-from quorate.registry.states.losses import NO_PART, Audit
+from quorate.registry.states.homes import States
+from quorate.registry.states.losses import NO_PART, Audit, history_of
 from quorate.registry.states.port import Fence
 from quorate.registry.states.records import LOSS
 from quorate.registry.states.tenancy import Tenancy
@@ -75,18 +76,12 @@ class LossWatch:
         with suppress(Exception):  # probes and owners report a database that does not reply
             if audit is not None:
                 await audit.look()
-        if (losses := stores.losses.count) != self._announced:
-            with suppress(StoreError):
-                await stores.losses.announced()
+        with suppress(StoreError):
+            await stores.losses.announced(stores.states)
+            if (losses := stores.losses.count) != self._announced:
                 await stores.store.txn([], [Put(LOSS, b"")])
                 self._announced = losses
-                log.warning(
-                    "the state store (%s) lacks writes that it had confirmed. All nodes go on from the states that it has now%s",
-                    stores.states.name,
-                    UNCHECKED
-                    if isinstance(stores.states, Adapted) and stores.states.save_since is None
-                    else "",
-                )
+                _report(stores.states)
         self._round_at = self._site.now() + ROUND_S
 
     def _lost(self, _: Sequence[Event]) -> None:
@@ -98,6 +93,16 @@ class LossWatch:
     async def _check(self, shard: Shard) -> None:
         if not shard.over and shard.may_have_stored() and await shard.stored().has_lost_a_claim():
             self._site.starts.add(_touch, list(shard.active.values()))
+
+
+def _report(states: States) -> None:
+    what = (
+        "was restarted, replaced or restored" if history_of(states) else "lacks writes that it had confirmed"
+    )
+    more = UNCHECKED if isinstance(states, Adapted) and states.save_since is None else ""
+    log.warning(
+        "the state store (%s) %s. All nodes go on from the states that it has now%s", states.name, what, more
+    )
 
 
 def _touch(one: Activation) -> None:

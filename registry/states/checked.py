@@ -31,6 +31,9 @@ class CheckedStore(ABC):
     """A `StateStore` that can also say whether it still has the earlier writes of an owner."""
 
     name: str
+    # See `losses.py`. It is that of the latest read, or empty if the store has none. A write with a `since` is stored only in the
+    # history that stood here when `write` or `save_all` began.
+    history = b""
     expects_states: Callable[[], Awaitable[bool]] | None = None
 
     @abstractmethod

@@ -2,10 +2,13 @@
 
 A *loss* takes a database back to an earlier moment, at any time, and tells nobody. Nodes still know the lost writes, so the rule is:
 **no write is stored if a write that it depends on is lost.** Within one claim, each write requires the one before it (`owned.py`).
-Claims depend on each other through the outbox, and through the pages of hints. A look before the write would not be enough for those,
-because the loss may come between the two.
+Claims depend on each other through plain calls, the outbox, and the pages of hints. A look before the write would not be enough for
+those, because the loss may come between the two.
 
-So before claim B acts on the write `w` of claim A, it is *anchored* to that, by two *touches*: writes that change nothing.
+PostgreSQL has a *history*: an identity that changes with each restore, failover or restart. Each write requires the history in which
+its claim began. So a loss ends all earlier claims in the database itself, and two claims of one history can rely on each other.
+
+Otherwise, before claim B acts on the write `w` of claim A, it is *anchored* to that, by two *touches*: writes that change nothing.
 
 1. After `w` is confirmed, B touches.
 2. After that is confirmed, A touches. This requires `w`, so the database had `w` when it stored the touch of B.
@@ -13,8 +16,8 @@ So before claim B acts on the write `w` of claim A, it is *anchored* to that, by
 A loss of `w` now takes the touch of B along, and all later writes of B are refused. That needs neither a clock nor the server's identity.
 It needs a store that checks `since` atomically with the write, and an old server that stops replying before the new one begins.
 
-User code makes claims depend on each other too, by plain calls, which are not anchored. So a loss that is *known* ends all earlier
-claims (`Losses`). Until a node knows of it, a claim that has lost nothing can still store what it has learned from a lost write.
+Plain calls are not anchored. So a loss that is *known* ends all earlier claims (`Losses`). Until a node knows of it, its objects answer
+from memory. Without a history, a claim that has lost nothing can also still store what it has learned from a lost write.
 
 Tables beside a PostgreSQL log need no touches. A loss begins an era of the log (`eras.py`), and each write requires that its
 ownership is of the present era. So no earlier claim writes again, and a later one begins only when all earlier leases have ended.
@@ -32,7 +35,7 @@ from quorate.consensus import Event, Put, Store, StoreError, unchanged
 from quorate.core import Clock, slices, timeout
 from quorate.registry.records.keys import IN_USE, STORED
 
-from .checked import FENCES_AT_ONCE, LOWEST
+from .checked import FENCES_AT_ONCE, LOWEST, CheckedStore
 from .port import Fence
 from .records import ENDED, LOSS, Stored, fence_in
 from .tenancy import ASK_S, TENANT, Tenancy
@@ -40,6 +43,10 @@ from .tenancy import ASK_S, TENANT, Tenancy
 NO_PART = b"\0"  # no state has it, so its deletion is a touch
 AUDITED = b"cluster-audited"  # (0, 0, a count)
 UNANNOUNCED = -1
+
+
+def history_of(database: object) -> bytes:
+    return database.history if isinstance(database, CheckedStore) else b""
 
 
 class Losses:
@@ -55,6 +62,7 @@ class Losses:
         self.count = 0  # of this node's findings
         self._store, self._task = store, task
         self._lock = asyncio.Lock()
+        self._histories: dict[object, tuple[bytes, int]] = {}  # each with the first epoch in it
 
     def follow(self) -> None:
         """The record may have changed."""
@@ -70,8 +78,18 @@ class Losses:
             self.epoch = UNANNOUNCED
             self._task(self._try_announcing())
 
-    async def announced(self) -> int:
-        """Returns the epoch, once the other nodes can know it. Raises `StoreError`."""
+    async def announced(self, database: object) -> int:
+        """Returns the epoch, once the other nodes can know it. A new history counts as a loss. Raises `StoreError`."""
+        history = history_of(database)
+        known, epoch = self._histories.get(database, (b"", 0))
+        if known and history != known:
+            self.found(epoch)
+        await self._announce()
+        if history != known:
+            self._histories[database] = history, self.epoch
+        return self.epoch
+
+    async def _announce(self) -> None:
         self.follow()
         while self.epoch == UNANNOUNCED:
             async with self._lock:
@@ -79,11 +97,10 @@ class Losses:
                     puts = [Put(ENDED, b""), Put(LOSS, b"")]
                     await self._store.txn([unchanged(ENDED, self.revision)], puts)
                     self.follow()
-        return self.epoch
 
     async def _try_announcing(self) -> None:
         with suppress(StoreError):  # the next claim or round tries again
-            await self.announced()
+            await self._announce()
 
 
 class Audit:
@@ -137,7 +154,7 @@ class Audit:
             await self.tenancy.require(TENANT)
             if lost:
                 self._losses.found(self._epoch)
-            epoch = await self._losses.announced()
+            epoch = await self._losses.announced(database)
             anchor = Fence(0, 0, max(last, self._anchor).write + 1)
             await database.write(AUDITED, b"", anchor, {}, last)
             self._anchor, self._epoch = anchor, epoch

@@ -11,7 +11,7 @@ Before its first operation, an owner raises the fence in the store. After that, 
 That write begins a *claim*. A write has only the changed parts, so it is right only on the state that was loaded. Therefore:
 
 * A database must still have the last write that it has confirmed, at each read and each write. Otherwise the claim ends.
-* A claim also ends when its node learns that the database has lost a write of any owner.
+* A claim also ends when its node learns that the database has lost a write of any owner, and with the database's history.
 * A state can be changed only under the claim under which it was loaded. The next load begins another claim.
 
 The coordination store gets the fence of a recent write, so that the next owner notices a loss too. That is needless for
@@ -69,7 +69,7 @@ from .coordination import REMINDERS, CoordinationStates
 from .hints import DUE, FLUSH, FLUSHED, FRONT, Front, Watcher
 from .homes import Home, Homes, States
 from .key_index import KeyIndex, indexed_keys
-from .losses import Losses
+from .losses import Losses, history_of
 from .port import Changes, Fence, SaveAll, StateStore, StateWrite
 from .records import Stored, fence_in
 from .remains import deletion, only_remains
@@ -104,6 +104,7 @@ class Loaded:
     claim: int
     parts: dict[bytes, bytes] | None = None
     refusal: Exception | None = None
+    claim_id: bytes = bytes(CLAIM_ID_BYTES)  # unique for the owner's name. It begins with the claim's history
 
 
 def reminders_of(name: bytes) -> bytes:
@@ -336,7 +337,8 @@ class Owned:
         self.lasts = lasts
         self.keeps_hints = is_partition(self.name) and not holds_singletons(self.name)  # others always run
         self.front: Front | None = None  # once it was read under the present claim
-        self.claim_id = bytes(CLAIM_ID_BYTES)  # tells the latest claim from all others of this name
+        self.history = b""  # of the latest claim: see `losses.py`
+        self._claim_id = b""
         self._watcher = watcher
         self._stores = stores
         self._lease = lease
@@ -436,7 +438,7 @@ class Owned:
     def next_write(self) -> tuple[StateWrite | None, int]:
         """For a batch: the saves at the head of the queue as one write, and its size. None if the first has to go alone."""
         since, states, size_bytes = self._confirmed, dict[bytes, Changes](), 0
-        in_epoch = self._epoch == self._stores.losses.epoch
+        in_epoch = self._epoch == self._stores.losses.epoch and (not self.history or self._is_in_history())
         if since is not None and in_epoch and self.lasts() and not self._is_accepted_after(since):
             self._in_batch, states, size_bytes = self._merge(self._suits_batch)
         if since is None or not states:
@@ -521,7 +523,7 @@ class Owned:
                 raise StaleFence(
                     "another cluster has changed this state after it was loaded, so nothing was stored"
                 )
-            token.claim, token.parts = again.claim, None
+            token.claim, token.claim_id, token.parts = again.claim, again.claim_id, None
         if self.keeps_hints and (DUE in changes or key == FRONT):
             front = self.front or await self._load_front()
             if hints := front.before({key: changes}):
@@ -557,6 +559,9 @@ class Owned:
             self._accepted = record, Stored.decode(record).era
         return self._accepted[1] > since.era
 
+    def _is_in_history(self) -> bool:
+        return self.history == history_of(self._home.states)
+
     def _confirm(self, fence: Fence, states: Mapping[bytes, Changes]) -> None:
         self._confirmed, self._error = fence, None
         if self.front is not None and FRONT in states:
@@ -578,7 +583,7 @@ class Owned:
         self, database: CheckedStore, key: bytes, fence: Fence, changes: Changes, since: Fence
     ) -> None:
         try:
-            if self._epoch != self._stores.losses.epoch:
+            if self._epoch != self._stores.losses.epoch or not self._is_in_history():
                 raise StaleFence(
                     f"the state store ({database.name}) has lost writes that this state may depend on, so nothing was stored. "
                     "The state will be loaded again"
@@ -592,6 +597,11 @@ class Owned:
                     f"the state store ({database.name}) has lost writes that it had confirmed, so nothing was stored. The "
                     "state will be loaded again"
                 ) from None
+            if not self._is_in_history():
+                raise StaleFence(
+                    f"the state store ({database.name}) was restarted, replaced or restored, and may have lost writes. The state "
+                    "will be loaded again"
+                ) from None
             raise
 
     async def _load(self, key: bytes) -> tuple[Loaded, dict[bytes, bytes]]:
@@ -600,10 +610,10 @@ class Owned:
             self._record, self._confirmed = seen, None  # see `Sweeper.accept_state_store`
         while True:
             parts = await (self._claim(key) if self._confirmed is None else self._read(key, self._confirmed))
-            if parts is not None and self._epoch == self._stores.losses.epoch:
+            if parts is not None and self._epoch == self._stores.losses.epoch and self._is_in_history():
                 if DUE in parts or (self.front is not None and key in self.front.stored):
                     self._saw(key, parts.get(DUE))
-                return Loaded(self._claims), parts
+                return Loaded(self._claims, claim_id=self._claim_id), parts
             self._confirmed = None
 
     async def _read(self, key: bytes, since: Fence) -> dict[bytes, bytes] | None:
@@ -651,7 +661,8 @@ class Owned:
         marked_at = 0 if self._in_use is None else self._in_use.mod_revision
         if marked and self._went_back(last, marked, marked_at) and self.keeps_hints:
             self._watcher().open()  # hints may be back, although the partition was released without any
-        era, self._epoch = stored.era, await self._stores.losses.announced()
+        self.history = history_of(states)
+        era, self._epoch = stored.era, await self._stores.losses.announced(states)
         if last is not None and (first or tenancy is not None):  # it may be that of another cluster
             era = max(era, last.era + (last > (last.era, self._lease.fence, self._writes)))
         # Only the present owner can write the record, so `last` is not of a later one. Once the record names a store, its era
@@ -670,11 +681,10 @@ class Owned:
         else:
             parts = await self._read(key, fence)
         self._claims, self._confirmed = self._claims + 1, fence
-        self.claim_id = blake2b(fence.text().encode(), digest_size=CLAIM_ID_BYTES).digest()
+        self._claim_id = (self.history + blake2b(fence.text().encode()).digest())[:CLAIM_ID_BYTES]
         if self.needs_anchors and last is not None and last.write > 1 and last != marked:
-            self._confirm(
-                fence, {FRONT: {}}
-            )  # the audit has to know of writes that their owner has not recorded
+            # The audit has to know of writes that their owner has not recorded.
+            self._confirm(fence, {FRONT: {}})
         if self.front is not None:
             self.front = None
             self._watcher().open()
@@ -708,6 +718,7 @@ class Owned:
         finally:
             self._record = transfer.record
         self._enter(transfer.target)
+        self.history = history_of(transfer.target.states)
 
     def _went_back(self, last: Fence | None, confirmed: Fence, revision: int) -> bool:
         """Whether a database whose fence is `last` has lost the write `confirmed`. Logs the loss, and calls `Losses.found`."""

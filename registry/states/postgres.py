@@ -28,7 +28,7 @@ from quorate.consensus.engines.sql.postgres_url import PostgresUrl, read_url
 
 from . import postgres_schema as sql
 from .checked import LOWEST, CheckedStore, must_exist, why_left_out
-from .port import KEYS_AT_ONCE, Changes, Fence, StateWrite
+from .port import KEYS_AT_ONCE, Changes, Fence, StateWrite, stale
 from .shared import Shared
 
 log = logging.getLogger("quorate.registry")
@@ -47,9 +47,9 @@ class PostgresStates(CheckedStore):
     """
 
     name = "postgres"
-    condition = (
-        "true"  # SQL with `{schema}` and `{ownership}`. Unless it holds, a change of states is left out
-    )
+    # SQL with `{schema}` and `{ownership}`. Unless it holds, a change of states is left out.
+    condition = "true"
+    has_history = True
 
     def __init__(self, url: str, password: Password | None = None, beside: LogDatabase | None = None) -> None:
         self._url = read_url(url)
@@ -88,7 +88,7 @@ class PostgresStates(CheckedStore):
         after = b""
         while True:
             rows = await patiently(partial(self._fetch, sql.KEYS, owner, after, KEYS_AT_ONCE))
-            keys: Sequence[bytes] = rows[0][1] if rows else ()
+            keys: Sequence[bytes] = rows[0][1] if rows else []
             yield keys
             if len(keys) < KEYS_AT_ONCE:
                 return
@@ -97,16 +97,17 @@ class PostgresStates(CheckedStore):
     async def write(self, owner: bytes, key: bytes, fence: Fence, changes: Changes, since: Fence) -> None:
         write = StateWrite(owner, fence, since, {key: changes})
         if must_exist(changes, since):
-            await patiently(lambda: self._store_alone(write))
+            history = self.history if since > LOWEST else b""
+            await patiently(lambda: self._store_alone(write, history=history))
         elif not await self._claims.ask(write):
             await patiently(lambda: self._store_alone(write, sql.ADDITIONS))
 
     async def save_all(self, writes: Sequence[StateWrite]) -> Sequence[bool]:
         values = _lone_values(writes[0]) if len(writes) == 1 and self._schema else None
         if not values:
-            return await self._store_without_waiting(writes)
+            return await self._store_without_waiting(writes, history=self.history)
         owner, fence, since, _ = writes[0]
-        statement = sql.writing_alone(quoted(self._schema), self.condition, len(values) // 3)
+        statement = sql.writing_alone(quoted(self._schema), self.condition, self.history, len(values) // 3)
         fetch = methodcaller("fetch", statement, owner, fence.text(), since.text(), *values)
         try:
             return [bool(await self._writes.run(fetch, writes=True))]
@@ -142,6 +143,8 @@ class PostgresStates(CheckedStore):
         rows = await self._reads.run(lambda connection: connection.read(statement, schema, *arguments))
         if not rows[0][0]:
             raise self._incomplete()
+        if self.has_history:
+            self.history = rows[0][0]
         return [] if rows[0][1] is None else rows
 
     async def _claim_all(self, claims: Sequence[StateWrite]) -> list[bool]:
@@ -151,22 +154,26 @@ class PostgresStates(CheckedStore):
         stored = dict(zip(chosen, results, strict=True))
         return [chosen[claim.owner] is claim and stored[claim.owner] for claim in claims]
 
-    async def _store_without_waiting(self, writes: Sequence[StateWrite], *more: str) -> list[bool]:
+    async def _store_without_waiting(
+        self, writes: Sequence[StateWrite], *more: str, history: bytes = b""
+    ) -> list[bool]:
         try:
-            return await self._store(writes, *more)
+            return await self._store(writes, history, *more)
         except DatabaseProblem as problem:
             if not must_wait(problem):
                 raise
             return [False] * len(writes)
 
-    async def _store_alone(self, write: StateWrite, *more: str) -> None:
+    async def _store_alone(self, write: StateWrite, *more: str, history: bytes = b"") -> None:
         """Store a write, or raise why it was left out."""
-        if await self._store([write], *more) == [True]:
+        if await self._store([write], history, *more) == [True]:
             return
         last, _ = await self._states.ask((write.owner, None))
+        if history and history != self.history:
+            raise stale(self, write.fence)
         raise why_left_out(self, self.where, write, last, adds=sql.ADDITIONS in more)
 
-    async def _store(self, writes: Sequence[StateWrite], *more: str) -> list[bool]:
+    async def _store(self, writes: Sequence[StateWrite], history: bytes, *more: str) -> list[bool]:
         fences = [(write.owner, write.fence.text(), write.since.text()) for write in writes]
         changes = [
             (place, key, part, value)
@@ -177,7 +184,9 @@ class PostgresStates(CheckedStore):
         columns = *zip(*fences, strict=True), *(zip(*changes, strict=True) if changes else [()] * 4)
         if None in columns[-1]:
             more = *more, sql.DELETIONS
-        statement = sql.writing(quoted(self._schema or await self._find_tables()), self.condition, *more)
+        statement = sql.writing(
+            quoted(self._schema or await self._find_tables()), self.condition, history, *more
+        )
         rows = await self._writes.run(lambda connection: connection.fetch(statement, *columns), writes=True)
         stored = set(rows[0][0])
         return [place in stored for place in range(1, len(writes) + 1)]

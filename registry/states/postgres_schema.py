@@ -60,6 +60,11 @@ COMPLETE = """
 SELECT count(*) = 2 AS complete FROM pg_class WHERE relname IN ('quorate_fences_index', 'quorate_parts_index')
 AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = $1)
 """
+# See `losses.py`. A restored table has another oid. A start of the server counts too, because its files may be older ones.
+_HISTORY = """substr(sha256(
+    timestamptz_send(pg_postmaster_start_time()) || oidsend({fences})
+    || (SELECT oidsend(oid) FROM pg_database WHERE datname = current_database())
+), 1, 6)"""
 FENCES = "SELECT owner, fence FROM {schema}.quorate_fences"
 # One statement has one snapshot, of one server. A row without a part has the fence, and a key of NULL asks only for that.
 STATES = """
@@ -95,7 +100,7 @@ WITH first AS (SELECT FROM {{schema}}.quorate_parts), given AS (
 ), allowed AS MATERIALIZED (SELECT * FROM given WHERE {{condition}}), locked AS MATERIALIZED (
     SELECT * FROM allowed AS given, LATERAL (
         SELECT ctid AS found FROM {{schema}}.quorate_fences WHERE owner = given.owner AND sha256(owner) = sha256(given.owner)
-        AND (fence BETWEEN given.since AND given.fence) IS TRUE FOR UPDATE SKIP LOCKED
+        AND (fence BETWEEN given.since AND given.fence) IS TRUE {{in_history}} FOR UPDATE SKIP LOCKED
     ) AS stored
 ), raised AS (
     UPDATE {{schema}}.quorate_fences SET fence = locked.fence FROM locked WHERE ctid = found RETURNING place, locked.owner
@@ -115,7 +120,7 @@ WITH first AS (SELECT FROM {{schema}}.quorate_parts), allowed AS (
     SELECT WHERE set_config('lock_timeout', '50ms', true) IS NOT NULL AND {{condition}}
 ), raised AS (
     UPDATE {{schema}}.quorate_fences SET fence = $2 WHERE owner = $1 AND sha256(owner) = sha256($1)
-    AND (fence BETWEEN $3 AND $2) IS TRUE AND EXISTS (SELECT FROM allowed) RETURNING owner
+    AND (fence BETWEEN $3 AND $2) IS TRUE {{in_history}} AND EXISTS (SELECT FROM allowed) RETURNING owner
 )
 INSERT INTO {{schema}}.quorate_parts SELECT * FROM raised, (VALUES {{values}}) AS changes
 ON CONFLICT (sha256(owner), sha256(key), sha256(part)) DO UPDATE SET value = excluded.value RETURNING {DURABLY}
@@ -142,28 +147,40 @@ ADDITIONS = """, added AS (
 
 @lru_cache
 def reading(schema: str, query: str) -> str:
-    """A query that runs only on complete tables. It has at least one row, and its first column says whether they are."""
+    """A query that runs only on complete tables. It has at least one row, and its first column is their history, or else NULL."""
     rows = f"SELECT * FROM ({query.format(schema=schema)}) AS rows WHERE complete OFFSET 0"
-    return f"SELECT * FROM ({COMPLETE}) AS tables LEFT JOIN LATERAL ({rows}) AS rows ON true"
+    history = _HISTORY.format(fences="to_regclass(quote_ident($1) || '.quorate_fences')")
+    first = f"CASE WHEN complete THEN (SELECT {history}) END"
+    return f"SELECT {first}, rows.* FROM ({COMPLETE}) AS tables LEFT JOIN LATERAL ({rows}) AS rows ON true"
 
 
 @lru_cache
-def writing(schema: str, condition: str, *more: str) -> str:
+def writing(schema: str, condition: str, history: bytes, *more: str) -> str:
     """The statement for all writes, with `DELETIONS`, `ERASURE` or `ADDITIONS`. It returns the places of those that it has stored."""
     added = "UNION ALL SELECT place FROM added JOIN given USING (owner)" if ADDITIONS in more else ""
     condition = "true" if more == (ADDITIONS,) else _filled(condition, schema, "fence")
     return _WRITE.format(
-        schema=schema, condition=condition, more="".join(more).format(schema=schema), added=added
+        schema=schema,
+        condition=condition,
+        more="".join(more).format(schema=schema),
+        added=added,
+        in_history=_in(history),
     )
 
 
 @lru_cache
-def writing_alone(schema: str, condition: str, parts: int) -> str:
+def writing_alone(schema: str, condition: str, history: bytes, parts: int) -> str:
     """It takes the owner, the fence and `since`, and then the key, the name and the value of each part. It has rows if it has stored them."""
     values = ", ".join(
         f"(${at}::bytea, ${at + 1}::bytea, ${at + 2}::bytea)" for at in range(4, 4 + 3 * parts, 3)
     )
-    return _LONE_WRITE.format(schema=schema, condition=_filled(condition, schema, "$2"), values=values)
+    return _LONE_WRITE.format(
+        schema=schema, condition=_filled(condition, schema, "$2"), values=values, in_history=_in(history)
+    )
+
+
+def _in(history: bytes) -> str:
+    return f"AND {_HISTORY.format(fences='tableoid')} = decode('{history.hex()}', 'hex')" if history else ""
 
 
 def _filled(condition: str, schema: str, fence: str) -> str:

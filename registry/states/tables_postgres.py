@@ -19,6 +19,7 @@ class PostgresTables(PostgresStates):
     # After a failover or a restore, an earlier owner may act on writes that were lost, such as a debit whose credit it still sends.
     # Its statement may arrive at any later time. The fences of an era are above its number. A move without an owner has the fence 0.
     condition = f"{ERA_IS_OPEN} AND NOT {{ownership}} <@ int8range(1, {ERA})"
+    has_history = False  # the eras do its work
 
     def __init__(self, log: PostgresLog, where: str) -> None:
         super().__init__(log.given_url, log.lines.connector.password, log)
@@ -39,9 +40,9 @@ class PostgresTables(PostgresStates):
         self._url = replace(self._url, schemas=(schema,))
         return await super()._find_tables()
 
-    async def _store_alone(self, write: StateWrite, *more: str) -> None:
+    async def _store_alone(self, write: StateWrite, *more: str, history: bytes = b"") -> None:
         try:
-            await super()._store_alone(write, *more)
+            await super()._store_alone(write, *more, history=history)
         except Contended as problem:
             raise Contended(
                 f"another transaction in the database {self._log.where} has locked a row or a table of the states (see "

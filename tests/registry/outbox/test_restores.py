@@ -10,11 +10,12 @@ import pytest
 import quorate
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.outbox import control, receiver
+from quorate.registry.states.checked import LOWEST, Adapted
 from quorate.registry.states.port import stale
 from tests.registry.states.support import Database
 
 pytestmark = pytest.mark.long
-stores = pytest.mark.parametrize("store", ["tables", "separate"])
+stores = pytest.mark.parametrize("store", ["tables", "separate", "history"])
 SETTLED_S = 25
 
 
@@ -48,9 +49,9 @@ class Wallet(quorate.Durable[Purse], name="wallet"):
         await asyncio.sleep(seconds)
         self.state.cents += cents
 
-    async def pull(self, source, cents):
+    async def pull(self, source, cents, seconds=20):
         await self.node.entity(Wallet, source).call(Wallet.credit, -cents)
-        await self.work(20, cents)
+        await self.work(seconds, cents)
 
     def add_later(self, cents, after_s):
         self.set_reminder(self.credit, cents, after_s=after_s)
@@ -69,6 +70,43 @@ class AtomicDatabase(Database):
             or not self._write(owner, key, fence, changes)
         ):
             raise stale(self, fence)
+
+
+class DatabaseWithHistory(Database):
+    losses = 0
+
+    def snapshot(self):
+        go_back = super().snapshot()
+
+        def restore():
+            go_back()
+            self.losses += 1
+
+        return restore
+
+    async def write_in(self, history, owner, key, fence, changes, since):
+        await self._reach()
+        follows = history == self.history() and self.fences.get(owner, LOWEST) >= since
+        if not ((follows or since == LOWEST) and self._write(owner, key, fence, changes)):
+            raise stale(self, fence)
+
+    def history(self):
+        return b"%6d" % self.losses
+
+
+class Client(Adapted):
+    """Each node has its own, so one may know of a new history before the other."""
+
+    def __init__(self, database):
+        super().__init__(database)
+        self.database = database
+
+    async def fence(self, owner):
+        last, self.history = await super().fence(owner), self.database.history()
+        return last
+
+    async def write(self, *write):
+        await self.database.write_in(self.history, *write)
 
 
 class Bank:
@@ -100,11 +138,13 @@ class Bank:
 
 def play(scene, store, kind=Wallet, database=Database, seed=1):
     async def main():
-        bank = Bank(None if store == "tables" else database(), kind)
+        bank = Bank({"tables": None, "separate": database(), "history": DatabaseWithHistory()}[store], kind)
         exports = [quorate.factory(kind, bank)]
         async with Simulation(seed=seed, nodes=2, store="sql", exports=exports, start=False) as bank.sim:
             for name in bank.sim.names:
-                bank.sim.configure(name, states=bank.database)
+                bank.sim.configure(
+                    name, states=Client(bank.database) if store == "history" else bank.database
+                )
                 bank.sim.restart(name)
             await asyncio.gather(*map(bank.sim.up, bank.sim.names))
             await bank.sim.run_for(2)
@@ -170,6 +210,29 @@ def test_a_known_loss_ends_the_claims_that_have_lost_nothing():
         assert await bank.settled("ab") == [100, 100]
 
     play(scene, "separate")
+
+
+def test_a_history_ends_all_claims_before_the_loss_is_known():
+    async def scene(bank):
+        restore = await bank.dump()
+        bank.sim.node("n1").entity(Wallet, "a").cast(Wallet.pull, "b", 30, 0.2)
+        await bank.sim.run_for(0.15)
+        restore()
+        assert await bank.settled("ab") == [100, 100]
+
+    play(scene, "history")
+
+
+def test_a_transfer_within_one_history_makes_no_touches():
+    async def scene(bank):
+        await bank.call("a", "pay", "b", 1)
+        await bank.sim.run_for(0.2)
+        bank.database.written.clear()
+        await bank.call("a", "pay", "b", 1)
+        await bank.sim.run_for(0.2)
+        assert (await bank.show("b")).state["cents"] == 102 and len(bank.database.written) == 2
+
+    play(scene, "history")
 
 
 def test_a_loss_that_is_found_again_ends_no_later_claim():
@@ -242,8 +305,8 @@ def test_an_anchored_attempt_goes_on_while_its_sender_is_stopped():
     play(scene, "separate", IdleWallet)
 
 
-@pytest.mark.parametrize("seed", [1, 2])
-def test_the_sum_outlasts_many_short_losses(seed, monkeypatch):
+@pytest.mark.parametrize(("store", "seed"), [("separate", 1), ("separate", 2), ("history", 2)])
+def test_the_sum_outlasts_many_short_losses(store, seed, monkeypatch):
     """Receivers forget their marks as soon as they may. The seed is also the number of messages in a payment."""
     monkeypatch.setattr(receiver, "MARKS_LIMIT", 0)
     random = Random(seed)
@@ -263,4 +326,4 @@ def test_the_sum_outlasts_many_short_losses(seed, monkeypatch):
             await bank.sim.run_for(0.2)
         assert sum(await bank.settled("abcd")) == 400
 
-    play(scene, "separate", database=AtomicDatabase, seed=seed)
+    play(scene, store, database=AtomicDatabase, seed=seed)

@@ -19,6 +19,7 @@ from redis.exceptions import ReadOnlyError
 from quorate import CallError, DoesNotStart, Fence, Node, StaleFence
 from quorate.cli import main as command
 from quorate.registry import state_store
+from quorate.registry.states.port import StateWrite
 from tests import servers
 from tests.consensus.engines.etcd.members import Members
 from tests.core.links.support import free_port
@@ -118,9 +119,11 @@ def test_no_change_lands_on_a_database_that_went_back(kind, folder, stack, caplo
             for ledger in all_:
                 await ledger.call(Ledger.move, "a", "b")
             await asyncio.to_thread(go_back)
+            # Concurrently, because all objects restart soon after the first refusal.
+            moves = [ledger.call(Ledger.move, "b", "c") for ledger in all_]
+            for error in await asyncio.gather(*moves, return_exceptions=True):
+                assert isinstance(error, CallError) and "lost writes" in str(error)
             for ledger in all_:
-                with pytest.raises(CallError, match="lost writes"):
-                    await ledger.call(Ledger.move, "b", "c")
                 assert await ledger.call(Ledger.read) == BEFORE
                 await ledger.call(Ledger.move, "a", "b")
 
@@ -333,6 +336,37 @@ async def use(url, owner=b"owner"):
             await store.save(owner, b"", Fence(0, 1, 0), {})
     finally:
         await store.close()
+
+
+@pytest.mark.parametrize("how", ["dump", "files"])
+def test_a_restored_database_refuses_an_owner_that_has_lost_nothing(how, folder, stack):
+    url, program = start("postgres", folder, stack), servers.run_postgres_program
+    claim, fence = Fence(0, 1, 1), Fence(0, 1, 2)
+
+    def restore():
+        if how == "files":
+            snapshot_of("postgres", url, folder, stack)()
+        else:
+            program("pg_dump", "-d", url, "-Fc", "-f", folder / "dump")
+            program("pg_restore", "-d", url, "--clean", "--single-transaction", folder / "dump")
+
+    async def main():
+        store = state_store(url)
+        try:
+            await store.save(b"o", b"", claim, {})
+            assert await store.fence(b"o") == claim
+            await store.close()
+            await asyncio.to_thread(restore)
+            writes = [StateWrite(b"o", fence, claim, {b"": {b"a": value}}) for value in (b"1", None)]
+            assert [await store.save_all([one]) for one in writes] == [[False], [False]]
+            with pytest.raises(StaleFence):
+                await store.write(b"o", b"", fence, {b"a": b"1"}, claim)
+            assert await store.read(b"o", b"") == (claim, {})
+            assert [await store.save_all([one]) for one in writes] == [[True], [True]]
+        finally:
+            await store.close()
+
+    run(main())
 
 
 def test_new_tables_have_primary_keys_and_can_be_published(folder, stack):
