@@ -4,14 +4,16 @@ The checkpoint stays in the store, so that the deploy can be rolled back. A mark
 The mark is saved in the same write as the copy:
 
     \\0checkpoint    INHERITED or OWN, then the digest of the checkpoint that was taken, if any
-    \\0uncopied      in place of a mark: the digest of a checkpoint that `take_over` had not copied when the state began
+    \\0uncopied      in place of a mark: the digest of a checkpoint that `take_over` had not copied when the state began.
+                    BLANK precedes it if there was nothing to copy. UNKNOWN replaces it if a start has found no way to tell
 
-A *blank* checkpoint has only zeros, empty values and defaults of the model, so its copy may change nothing. It counts as copied,
-unless `take_over` has kept it in an attribute.
+A *blank* checkpoint has only zeros, empty values and defaults of the model, so its copy may change nothing. It counts as copied
+if `take_over` has used `self.state`, and has not kept it in an attribute. If `take_over` has done neither, each start gets it.
 
 A `Durable` may also make checkpoints of its own, and gets those at each start. The mark says so before the first one is stored.
 
-Releases up to 0.4 have left states with a checkpoint, but no mark. That checkpoint is either their own, or was copied long ago.
+Earlier releases have left states with a checkpoint, but no mark. Release 0.4 marked each copy, so a checkpoint from its time is the
+object's own. An older one may also have been copied long ago: a state does not record when its parts were written.
 The class can say which, by `own_checkpoints` or by defining `hand_over`. Otherwise `take_over` gets it, and must not change the state.
 """
 
@@ -35,6 +37,7 @@ from .versions import unmarked
 
 MARK, UNCOPIED = b"\0checkpoint", b"\0uncopied"
 INHERITED, OWN = b"-", b"+"  # who has written any other checkpoint: a `Singleton`, or the `Durable`
+BLANK, UNKNOWN = b"0", b"?"
 LARGE = (
     b"large"  # in place of a digest. Such a state is only on a disk, and the store has an older checkpoint
 )
@@ -53,6 +56,17 @@ class Conversion:
         self._digest = _digest(server._quorate_host().last_save().data)
         self._attributes = dict(vars(server))
         self._is_blank = False
+        self._uses_state = False
+        if (uncopied := journal.parts.get(UNCOPIED)) is not None:
+            self._was_never_copied = uncopied == BLANK + self._digest
+        else:
+            self._was_never_copied = (
+                journal.parts.has_content() and server._quorate_host().has_checkpoint_since_0_4()
+            )
+
+    def state_used(self) -> None:
+        """The object has read or assigned `self.state`."""
+        self._uses_state = True
 
     async def take_over(self, checkpoint: object, begin: Callable[[object], Awaitable[None]]) -> None:
         """Call `begin` with the checkpoint, or with None if the state has had it."""
@@ -60,23 +74,24 @@ class Conversion:
         if not mark.startswith(OWN) and not self._journal.parts.has_content():
             # Decided now, because `take_over` may take values out of the checkpoint.
             self._is_blank = _is_blank(unmarked(checkpoint), list(_pieces(server.state)))
+        self._uses_state = False
         if mark[1:] == self._digest or mark == INHERITED + LARGE:
             await begin(None)
-        elif mark.startswith(OWN) and not self._has_own:
-            await self._pass_own(checkpoint, begin)
-        elif mark.startswith(OWN) or (not mark and self._has_run and self._has_own):
+        elif mark.startswith(INHERITED) or not (mark or self._has_run):
+            await self._convert(checkpoint, begin, mark)
+        elif self._has_own:
             await begin(checkpoint)
-        elif not mark and self._has_run and self._has_own is None:
+        elif mark or (self._has_own is None and self._was_never_copied):
+            await self._pass_own(checkpoint, begin)
+        elif self._has_own is None:
             await self._pass_in_doubt(checkpoint, begin)
-        elif not mark and self._has_run:
+        else:
             self._warn(
                 "has a stored state, so its old checkpoint counts as copied, and take_over gets None from now on. "
                 "The checkpoint stays in the store"
             )
             self._journal.change(MARK, INHERITED + self._digest)
             await begin(None)
-        else:
-            await self._convert(checkpoint, begin, mark)
 
     async def _pass_own(self, checkpoint: object, begin: Callable[[object], Awaitable[None]]) -> None:
         journal, one = self._journal, self._journal.current()
@@ -128,8 +143,10 @@ class Conversion:
         if server._quorate_checkpoint_at is not None:
             return
         if self._has_nothing_to_copy(checkpoint):
-            self._drop_at_first_change()
+            self._mark_blank()
         else:
+            if journal.parts.get(UNCOPIED) is None:  # a move may make the checkpoint look newer
+                journal.change(UNCOPIED, UNKNOWN)
             journal.host.warn(
                 f"has got a checkpoint in take_over that self.state may already contain. {CURE}"
             )
@@ -154,7 +171,7 @@ class Conversion:
         elif self._has_own:  # it stays in memory
             journal.change(MARK, None)
         elif self._has_nothing_to_copy(checkpoint):
-            self._drop_at_first_change()
+            self._mark_blank()
         elif self._has_own is None:
             journal.change(MARK, None)
             journal.machine.change_with_next(UNCOPIED, self._digest)
@@ -178,7 +195,11 @@ class Conversion:
         filled = [value for value in own.values() if isinstance(value, (dict, list, set)) and value]
         return not any(_is_among(piece, assigned + filled) for piece in _pieces(unmarked(checkpoint)))
 
-    def _drop_at_first_change(self) -> None:
+    def _mark_blank(self) -> None:
+        if self._has_own is None and not self._uses_state:
+            self._journal.change(MARK, None)
+            self._journal.machine.change_with_next(UNCOPIED, BLANK + self._digest)
+            return
         self._journal.machine.change_with_next(MARK, INHERITED + self._digest)
         if self._has_own is None:
             self._journal.host.warn(

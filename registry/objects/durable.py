@@ -192,6 +192,7 @@ class Durable(Singleton[Any], Generic[Model]):
     _quorate_has_rows = False  # for its reminders, without a model. Each start decides that
     _quorate_mail: Mail | None = None
     _quorate_kept: KeptReplies | None = None
+    _quorate_conversion: Conversion | None = None  # during `take_over`
     _quorate_checkpoint_order: Lock | None = None
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
@@ -220,6 +221,8 @@ class Durable(Singleton[Any], Generic[Model]):
     @property
     def state(self) -> Model:
         """The instance of the model. Without a model: values and tables by name, of which reading returns a copy."""
+        if self._quorate_conversion is not None:
+            self._quorate_conversion.state_used()
         state: Any = self._quorate_stored
         if state is None:
             journal = self._quorate_loaded()
@@ -237,6 +240,8 @@ class Durable(Singleton[Any], Generic[Model]):
         journal = self._quorate_loaded()
         journal.require_writer("self.state = ...")
         assert isinstance(journal.view, ModelView)
+        if self._quorate_conversion is not None:
+            self._quorate_conversion.state_used()
         journal.view.replace(new)
 
     def _quorate_loaded(self) -> Journal:
@@ -346,7 +351,14 @@ class Durable(Singleton[Any], Generic[Model]):
             if has_reminders or adopted:
                 own = self._quorate_state_reminders()
                 await (out_of_state(journal, shared) if own is None else into_state(journal, own, adopted))
-            await (take_over(state) if conversion is None else conversion.take_over(state, take_over))
+            if conversion is None:
+                await take_over(state)
+                return
+            self._quorate_conversion = conversion
+            try:
+                await conversion.take_over(state, take_over)
+            finally:
+                del self._quorate_conversion
 
         await handle(journal, begin, contained=False)
         if adopted:

@@ -44,13 +44,23 @@ from quorate.registry.outbox.post import Post, can_save
 from quorate.registry.outbox.protocol import DELIVER, TOUCH, Attempt
 from quorate.registry.outbox.receiver import Receiver
 from quorate.registry.outbox.rows import is_entity
-from quorate.registry.records.keys import HAS_HINTS, IN_USE, WANTS, decode_name
+from quorate.registry.records.keys import (
+    CHECKPOINTS,
+    HAS_HINTS,
+    IN_USE,
+    RELEASES,
+    WANTS,
+    decode_name,
+    entity_key,
+)
+from quorate.registry.records.singleton_records import decode_checkpoint
 from quorate.registry.records.troubles import CRASH, START, failure_in
 from quorate.registry.routing.messages import DELETE
 from quorate.registry.states.owned import Owned, Pending
 
 from .job_keeper import JobKeeper
 from .lease import GuardedRecord, Lease
+from .ledger import fence_in
 from .lifecycle import DELETED, MAY_HANDLE, MAY_SAVE, NEXT, Event, Stage
 from .message import Message
 from .pacer import Countdown
@@ -570,6 +580,17 @@ class Activation:
 
     def last_save(self) -> LastSave:
         return LastSave(self.shard.states.last(self))
+
+    def has_checkpoint_since_0_4(self) -> bool:
+        """No earlier release writes the record `RELEASES`, and none was a member when it was written."""
+        store, name = self.shard.site.store, self.shard.lease.name
+        since = store.peek(RELEASES).value
+        saved = store.peek(entity_key(name, self.key) if self.key else CHECKPOINTS + name).value
+        if since is None or saved is None:
+            return False
+        # A copy of the store to etcd gives the records new revisions, but leaves the fences in them.
+        fence = fence_in(saved) if self.key else decode_checkpoint(self.shard.site.codec, saved).fence
+        return min(saved.create_revision, fence) > since.create_revision
 
     def states(self, fence: int) -> Owned:
         self._require(fence)

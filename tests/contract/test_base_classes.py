@@ -3,10 +3,12 @@
 import pytest
 
 import quorate
+from quorate.consensus import Delete, Put
+from quorate.registry.records.keys import RELEASES
 from tests.modelled import either_state, fields, for_this_case
 
 from .probes import DurableProbe, Probe
-from .stage import DEPLOYS, on_stage
+from .stage import CLIENT, DEPLOYS, on_stage
 from .test_state import case
 
 
@@ -199,6 +201,12 @@ async def test_a_checkpoint_that_may_have_been_copied_later_is_neither_passed_no
     )
 
 
+async def date_back_to_0_3(stage):
+    """Make the checkpoints so far older than the first record of release 0.4."""
+    for change in (Delete(RELEASES), Put(RELEASES, b"")):
+        await stage.sim.start(CLIENT, stage.sim.node(CLIENT).store.txn([], [change]))
+
+
 class LeavesNoMark(DurableProbe):
     """Stores what a conversion by release 0.3 has left: a checkpoint, and a later state."""
 
@@ -212,6 +220,7 @@ class LeavesNoMark(DurableProbe):
 @on_stage(LeavesNoMark)
 async def test_a_checkpoint_without_a_mark_is_not_copied_over_a_state(stage, style):
     await stage.tell("save", "old")
+    await date_back_to_0_3(stage)
     await is_refused_until_the_class_decides(stage, style, HasConverted, ["old"])
 
 
@@ -231,10 +240,14 @@ class SaysThatItKeepsBoth(CountsStarts):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("style", [KeepsBothByHelper, SaysThatItKeepsBoth])
+@pytest.mark.parametrize(
+    ("style", "release"), [(KeepsBothByHelper, "0.3"), (SaysThatItKeepsBoth, "0.3"), (CountsStarts, "0.4")]
+)
 @on_stage(KeepsBothWithoutMark)
-async def test_a_durable_gets_its_own_checkpoint_of_an_earlier_release(stage, style):
+async def test_a_durable_gets_its_own_checkpoint_of_an_earlier_release(stage, style, release):
     await stage.tell("save", "old")
+    if release == "0.3":
+        await date_back_to_0_3(stage)
     rebase(stage, style)
     await stage.deploy("stopped")
     await two_more_starts(stage, ["old"])

@@ -92,3 +92,23 @@ async def test_one_that_stays_in_an_attribute_is_not_dropped(bench, kind):
     await bench.ref.call(kind.sell)
     with pytest.raises(quorate.CallError, match="own_checkpoints"):
         await bench.stored()
+
+
+class Remembers:
+    def take_over(self, state):
+        self.phase = "new" if state is None else "resumed"
+
+
+class RemembersWithModel(Remembers, Converts): ...
+
+
+class RemembersWithoutModel(Remembers, ConvertsWithoutModel): ...
+
+
+@pytest.mark.parametrize("kind", [RemembersWithModel, RemembersWithoutModel])
+@on_bench()
+async def test_it_is_not_copied_if_take_over_does_not_use_the_state(bench, kind):
+    await inherit(bench, 0)
+    await bench.ref.call(kind.sell)
+    await bench.stored()
+    assert await bench.do(lambda self: self.phase) == "resumed"

@@ -5,6 +5,8 @@ import asyncio
 import pytest
 
 import quorate
+from quorate.consensus import Delete, Put
+from quorate.registry.records.keys import RELEASES
 
 from .support import Typed, Untyped, on_bench
 from .test_convoy import add
@@ -69,10 +71,18 @@ class Adds(Typed):
         self.state.cents += state or 0
 
 
+@pytest.mark.parametrize("later", ["nothing", "states move", "store copy"])
 @on_bench(Adds)
-async def test_a_checkpoint_without_a_mark_is_not_added_to_a_model_again(bench):
+async def test_a_checkpoint_of_0_3_is_not_added_to_a_model_again(bench, later):
+    await bench.node.store.txn([], [Delete(RELEASES)])
     await bench.do(add)
     await bench.do(lambda self: quorate.Singleton.checkpoint(self, 1))
+    if later != "nothing":
+        await bench.node.store.txn([], [Put(RELEASES, b"")])
+    if later == "store copy":
+        [saved] = bench.node.store.peek_range(b"se/").value
+        for change in (Delete(saved.key), Put(saved.key, saved.value)):
+            await bench.node.store.txn([], [change])
     with pytest.raises(quorate.CallError, match="own_checkpoints"):
         await bench.stored()
     assert [changes[b"cents"] for changes in bench.database.written if b"cents" in changes] == [b"\1"]
