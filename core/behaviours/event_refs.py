@@ -94,7 +94,12 @@ class Events(Generic[E]):
         return await self._add(kind, args, kwargs, id)
 
     async def _add(
-        self, kind: Callable[..., H], args: tuple[Any, ...], kwargs: dict[str, Any], id: str | None
+        self,
+        kind: Callable[..., H],
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        id: str | None,
+        old: str | None = None,
     ) -> "HandlerRef[H]":
         ref: Any = self.ref
         kernel, handler = self.ref._kernel, (kind, args, kwargs, id, self._owner)
@@ -102,7 +107,7 @@ class Events(Generic[E]):
         rival: object = None
         try:
             while True:
-                added, rival = await _answer(ref.call(Variant(OFFER), token, rival, *handler))
+                added, rival = await _answer(ref.call(Variant(OFFER), token, rival, old, *handler))
                 if rival is None:
                     return HandlerRef(self, added)
         except (asyncio.CancelledError, GeneratorExit):
@@ -112,7 +117,8 @@ class Events(Generic[E]):
         except NotCallable as error:
             if error.method != OFFER:
                 raise
-        return HandlerRef(self, await _answer(ref.call(GenEvent.add_handler, *handler)))  # on a node of 0.4.0
+        plain = (GenEvent.add_handler,) if old is None else (GenEvent.swap_handler, old)
+        return HandlerRef(self, await _answer(ref.call(*plain, *handler)))  # on a node of 0.4.0
 
     def handler(self, kind: type[H], id: str | None = None) -> "HandlerRef[H]":
         """The address of a handler, by its class, or by its id if it was added with one. Does not check that
@@ -174,22 +180,15 @@ class HandlerRef(Generic[H_co]):
 
         The new handler is supervised if this address comes from `supervised_by`. Raises the same errors as
         `Events.add`, but not `NoHandler`: if the old handler does not exist, the new one is simply added.
+        Only then does a cancellation remove it again.
         """
-        return await self._swap(kind, args, kwargs, None)
+        return await self.events._add(kind, args, kwargs, None, self.id)
 
     async def swap_as(
         self, id: str, kind: Callable[P, H], /, *args: P.args, **kwargs: P.kwargs
     ) -> "HandlerRef[H]":
         """As `swap`, but with an id of your choice for the new handler. It may be the old one."""
-        return await self._swap(kind, args, kwargs, id)
-
-    async def _swap(
-        self, kind: Callable[..., H], args: tuple[Any, ...], kwargs: dict[str, Any], id: str | None
-    ) -> "HandlerRef[H]":
-        asked = self.events.ref.call(
-            GenEvent.swap_handler, self.id, kind, args, kwargs, id, self.events._owner
-        )
-        return HandlerRef(self.events, await _answer(asked))
+        return await self.events._add(kind, args, kwargs, id, self.id)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, HandlerRef) and (self.events, self.id) == (other.events, other.id)

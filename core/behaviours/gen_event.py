@@ -161,6 +161,7 @@ class GenEvent(GenServer, Generic[E], behaviour=True):
         self,
         token: object,
         seen: object,
+        old: str | None,
         kind: Kind,
         args: Sequence[Any],
         kwargs: Mapping[str, Any],
@@ -169,15 +170,19 @@ class GenEvent(GenServer, Generic[E], behaviour=True):
     ) -> tuple[str | None, object]:
         """`add_handler` for a caller that retracts the handler if it is cancelled. Returns the id and None.
 
+        With `old`, it is `swap_handler`. A handler that has replaced another has its state, so it cannot be retracted.
+
         If another such call has taken the id, its retraction may be in the mailbox. The result is then None and the token of
         that call. The caller asks again, behind the retraction, with that token as `seen`.
         """
         rival = self._handlers.get(id or getattr(kind, "__name__", ""))
-        if rival is not None and not rival.wanted and rival.token not in (None, seen):
+        if rival is not None and rival.id != old and not rival.wanted and rival.token not in (None, seen):
             return None, rival.token
-        added: Any = self.add_handler(kind, args, kwargs, id, owner)
+        replaces, handler = old in self._handlers, (kind, args, kwargs, id, owner)
+        added: Any = self.add_handler(*handler) if old is None else self.swap_handler(old, *handler)
         new: str = await added if isawaitable(added) else added  # a subclass may override it
-        if (entry := self._handlers.get(new)) is not None and entry is not rival and entry.token is None:
+        entry = None if replaces else self._handlers.get(new)
+        if entry is not None and entry is not rival and entry.token is None:
             entry.token = token
         return new, None
 

@@ -248,6 +248,7 @@ ACQUISITIONS = {
     "add a handler again": lambda s: s.existing_handler(s.events),
     "add a remote handler": lambda s: s.handler(s.far_events),
     "add a remote handler again": lambda s: s.existing_handler(s.far_events),
+    "swap a missing handler": lambda s: s.far_events.handler(Listener, "missing").swap(Listener),
     "stream": lambda s: first(s.server.stream(Idle.items)),
     "pool.run": lambda s: s.pool.run(brief),
     "pool.start": lambda s: s.pool.start(forever),
@@ -339,6 +340,15 @@ def test_a_caller_that_waits_behind_cancelled_ones_keeps_what_it_asked_for(name,
         assert all(await cuts)
         await asyncio.sleep(SETTLE_S)
         assert await s.owned() != before
+
+    play(scenario)
+
+
+def test_a_cancelled_swap_keeps_the_handler_that_has_taken_over():
+    async def scenario(s):
+        assert await Cut(0, 60).cancels(s.far_events.handler(Listener, "old").swap_as("new", Listener))
+        await asyncio.sleep(SETTLE_S)
+        assert list(await s.far_events.which_handlers()) == ["new"]
 
     play(scenario)
 
