@@ -115,7 +115,11 @@ class Overload:
 
     def _report(self, what: str) -> str:
         """Log an overload, and return the text of its refusals."""
-        self._log.warning("%s is overloaded. The calls that it cannot serve raise CallRefused", what)
+        self._log.warning(
+            "%s is overloaded. The calls that it cannot serve raise CallRefused, and have no effect. "
+            "To tell them from timeouts, catch CallRefused before OutcomeUnknown and CallTimeout",
+            what,
+        )
         return f"{what} is overloaded, so the call was refused; nothing happened. Call again later, or less often"
 
     def queue(self, key: Hashable, now: float) -> _Listed:
