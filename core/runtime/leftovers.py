@@ -3,11 +3,17 @@
 It compares all objects that the function can reach, and runs none of their code. It follows functions, classes and modules unless
 they belong to a library (`libraries.py`). Whatever it cannot compare counts as changed.
 A library may call further code of the application, such as the receiver of a signal. So the values in all the application's modules are
-compared too, as far as that is possible. Of a library, only the variables that the application's code names are compared.
+compared too, as far as that is possible.
+
+Of the loaded libraries, it compares the modules' variables, but not the content of their values. A private variable is often a cache,
+which is not worth a process. So its change is only reported (`lost`).
 """
 
 import gc
+import locale
+import logging
 import os
+import socket
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -15,6 +21,8 @@ from contextlib import suppress
 from contextvars import ContextVar
 from dis import opmap
 from itertools import chain, zip_longest
+from operator import is_
+from re import Pattern
 from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType
 from typing import Any
 
@@ -32,6 +40,11 @@ _CLEAR = frozenset(
     """object tuple list dict set frozenset deque OrderedDict defaultdict SimpleNamespace mappingproxy cell method partial property
     staticmethod classmethod _lru_cache_wrapper member_descriptor getset_descriptor method_descriptor wrapper_descriptor _tuplegetter
     GenericAlias UnionType Generic int float str bytes""".split()  # noqa: SIM905 -- shorter
+)
+# Variables that the ordinary use of a library sets.
+_CACHES = frozenset(
+    """asyncio.events._event_loop_policy django.utils.translation.trans_real._default platform._uname_cache tempfile._name_sequence
+    time.altzone time.timezone time.tzname urllib.request._opener uuid._last_timestamp uuid._node""".split()  # noqa: SIM905 -- shorter
 )
 _HEAP_TYPE, _IMMUTABLE_TYPE = 1 << 9, 1 << 8
 
@@ -54,7 +67,11 @@ class Leftovers:
             and (name.partition(".")[0] == package or not is_installed(file))
             and _is_followed(name)
         }
-        self._settings: dict[tuple[ModuleType, str], object] = {}
+        self._libraries = [
+            (name, vars(module), vars(module).copy())
+            for name, module in list(sys.modules.items())
+            if type(module) is ModuleType and is_library(name, vars(module).get("__file__"))
+        ]
         self._before = self._reached()
         self._found = ""
 
@@ -78,11 +95,24 @@ class Leftovers:
         for (name, old), (other, new) in zip_longest(self._before, self._reached(), fillvalue=("", self)):
             if old is not new and not (type(old) is type(new) is int and old == new):
                 return f"changes {name or other}"
-        for (module, name), old in self._settings.items():
-            new = vars(module).get(name)
-            if new is not old and not (callable(new) or type(new) is ModuleType):  # those are lazy imports
-                return f"changes {module.__name__}.{name}"
+        if public := self._assigned(private=False):
+            return f"changes {public}"
         return self.unseen
+
+    def lost(self) -> str:
+        """A private variable of a library that a run has set, or ""."""
+        return self._assigned(private=True)
+
+    def _assigned(self, *, private: bool) -> str:
+        """New variables do not count, because lazy imports make those."""
+        for module, now, before in self._libraries:
+            if all(map(is_, before.values(), now.values())):
+                continue
+            for name, old in before.items():
+                changed = name.startswith("_") == private and now.get(name) is not old
+                if changed and not _is_cache(f"{module}.{name}", now.get(name)):
+                    return f"{module}.{name}"
+        return ""
 
     def _reached(self) -> list[Reached]:
         reached: list[Reached] = [(self._function.__qualname__, self._function)]
@@ -112,20 +142,13 @@ class Leftovers:
         self.unseen = unseen
         return reached
 
-    def _note_settings(self, module: object, names: tuple[str, ...]) -> None:
-        if type(module) is ModuleType and not _is_followed(module.__name__):
-            for name in names:
-                self._settings.setdefault((module, name), vars(module).get(name))
-
     def _parts(self, name: str, value: Any) -> Iterator[Reached]:
         kind = type(value)
         parts: list[object] = []
         if kind is FunctionType:
             parts = [vars(value).get("__wrapped__")]
             if _is_followed(value.__globals__.get("__name__")):
-                for used in _used_by(value.__code__, value.__globals__):
-                    self._note_settings(used[1], value.__code__.co_names)
-                    yield used
+                yield from _used_by(value.__code__, value.__globals__)
                 parts += [value.__defaults__, value.__kwdefaults__, value.__closure__, *_own(vars(value))]
         elif issubclass(kind, type):
             if _is_followed(vars(value).get("__module__")):
@@ -150,6 +173,12 @@ class Leftovers:
             parts = gc.get_referents(value)
             parts = [len(parts), *parts]
         yield from ((name, one) for one in parts)
+
+
+def _is_cache(variable: str, value: object) -> bool:
+    if variable == "tempfile.tempdir":  # a setting, which also remembers the default
+        return value == os.path.abspath(os.environ.get("TMPDIR") or "/tmp")
+    return variable in _CACHES or type(value) in (ModuleType, Pattern)
 
 
 def _is_followed(module: object) -> bool:
@@ -198,6 +227,10 @@ def _surroundings() -> dict[str, object]:
     return {
         "os.environ": dict(os.environ),
         "its working directory": folder,
+        "the default timeout of sockets": socket.getdefaulttimeout(),
+        "the locale": locale.setlocale(locale.LC_ALL),
+        "the recursion limit": sys.getrecursionlimit(),
+        "the root logger": (logging.root.level, [*logging.root.handlers]),
         "Django's cache in memory": {name: dict(one) for name, one in caches.items() if one},
     }
 

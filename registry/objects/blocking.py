@@ -99,7 +99,8 @@ class Worker:
         self._child: Child | None = None
         self._use: Use | None = None
         self._left = ""  # what the last run has left in its fork
-        self._told = self._told_of_forks = False
+        self._lost = ""  # the variable of a library that it has set there
+        self._told = False
         self._globals = ReadGlobals(function)
         self._loaded: dict[str, bytes] = {}  # the digests of the child's globals after its imports
         self._warned: set[str] = set()
@@ -141,12 +142,13 @@ class Worker:
     def _is_needed(self, child: Child, location: Location) -> bool:
         """Whether the child of a frequent job has to stay for the next run."""
         if isinstance(child, Fork) and not self._left:
-            if not self._told_of_forks:
-                self._told_of_forks = True
-                log_about(self._node, self._server.name, self._server.fence).info(
-                    "each run of the job %s is a new fork, so what a run sets inside a library is gone in the next one. "
-                    "Set that at import, or in each run",
+            if self._lost and self._lost not in self._warned:
+                self._warned.add(self._lost)
+                log_about(self._node, self._server.name, self._server.fence).warning(
+                    "a run of the job %s has set %s, which is gone in the next run, because each run is a new fork. "
+                    "If later runs need that, set it at import, or in each run",
                     self._server.name,
+                    self._lost,
                 )
             return False
         why = f"it {self._left}" if self._left else self._node.lowlevel.templates.refusal(location)
@@ -218,7 +220,7 @@ class Worker:
             return error
         if message[0] == TERMINATED:
             return Interrupted(f"{who} has received SIGTERM")
-        self._left = "".join(message[1:])
+        self._left, self._lost = "".join(message[1:2]), "".join(message[2:])
         return None
 
     def _compare_globals(self) -> None:
@@ -304,7 +306,7 @@ def main(parent: ToParent | None = None) -> None:
             _call(function, run, parent)
             if parent.terminated:  # it has caught the exception, so it may not have finished
                 raise SystemExit
-            parent.send([RETURNED, "" if leftovers is None else leftovers.found()])
+            parent.send([RETURNED] if leftovers is None else [RETURNED, leftovers.found(), leftovers.lost()])
             run = Run(*parent.receive())
     except BaseException as error:  # noqa: BLE001 -- whatever the user's function raises
         # The node's SIGTERM follows, and must not interrupt the program's exit handlers.

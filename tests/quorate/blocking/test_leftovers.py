@@ -3,7 +3,7 @@
 import pytest
 
 PROGRAM = """
-import collections, contextvars, threading, dataclasses, enum, functools, itertools, logging, os, pathlib, random, re, sqlite3, sys
+import collections, contextvars, threading, dataclasses, enum, functools, itertools, logging, os, pathlib, random, re, socket, sqlite3, sys
 from random import choice, random as draw
 sys.path.append('team')
 import helper, teamlib
@@ -58,7 +58,8 @@ def collect(**_): batch.append(1)
 sold.connect(collect)
 def sets_local(): local.runs = 1
 def sets_variable(): variable.set(1)
-def sets_library(): logging.raiseExceptions = False
+def sets_library(): setattr(logging, "raiseExceptions", False)
+def calls_setter(): socket.setdefaulttimeout(5)
 def signals(): sold.send(None)
 
 def tell(function):
@@ -67,7 +68,7 @@ def tell(function):
     print(function.__name__, leftovers.found())
 
 for function in (reads, assigns, creates, rotates, nests, grows, counts, rolls, sets_class, sets_instance, caches, defaults, calls_helper,
-                 changes_late_item, inserts, imports_loaded, imports_new, calls_team, exports, sets_local, sets_variable, signals, sets_library):
+                 changes_late_item, inserts, imports_loaded, imports_new, calls_team, exports, sets_local, sets_variable, signals, sets_library, calls_setter):
     tell(function)
 """
 HELPER = "known = set()\ndef remember(one): known.add(one)\ndef twice(one): return 2 * one"
@@ -81,7 +82,7 @@ def test_a_change_of_the_applications_objects_is_noticed_and_a_read_is_not(progr
     assert program.wait(90) == 0, program.output()
     found = dict(line.partition(" ")[::2] for line in program.output().splitlines())
     assert found.pop("reads") == ""
-    assert len(found) == 22 and all(found.values()), found
+    assert len(found) == 23 and all(found.values()), found
     assert (found["nests"], found["calls_helper"]) == ("changes nested", "changes known")
     assert found["signals"] == "changes batch"
     assert found["sets_library"] == "changes logging.raiseExceptions"

@@ -80,14 +80,24 @@ def test_jobs_share_one_import_and_hold_no_process_between_their_runs(programs):
     node = programs.start("main.py", "one", "two")
     assert len({*runs(node, "one", 2), *runs(node, "two", 2)}) == 4
     node.says(r"two runs in \d+ for two.job, time 2")
-    node.says("each run of the job two.job is a new fork.* Set that at import")
     until(lambda: len(family(node)) == 3)  # the template, and its guard and backstop
     assert len(set(re.findall(r"imports \w+ (\d+)", node.output()))) == 2  # the node and the template
     assert node.output().count("imports") == 4
     left = family(node)
     node.terminate()
     assert node.wait(90) == 0 and not any(one.is_running() for one in left)
-    assert not re.search("Traceback|keeps its process", node.output())
+    assert not re.search("Traceback|keeps its process|is a new fork", node.output())
+
+
+def test_a_setting_that_ends_with_its_fork_is_logged_with_the_cure(programs):
+    job = """
+    import gettext
+    @quorate.every(1.1)
+    def job():
+        gettext.textdomain("shop")
+    """
+    programs.write(main=MAIN, app=HEAD + job)
+    programs.start("main.py", "app").says("has set gettext._current_domain, .* set it at import")
 
 
 def test_a_sigterm_from_elsewhere_is_logged_with_the_way_to_end_a_job(programs):
