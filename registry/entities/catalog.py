@@ -10,6 +10,7 @@ Up to some five million entities of a class, one page is enough for each partiti
 """
 
 import asyncio
+import logging
 from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from itertools import accumulate
@@ -110,11 +111,21 @@ class Catalog:
         self.site = site
         self._shards = shards
         self._stores = site.stores
+        self._has_warned = False
         self._questions: dict[str, Callable[..., Awaitable[Sequence[Any]]]] = {
             "partitions": self._partitions,
             "keys": self._keys,
             "look": self._look,
         }
+
+    def warn_of_idle_partitions(self) -> None:
+        """Tell a program that asks for owners why some are missing, once. A `Sandbox` does not fail on this logger."""
+        if not self._has_warned:
+            self._has_warned = True
+            logging.getLogger("quorate.node").warning(
+                "an idle partition has no owner, so show() gives owner=None for its entities, and partitions() omits it. "
+                "If you need an entity's owner, call the entity first"
+            )
 
     def open(self) -> None:
         self.site.kernel.services[SERVICE] = self._serve

@@ -335,6 +335,8 @@ class Singletons:
 
         A partition of entities is listed only while it has work, and for some seconds after that.
         """
+        if self._directory.released_kinds:
+            self.catalog.warn_of_idle_partitions()
         return self._statuses(None, b"", partitions=True)
 
     def _statuses(self, limit: int | None, prefix: bytes, *, partitions: bool) -> list[SingletonStatus]:
