@@ -4,6 +4,7 @@ The store is the authority over the owners of names. A node is the authority ove
 alive, and over which sessions it has given up.
 """
 
+from asyncio import CancelledError
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Generic, Literal, TypeVar
@@ -70,9 +71,10 @@ Resolver = Callable[[object, Entry, Entry], Entry]
 class RegistrationCall:
     """One call of `register` or `register_many`. If it is cancelled, it gives up what it has won, and what it wins later."""
 
-    __slots__ = ("_cancelled", "_undos")
+    __slots__ = ("_backlog", "_cancelled", "_undos")
 
-    def __init__(self) -> None:
+    def __init__(self, backlog: Backlog) -> None:
+        self._backlog = backlog
         self._undos: list[Callable[[], object]] | None = []
         self._cancelled = False
 
@@ -85,13 +87,14 @@ class RegistrationCall:
         elif self._cancelled:
             undo()
 
-    def cancel(self, backlog: Backlog) -> None:
-        undos, self._undos, self._cancelled = self._undos, None, True
-        if undos:
-            backlog.add(lambda undo: undo(), undos)
+    def __enter__(self) -> None:
+        """Surrounds the call."""
 
-    def end(self) -> None:
-        self._undos = None
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        undos, self._undos = self._undos, None
+        self._cancelled = error is not None and isinstance(error, CancelledError | GeneratorExit)
+        if undos and self._cancelled:
+            self._backlog.add(lambda undo: undo(), undos)
 
 
 @record(frozen=True, slots=True)

@@ -193,12 +193,12 @@ class Registry:
         _check_options(on_lost, resolve_conflict, merge)
         if self._undoing.size:
             await self._undone()
-        call = RegistrationCall()
+        call = RegistrationCall(self._undoing)
         (scope, key), asked = self._request(
             call, name, scope, process, metadata, on_lost, resolve_conflict, merge
         )
         names = self._scopes[scope]
-        try:
+        with call:
             if not wait:
                 return await names.register(key, asked, timeout_s)
             asked = replace(asked, waits=call.in_progress)
@@ -211,11 +211,6 @@ class Registry:
                         await changed.wait()
                     except (NoQuorum, OutcomeUnknown, Overloaded, ClaimLost):
                         await sleep(self._kernel.clock, RETRY_S)
-        except (asyncio.CancelledError, GeneratorExit):
-            call.cancel(self._undoing)
-            raise
-        finally:
-            call.end()
         raise StoreStopped(f"{self._node.name} has stopped; nothing was registered")
 
     async def _undone(self) -> None:
@@ -322,7 +317,7 @@ class Registry:
         """
         _check_options(on_lost, resolve_conflict, merge)
         await self._undone()
-        call = RegistrationCall()
+        call = RegistrationCall(self._undoing)
 
         def prepare(name: object, process: Ref[Any] | Pid, metadata: object = None) -> Prepared:
             try:
@@ -332,13 +327,8 @@ class Registry:
             except QuorateError as error:
                 return error
 
-        try:
+        with call:
             return await BulkRegistration(self._scopes, itertools.starmap(prepare, names), timeout_s).run()
-        except (asyncio.CancelledError, GeneratorExit):
-            call.cancel(self._undoing)
-            raise
-        finally:
-            call.end()
 
     async def compare_and_set(self, entry: Entry, metadata: object) -> bool:
         """Replace the metadata of a name, unless its owner or metadata has changed since `entry` was read. Returns whether it did.
