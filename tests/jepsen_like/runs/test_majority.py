@@ -25,6 +25,12 @@ def of_the_majority(record: RunRecord) -> Verdict | None:
     return next((verdict for verdict in record.verdicts if verdict.checker == "majority"), None)
 
 
+@pytest.fixture
+def leader_stays_in_contact(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A slow reader may also step down because it hears nothing for too long. That depends on the sizes of the messages."""
+    monkeypatch.setattr(Leader, "quorum_contact", lambda self, now: now)
+
+
 @pytest.mark.long
 def test_while_one_node_is_dead_the_others_are_served() -> None:
     verdict = of_the_majority(a_run(*ONE_DEAD))
@@ -85,6 +91,7 @@ def test_faults_that_are_shorter_than_the_bound_get_a_verdict() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("leader_stays_in_contact")
 def test_neither_the_end_of_a_fault_nor_that_of_the_run_excuses_a_stall() -> None:
     plan = Fault(0.5, "link-slow-reader", 2.4, ("n1",), amount=3000.0), Fault(3.0, "kill-all", 0.2)
     with patch.object(LagMemory, "record", lambda self, now: False):  # the leader never steps down for a lag
@@ -95,6 +102,7 @@ def test_neither_the_end_of_a_fault_nor_that_of_the_run_excuses_a_stall() -> Non
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("leader_stays_in_contact")
 def test_a_leader_that_has_lagged_before_may_stay() -> None:
     lagged = LagMemory.record
     with (

@@ -45,15 +45,16 @@ class Replica:
             createPoller=lambda _: SimpleNamespace(poll=lambda _: None),
         )
         self._node = node
-        self._peers = {name: library.Node(name) for name in names}
+        # The library keeps its peers in sets. With text as their ids, the order of its messages would differ in each process.
+        self._peers = {name: library.Node(number) for number, name in enumerate(names)}
 
         class Transport(library.Transport):  # type: ignore[misc] # the library has no types
             ready = True
 
             def send(self, to: Any, message: Any) -> bool:
-                if to.id not in node.nodes():
+                if names[to.id] not in node.nodes():
                     return False
-                node.send(RemoteName(to.id, "stock"), (node.name, pickle.dumps(message)))
+                node.send(RemoteName(names[to.id], "stock"), (node.name, pickle.dumps(message)))
                 return True
 
         class Dictionary(library.SyncObj):  # type: ignore[misc]

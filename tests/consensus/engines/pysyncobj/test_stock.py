@@ -5,25 +5,24 @@ The same clients and faults find nothing on the stores of this library, one of w
 
 import pytest
 
+from quorate.jepsen_like.record import RunRecord
 from quorate.jepsen_like.runs.runner import RunSpec, run
 
 FAULTS = "partition-one,partition-halves,partition-leader"
-SEED = 6
+SEEDS = range(1, 41)  # a write is lost with about one in three, and any change of the traffic changes which
 
 
-def spec(workload: str, store: str) -> RunSpec:
-    return RunSpec(f"{__package__}.stock:{workload}", 3, SEED, FAULTS, rate=60.0, store=store)
+def a_run(workload: str, store: str, seed: int) -> RunRecord:
+    return run(RunSpec(f"{__package__}.stock:{workload}", 3, seed, FAULTS, rate=60.0, store=store))
 
 
 @pytest.mark.long
-def test_stock_pysyncobj_is_convicted() -> None:
-    record = run(spec("StockRegister", "raft"))
-    assert [verdict.checker for verdict in record.verdicts if verdict.outcome == "invalid"] == [
-        "linearizable"
-    ]
-
-
-@pytest.mark.parametrize("store", ["raft", "pysyncobj"])
-@pytest.mark.long
-def test_the_stores_of_this_library_are_not(store: str) -> None:
-    assert run(spec("WriteOnce", store)).outcome == "valid"
+@pytest.mark.timeout(300)
+def test_stock_pysyncobj_is_convicted_and_the_stores_of_this_library_are_not() -> None:
+    for seed in SEEDS:
+        verdicts = a_run("StockRegister", "raft", seed).verdicts
+        if convicting := [one.checker for one in verdicts if one.outcome == "invalid"]:
+            break
+    assert convicting == ["linearizable"]
+    for store in ("raft", "pysyncobj"):
+        assert a_run("WriteOnce", store, seed).outcome == "valid", store
