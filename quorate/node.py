@@ -409,7 +409,8 @@ class Node(ProcessNode):
         `TLSMismatch` as soon as that is the problem with all other nodes in `voters` and `cluster`. If the node fails
         meanwhile, raises the error that `failed` returns. Raises `DatabaseProblem`, a `StoreError`, as soon as waiting
         for a database cannot help, as with a wrong password. Raises `NameInUse` if a running node has this name, and
-        `ConfigError` if the running nodes have another preset or other `states`. That takes a few lifetimes of a session.
+        `ConfigError` if the running nodes have another preset, other `states`, or Quorate 0.3.0 or older. That takes a few
+        lifetimes of a session.
 
         With a database in `states`, it then waits up to a second for its first reply, which `health` needs.
         """

@@ -34,7 +34,7 @@ class Membership(Protocol):
         ...
 
     def may_relay(self, name: str) -> bool:
-        """Whether it has a `creation`, and a version that can relay."""
+        """Whether it is a member with which this node may link."""
         ...
 
 

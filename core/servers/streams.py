@@ -5,7 +5,7 @@ from contextlib import suppress
 from contextvars import Context
 from typing import Any, Generic, Self, TypeVar
 
-from quorate.core.errors import CallError, NotCallable, QuorateError
+from quorate.core.errors import CallError, QuorateError
 from quorate.core.scheduling.output_gate import OUTPUT_GATE, ungated
 
 from .channel import Inlet
@@ -151,18 +151,10 @@ class ReplyStream(Generic[T_co]):
         self._inlet = inlet = Inlet(ref._kernel, self._name, self.position, self._life, self._ref._timeout_s)
         opener = Variant(self._name + STREAM, drops_late=getattr(self._method, "_quorate_drops_late", False))
         call: Callable[..., Any] = ref.call
-        try:
-            with ungated():
-                inlet.opened(
-                    await call(opener, inlet.opening(resumes=self._resumes), *self._args, **self._kwargs)
-                )
-        except NotCallable as error:
-            if error.method != opener.__name__:
-                raise
-            raise NotCallable(
-                f"{self._ref!r} runs on a node whose release of Quorate has no streams, so {self._name} was not called. Upgrade "
-                "that node, or use ref.call() with a method that returns a list"
-            ) from None
+        with ungated():
+            inlet.opened(
+                await call(opener, inlet.opening(resumes=self._resumes), *self._args, **self._kwargs)
+            )
         return inlet
 
 

@@ -53,7 +53,7 @@ def move(
 
     The cluster stores no password. If the URL has one, first start each member with that URL in QUORATE_STATES_URLS.
 
-    Upgrade all clients first. From now on, idle partitions are released, and Quorate before 0.4.0 cannot start them.
+    From now on, idle partitions are released, also in a cluster that began before version 0.4.0.
     """
     follower = _Follower(connect.chosen_node(at, access), access, force=force)
     status = run_command(follower.move(address := _address(to)))
@@ -65,10 +65,6 @@ def move(
         )
     else:
         output.say(f"{_line(status)}. All nodes use that now, and need no `states`")
-    if address == "coordination":
-        from quorate.registry.states.reminder_place import BEFORE_A_ROLLBACK  # slow to import
-
-        output.say(BEFORE_A_ROLLBACK, err=True)
 
 
 @states_app.command()

@@ -123,9 +123,7 @@ class OutboxOperations:
         except NotCallable as error:
             if error.reason != "no method":
                 raise
-            raise SingletonError(
-                f"{describe(address)} has no outbox: it is not a Durable, or its node runs a release before 0.4.0"
-            ) from None
+            raise SingletonError(f"{describe(address)} has no outbox: it is not a Durable") from None
 
     async def _address(self, kind: str | None, text: str) -> Address:
         """Raises `NotASingleton`."""

@@ -82,7 +82,7 @@ class TopologyKeeper:
         return 0 if self._members is not None and name in (self._replicas() or self._contacts) else None
 
     def may_relay(self, name: str) -> bool:
-        return (member := self._allowed(name)) is not None and bool(member.library)
+        return self._allowed(name) is not None
 
     def _allowed(self, name: str) -> Member | None:
         member = None if self._members is None or has_no_port(name) else self._members.get(name)

@@ -9,7 +9,7 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
 
 from quorate.core import ConfigError, DecodeError, NotCallable, method_name
 from quorate.core.scheduling.output_gate import OUTPUT_GATE
-from quorate.registry.errors import NotASingleton, SingletonError
+from quorate.registry.errors import NotASingleton
 from quorate.registry.objects.singleton import Singleton
 from quorate.registry.records.keys import (
     decode_name,
@@ -87,16 +87,8 @@ class ExistingRef(EntityRef[Any]):
     async def _call(self, method: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         kernel, name = self._kernel, method_name(method)
         content = self.key, name + IF_EXISTS, args, kwargs
-        try:
-            with nullcontext() if kernel.tracer is None else kernel.tracer.call(name, self) as trace:
-                return await kernel.ask(self.pid, ENTITY, content, {}, self._timeout_s, trace)
-        except NotCallable as error:
-            if not error.method.endswith(IF_EXISTS):
-                raise
-            raise SingletonError(
-                f"the owner of {decode_name(self.key)!r:.100} runs an earlier release, which cannot take part in each(); "
-                "the call was not handled"
-            ) from error
+        with nullcontext() if kernel.tracer is None else kernel.tracer.call(name, self) as trace:
+            return await kernel.ask(self.pid, ENTITY, content, {}, self._timeout_s, trace)
 
 
 class Entities(Generic[S]):
@@ -204,14 +196,8 @@ class Entities(Generic[S]):
         ref = self._router.entity(name, encoded)
         if (gate := OUTPUT_GATE.get()) is not None:
             gate.calling(ref, self.delete, (), {})
-        try:  # not `Ref.call`, whose direct way would start the entity
-            return bool(
-                await site.kernel.ask(ref.pid, ENTITY, (encoded, DELETE, (), {}), {}, self._timeout_s)
-            )
-        except NotCallable as error:
-            raise SingletonError(
-                f"the owner of {key!r:.100} runs an earlier release, which cannot delete entities; nothing was deleted"
-            ) from error
+        # Not `Ref.call`, whose direct way would start the entity.
+        return bool(await site.kernel.ask(ref.pid, ENTITY, (encoded, DELETE, (), {}), {}, self._timeout_s))
 
     @overload
     def each(

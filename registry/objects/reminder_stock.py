@@ -10,7 +10,6 @@ from contextlib import suppress
 from typing import Protocol
 
 from quorate.core import QuorateError
-from quorate.registry.states import buckets
 from quorate.registry.states.owned import Pending, Stores
 from quorate.registry.states.reminder_place import IN_STATES
 
@@ -41,10 +40,8 @@ class ReminderStock:
         self._looks = False
 
     def belong_in_states(self) -> bool:
-        """Whether a `Durable` without a model keeps its reminders as rows. A member before 0.4.0 would not deliver those."""
-        stores = self.stores
-        recorded = stores.store.peek(IN_STATES).value is not None
-        return recorded and stores.reminders.readable() >= buckets.VERSION
+        """Whether a `Durable` without a model keeps its reminders as rows."""
+        return self.stores.store.peek(IN_STATES).value is not None
 
     def load_later(self, holder: Holder) -> None:
         self._unloaded[holder] = None

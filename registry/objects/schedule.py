@@ -182,11 +182,6 @@ def schedules_of(kind: type) -> dict[str, Schedule]:
     return jobs
 
 
-def job_id(name: str, schedule: Schedule) -> str:
-    """What earlier releases call a job in the store."""
-    return f"{name}: {schedule.times}"
-
-
 class Work:
     """What a singleton does by itself: its jobs that run now. While it is held, no job begins."""
 

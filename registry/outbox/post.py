@@ -64,7 +64,6 @@ class Post:
         self.token = node.runtime.entropy.token
         self.backlog = Backlog(node.runtime.clock)
         self.failing: dict[Address, Failing] = {}
-        self.unsent: dict[Address, None] = {}  # objects that have stopped here with messages; see `OldOwners`
         self.tickets: OrderedDict[Address, bytes] = OrderedDict()
         self.crashes: OrderedDict[str, Row] = (
             OrderedDict()
@@ -75,7 +74,6 @@ class Post:
         """Its entity has started, or has left this node."""
         if self.failing.get(stalled.address) is stalled:
             del self.failing[stalled.address]
-            self.unsent[stalled.address] = None
         while stalled.calls:
             stalled.calls.popitem()[1].cancel()
 

@@ -110,10 +110,6 @@ class Sender:
 
     def close(self) -> None:
         self._closed = True
-        if self._journal.committed.rows(ROWS) and self._journal.retired is None:
-            self._post.unsent[self._address] = None
-        else:
-            self._post.unsent.pop(self._address, None)
         if self._overtaking is not None:
             self._overtaking.cancel()
             self._overtaking = None
@@ -363,7 +359,7 @@ def _after_failure(row: Row, error: Exception) -> Row:
     if isinstance(error, RemoteError):
         kind, text = error.type_name.rpartition(".")[2], error.text
     elif isinstance(error, NotCallable) and error.reason == "no method":
-        text = f"the receiver has no public method {row.method!r}, or its node runs a release before 0.4.0"
+        text = f"the receiver has no public method {row.method!r}"
     text = text[:ERROR_CHARS].encode(errors="replace").decode()
     return row._replace(attempts=row.attempts + 1, error_type=kind, error=text)
 

@@ -14,6 +14,7 @@ from quorate.consensus import Compare, Op, Put, Store, StoreError, unchanged
 from quorate.core import ProcessNode, sleep
 from quorate.core.goals import reachable
 from quorate.hashing import Key, encode
+from quorate.registry.records.capabilities import EXODUS
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import ASSIGNMENTS, WANTS, is_partition
 from quorate.registry.records.singleton_records import encode_assignment
@@ -191,7 +192,7 @@ class Controller:
         if (
             want is None
             or holder is None
-            or not (holder.stopping and holder.library and is_on_demand(name, want))
+            or not (holder.stopping and holder.can(EXODUS) and is_on_demand(name, want))
         ):
             return self.look(name)
         stays = directory.places.get(name, (None, 0))[0] == holder.node

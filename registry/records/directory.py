@@ -20,7 +20,6 @@ from .keys import (
     ASSIGNMENTS,
     FAILURES,
     MEMBERS,
-    OLD_CLIENTS,
     OWNERS,
     RELEASES,
     WANTS,
@@ -87,6 +86,7 @@ class Directory:
         self._failed_at: dict[bytes, float] = {}  # when this node saw each of them
         self.tally = Tally()
         self.members: dict[str, Member] = {}
+        self.too_old: dict[str, Member] = {}  # some of the members
         self.hosts: dict[str, Pid] = {}  # the last host process of each node, which may have lost its session
         self.left_at: dict[str, float] = {}  # when this node last saw each of them lose its session, in order
         self.known_revision = 0  # the listener has seen all owner changes up to this revision
@@ -97,7 +97,6 @@ class Directory:
         self._codec = codec
         self._clock = clock
         self._listener: DirectoryListener | None = None
-        self._old_members: set[str] = set()  # of a release before 0.4.0
         self._next_known = 0
         self._next_as_of = float("-inf")
         self._backlog = Backlog(clock)
@@ -222,15 +221,8 @@ class Directory:
         """`SingletonSpec.released`, from this node's copy of the store."""
         return released_in(self._codec, self._store.peek(WANTS + name).value)
 
-    def has_old_members(self) -> bool:
-        return bool(self._old_members)
-
-    def has_old_nodes(self) -> bool:
-        """Whether a member or a client cannot start a released partition."""
-        return bool(self._old_members) or self._store.peek(OLD_CLIENTS).value is not None
-
     def allows_releases(self) -> bool:
-        return self._store.peek(RELEASES).value is not None and not self.has_old_nodes()
+        return self._store.peek(RELEASES).value is not None
 
     def is_orphan(self, name: bytes) -> bool:
         """Whether this is a partition of entities without an owner, and the node to which it is assigned has left.
@@ -400,10 +392,7 @@ class Directory:
         node = name.decode(errors="replace")
         before, now = self.members.get(node), self._read(decode_member, item)
         _set(self.members, node, now)
-        if now is not None and not now.library:
-            self._old_members.add(node)
-        else:
-            self._old_members.discard(node)
+        _set(self.too_old, node, now if now is not None and now.is_too_old() else None)
         if now is not None:
             self.hosts[node] = now.host
         else:

@@ -6,10 +6,10 @@
     m/<node>   a member record                            in the session of that node
     mc/<node>  [pid] of a caller that cannot reach it     in the session of the caller; see `singletons/isolation.py`
     mw/<node>  empty; its objects still work in a drain   in the session of that node; see `singletons/drain.py`
-    mu/<node>  empty; it has no member record, but is new  in the session of that node; see `singletons/old_clients.py`
+    mu/<node>  empty; it has no member record, but is new  in the session of that node; see `singletons/old_nodes.py`
     mt/<node>  what keeps failing on it                   in the session of that node; see `troubles.py`
-    mo/        empty; a client before 0.4.0 is connected   durable, written by the leader
-    mr/        empty; idle partitions may be released      durable; see `singletons/old_clients.py`
+    mo/        empty; only 0.4.0 uses it                   durable
+    mr/        empty; idle partitions may be released      durable; see `singletons/vacancy.py`
     pr/<pool>/<id>  [pid] of a runner                     in the session of the runner; see `quorate/pools/runner.py`
     sw/<name>  which singleton is wanted                  durable
     sa/<name>  the node it is assigned to                 durable, written by controllers and `Keeper._fetch`
@@ -24,7 +24,7 @@
                also the states that wait for their `reconcile` (see `shards/ledger.py`)
     si/<class> the name under which its entities are kept durable; see `placement/identities.py`
     sr/...     renamed classes and types                  durable; see `renames.py`
-    su/<name>  fences of the first release's states       durable; see `unlisted.py`
+    su/<name>  fences of the first release's states       durable; see `old_data.py`
     sb/...     the cluster and its state store            see `states/records.py`
     sd/<name>  it has stored states or reminders          durable, written by owners; outlives a removal
     sk/<name>  these are in use; a recent write's fence   durable, written by owners
@@ -56,7 +56,6 @@ COMPLAINTS = b"mc/"
 WORKING = b"mw/"
 UNLISTED = b"mu/"
 TROUBLES = b"mt/"
-OLD_CLIENTS = b"mo/"
 RELEASES = b"mr/"
 RUNNERS = b"pr/"
 WANTS = b"sw/"

@@ -12,10 +12,10 @@ from quorate.core import Codec, Disk
 
 from .keys import CHECKPOINTS, HISTORIES, MEMBERS, OWNERS
 from .members import decode_member, member_key
+from .old_data import unlisted_paths
 from .parking import ParkedState, Parking
 from .singleton_records import History, decode_history, decode_owner, encode_history, states_on_nodes
 from .state_files import DIRECTORY, read_file, write_file
-from .unlisted import unlisted_paths
 
 
 class LeftStates:

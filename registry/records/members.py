@@ -10,6 +10,7 @@ from quorate.consensus import KeyValue
 from quorate.core import Codec, ConfigError, DecodeError, Pid
 from quorate.hashing import WEIGHT_LIMIT
 
+from .capabilities import BARRED, OWN, REQUIRED, UNSTATED
 from .keys import MEMBERS
 
 
@@ -89,14 +90,17 @@ class Member:
     says nothing.
 
     `states_version`: the latest format of states in the coordination store that the node can read (`states/buckets.py`).
+    Only nodes of 0.4.0 use it.
 
-    `library`: its version of Quorate; "" before 0.4.0. `has_states`: it runs `Durable` classes on the cluster's state store.
+    `library`: its version of Quorate, only for display. `has_states`: it runs `Durable` classes on the cluster's state store.
 
     `may_hand_over`: False if none of its classes has `hand_over`, so that what it owns has no state but the saved one.
 
     `isolated`: no other node can reach it (`singletons/isolation.py`). Only then does `keeps` list its loops and jobs.
 
     `passes_on`: it may link with all nodes, and takes part in the ring of a large cluster (`groups/overlay.py`).
+
+    `capabilities`: see `capabilities.py`. A member that `is_too_old` is decoded as draining, so that it gets no singletons.
     """
 
     node: str
@@ -118,6 +122,20 @@ class Member:
     isolated: bool = False
     keeps: frozenset[str] = frozenset()
     passes_on: bool = False
+    capabilities: frozenset[str] = OWN
+
+    def can(self, capability: str) -> bool:
+        return capability in self.capabilities
+
+    def is_too_old(self) -> bool:
+        return not self.capabilities >= REQUIRED
+
+    def is_barred(self) -> bool:
+        return BARRED in self.capabilities
+
+    def barred(self) -> "Member":
+        """A record for which the leaders of all releases give this node nothing, and move away what it has."""
+        return replace(self, weight=0.0, draining=True, capabilities=self.capabilities | {BARRED})
 
     def placed_like(self, other: "Member | None") -> bool:
         """Whether singletons are placed on this node as if it were `other`, an earlier state of it."""
@@ -162,7 +180,7 @@ def encode_member(codec: Codec, member: Member) -> bytes:
     later += [list(labels.roles), labels.zone, labels.version, member.cordoned, member.stopping]
     later += [member.states_version, member.library, member.has_states, member.may_hand_over]
     later += [member.isolated, sorted(member.keeps)]
-    later += [member.passes_on]
+    later += [member.passes_on, sorted(member.capabilities)]
     return codec.encode([member.node, member.creation, member.host, weight, member.draining, exports, *later])
 
 
@@ -192,12 +210,16 @@ def decode_member(codec: Codec, item: KeyValue) -> Member:
                     labels = Labels(tags=pairs)
             cordoned, stopping = more[6:7] == [True], more[7:8] == [True]
             keeps = more[13] if len(more) > 13 and isinstance(more[13], list) else []
+            if len(more) > 15 and isinstance(more[15], list):
+                capabilities = frozenset(map(str, more[15]))
+            else:
+                capabilities = UNSTATED if len(more) >= 15 else frozenset[str]()
             return Member(
                 node,
                 creation,
                 host,
                 weight,
-                draining,
+                draining or not capabilities >= REQUIRED,
                 kinds,
                 item.session,
                 nothing_before,
@@ -212,5 +234,6 @@ def decode_member(codec: Codec, item: KeyValue) -> Member:
                 more[12:13] == [True],
                 frozenset(map(str, keeps)),
                 more[14:15] == [True],
+                capabilities,
             )
     raise DecodeError(f"{item.key!r} does not hold a member record")

@@ -24,6 +24,7 @@ from quorate.consensus import Delete, Op, Put, Store, StoreError, Watch
 from quorate.core import Codec, ConfigError, DecodeError, Exports, TooLarge, slices
 from quorate.core.values.exports import class_part
 
+from . import capabilities
 from .declarations import FUNCTION, Declaration, Pair, given_name, renamed_classes, renamed_types, synonyms
 from .directory import Directory
 from .keys import RENAMES, WANTS, encode_name, holds_singletons, identity_key, is_partition
@@ -122,7 +123,10 @@ class Renames:
         if any(one.classes.get(repr(spec.key)) == [FUNCTION, kind] for one in versions):
             return True
         # Releases before 0.4.0 declare nothing, so only the form of the name is left to go by.
-        in_use = any(kind in one.exports and not one.library for one in self._directory.members.values())
+        in_use = any(
+            kind in one.exports and not one.can(capabilities.DECLARATIONS)
+            for one in self._directory.members.values()
+        )
         return not in_use and (kind == spec.key or "." in kind) and not class_part(kind)
 
     def _warn_of_rivals(self, now: float) -> None:
@@ -251,7 +255,7 @@ class Renames:
             return
         self._read_declarations()
         keys = [item.key.removeprefix(PAIRS).decode() for item in self._store.peek_range(PAIRS).value]
-        pairs = [key.partition("\0")[::2] for key in keys]
+        pairs = [(one, other) for one, _, other in (key.partition("\0") for key in keys)]
         self._synonyms = synonyms(pairs)
         self._export_classes()
         own, key = self._own, DECLARATIONS + self._own.key()

@@ -8,8 +8,8 @@ if a message that was given up could still follow it (`Route.strays`). Results a
 reply, as for a call from another node. Arguments are passed as they are.
 
 To another node, a steady route (`Route.steady`) sends a `DirectCall`. That is an ordinary message of the route with two more fields,
-in its place among the others. If it cannot begin immediately, the host handles it as if it lacked them, and so does a node of an earlier
-release. So moves, lost links and lost leases need nothing of their own here. Only a call that has begun immediately gets a
+in its place among the others. If it cannot begin immediately, the host handles it as if it lacked them.
+So moves, lost links and lost leases need nothing of their own here. Only a call that has begun immediately gets a
 `DirectAnswer`.
 """
 

@@ -3,7 +3,6 @@
 A caller probes a host before it appoints it as an owner. A host that stops probes the routers, which then hold their messages for it.
 Links keep the order, so when it has their replies, it has answered or returned all that they had sent.
 
-Release 0.3.0 does not know these messages.
 """
 
 import asyncio

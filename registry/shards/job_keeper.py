@@ -8,13 +8,13 @@ from quorate.consensus import Compare, KeyValue
 from quorate.core import DecodeError, sleep
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import log_about
-from quorate.registry.objects.schedule import Schedule, job_id
+from quorate.registry.objects.schedule import Schedule
 from quorate.registry.records.job_records import JobRecord, decode_both, encode_jobs, undeclared
 from quorate.registry.records.keys import COMMANDS, JOBS, decode_name
+from quorate.registry.records.old_data import old_job_record
 
 from .lease import GuardedRecord, Lease, Write, revision_of
 
-BEFORE_S = 0.001
 YIELD_S, LOOK_S = 1.0, 0.02  # for how long the owner waits for a command, and how often it looks
 
 
@@ -81,9 +81,9 @@ class JobKeeper:
             )
             return {}
         return {
-            job: JobRecord(schedule.declared, done=earlier[job_id(job, schedule)])
+            job: record
             for job, schedule in self._jobs.items()
-            if job_id(job, schedule) in earlier
+            if (record := old_job_record(earlier, job, schedule.times, schedule.declared)) is not None
         } | records
 
     async def _write(self, change: Callable[[dict[str, JobRecord]], dict[str, JobRecord]]) -> None:
@@ -101,7 +101,7 @@ class JobKeeper:
             records = {job: one for job, one in records.items() if job in self._jobs} | undeclared(
                 {job: one for job, one in records.items() if job not in self._jobs}
             )
-            value = encode_jobs(records, self._for_earlier_releases(records)) if records else None
+            value = encode_jobs(records) if records else None
             return None if value == (last and last.value) else Write(value, guards=guards)
 
         await self._after_commands()
@@ -123,15 +123,3 @@ class JobKeeper:
         while asked != self._yielded_to and site.store.peek(key).value is not None and site.now() < until:
             await sleep(site.clock, LOOK_S)
         self._yielded_to = asked
-
-    def _for_earlier_releases(self, records: Mapping[str, JobRecord]) -> dict[str, float]:
-        """Up to which time each job has run. Their nodes repeat a run that is not included."""
-        until = {}
-        for job, schedule in self._jobs.items():
-            record = records.get(job)
-            if record is not None and record.declared == schedule.declared and schedule.missed != "skip":
-                run = record.run if schedule.repeats else None
-                until[job_id(job, schedule)] = (
-                    record.done if run is None or run.by_hand else run.at - BEFORE_S
-                )
-        return until

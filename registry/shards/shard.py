@@ -885,8 +885,6 @@ class Shard:
         if self._waker is None:
             site = self.site
             self._waker = Waker(self.stored(), site.stores, site.wakes, self.active.__contains__, self._wake)
-            if (spec := site.directory.wants.get(self.lease.name)) is not None:
-                site.due_kinds[spec.kind] = None
             if self.over:  # a write has ended after the shard
                 self._waker.stop()
         return self._waker

@@ -6,7 +6,6 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
-from operator import attrgetter
 from typing import Any, Protocol
 from weakref import WeakSet
 
@@ -97,7 +96,6 @@ class Site:
         self.starts = Backlog(self.clock, STARTS_AT_ONCE)
         self.due = Budget(self.clock, self.starts)
         self.wakes = wakes_of_node(self.clock, self.due)
-        self.due_kinds: dict[str, None] = {}  # classes whose states may have had something due here
         self.stops = Backlog(self.clock)
         self.pacer = Pacer(node, self.stops)
         self.partitions: Counter[type] = Counter()  # that run here, by the class of their entities
@@ -111,7 +109,6 @@ class Site:
             node.kernel.scheduler.overtime,
             transport.task,
             states,
-            self._readable,
             partial(report_removal, node),
         )
         self.reminders = ReminderStock(self.stores)
@@ -120,10 +117,6 @@ class Site:
         self._reports: dict[str, dict[bytes, int]] = {}  # fences by name, for the line that will list them
         self._gate_of: tuple[int, Callable[[], bool]] = (0, lambda: False)
         self._kinds: set[type] = set()  # classes whose state types are exported
-
-    def _readable(self) -> int:
-        """The latest format of states in the coordination store that all members can read; 0 if none is known."""
-        return min(map(attrgetter("states_version"), self.directory.members.values()), default=0)
 
     def deadline(self) -> Deadline | None:
         """While this node drains: the times of the drain that ends first."""

@@ -3,12 +3,14 @@
 The record of a killed node lasts as long as its session. So a node waits while a *rival* stands against it, and is refused only
 when that has outlived its session's lifetime, which shows that it runs. After all nodes have stopped, the settings can change.
 
+A member that is too old is a rival of every node that starts, also of a client, unless the running members have barred it (`old_nodes.py`).
+
 Only nodes that run singletons are held to the preset, and only those that run `Durable` classes to the state store. Without a rival,
 a node with another state store becomes a member, so that it can accept that store. Until then, it stores nothing.
 """
 
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from math import inf
 from typing import NamedTuple
@@ -17,6 +19,7 @@ from quorate.consensus import StoreError, Timing
 from quorate.consensus.store import BUSY_TTL_S
 from quorate.core import ConfigError, DecodeError, NameInUse, QuorateError, sleep, timeout
 from quorate.registry.objects.durable import Durable
+from quorate.registry.records.capabilities import TOO_OLD
 from quorate.registry.records.keys import MEMBERS
 from quorate.registry.records.members import Member, decode_member, member_key
 from quorate.registry.shards.site import Site
@@ -37,10 +40,17 @@ class Admission:
     """Calls `changed` after each check, and `refused` at most once. `sessions` are those in which this node has written its record."""
 
     def __init__(
-        self, site: Site, changed: Callable[[], None], refused: Callable[[Exception], None], *, hosts: bool
+        self,
+        site: Site,
+        changed: Callable[[], None],
+        refused: Callable[[Exception], None],
+        *,
+        hosts: bool,
+        listed: bool,
     ) -> None:
         self._site, self._store, self._stores = site, site.store, site.stores
         self._changed, self._refused, self._hosts = changed, refused, hosts
+        self._listed = listed
         self._key = member_key(site.node.name)
         self._checking = False
         self._may_join = False
@@ -69,9 +79,18 @@ class Admission:
             self._checking = True
             self._site.task(self._keep_checking())
 
+    def admits_client(self) -> bool:
+        """Whether a node without a member record may go on. If not, this begins to check."""
+        self.look(frozenset())
+        return not (self._checking or self.is_refused)
+
     def _is_due(self) -> bool:
         if self.is_refused or not self._store.session.id:
             return False
+        if not self._listed:
+            if self.passed or not any(one.is_too_old() for one in self._members()):
+                self.passed, self.why_not = True, ""
+            return not self.passed
         if (
             not self._may_join
             or self._name_is_taken()
@@ -106,7 +125,9 @@ class Admission:
             return
         is_listed = self._store.peek(self._key).value is not None
         others, seniors = self._others(lifetimes)
-        obstacle = self._same_name(others) or self._other_preset(seniors, lifetimes, lifetimes[session])
+        obstacle = self._too_old(others, lifetimes, lifetimes[session])
+        if self._listed and obstacle is None:
+            obstacle = self._same_name(others) or self._other_preset(seniors, lifetimes, lifetimes[session])
         difference = "" if obstacle else await self._difference()
         obstacle = obstacle or self._other_states(others, difference)
         if obstacle is not None:
@@ -121,19 +142,36 @@ class Admission:
         )
         self._tell(self.why_not)
 
+    def _members(self) -> Iterator[Member]:
+        """Oldest first. The directory may not have read them yet."""
+        for item in sorted(self._store.peek_range(MEMBERS).value, key=lambda item: item.create_revision):
+            with suppress(DecodeError):  # the directory reports it
+                yield decode_member(self._site.codec, item)
+
     def _others(self, living: Mapping[int, float]) -> tuple[list[Member], list[Member]]:
         """The other members, oldest first; and those of them that run singletons, and came before this node."""
         others, seniors, is_senior = list[Member](), list[Member](), True
-        for item in sorted(self._store.peek_range(MEMBERS).value, key=lambda item: item.create_revision):
-            if item.session in self.sessions:
+        for member in self._members():
+            if member.session in self.sessions:
                 is_senior = False
-                continue
-            with suppress(DecodeError):  # the directory reports it
-                if item.session in living:
-                    others.append(member := decode_member(self._site.codec, item))
-                    if is_senior and member.weight > 0:
-                        seniors.append(member)
+            elif member.session in living:
+                others.append(member)
+                if is_senior and member.weight > 0:
+                    seniors.append(member)
         return others, seniors
+
+    def _too_old(
+        self, others: Sequence[Member], lifetimes: Mapping[int, float], own_s: float
+    ) -> Obstacle | None:
+        """A member without weight owns no state, and its session may outlast it by hours. Such a session is not waited for."""
+        for one in () if self.passed else others:
+            if (
+                one.is_too_old()
+                and not one.is_barred()
+                and (one.weight > 0 or lifetimes[one.session] <= own_s)
+            ):
+                return Obstacle(one, ConfigError(f"{one.node} runs {TOO_OLD}"))
+        return None
 
     def _same_name(self, others: Sequence[Member]) -> Obstacle | None:
         name = self._site.node.name
@@ -166,7 +204,7 @@ class Admission:
 
     def _other_states(self, others: Sequence[Member], difference: str) -> Obstacle | None:
         for one in others if difference else ():
-            if one.has_states if one.library else any(map(one.suits, self._durable)):
+            if one.has_states:
                 text = f"{difference}. Give it the same `states` as {one.node}. To change them, run `quorate states move`"
                 return Obstacle(one, ConfigError(text))
         return None

@@ -4,7 +4,7 @@ Otherwise three nodes write in turn, and each has to hear of the one before: the
 the host its ownership. After a failover, the last two also have thousands of other partitions to handle.
 
 The transaction has the guards of all three, so it does only what they could have done. The host learns of its ownership from the
-store, as after a move. Whatever is unusual is left to the three: a pin, a failed start, a renamed class, a host of an earlier release.
+store, as after a move. Whatever is unusual is left to the three: a pin, a failed start, a renamed class.
 So is a host that does not reply to a probe. It may have died, and a call that was sent there would fail instead of waiting.
 """
 
@@ -15,6 +15,7 @@ from contextlib import suppress
 from quorate.consensus import Put, StoreError, absent, unchanged
 from quorate.core import Backlog, DecodeError
 from quorate.registry.placement.chooser import Chooser
+from quorate.registry.records.capabilities import APPOINTMENTS
 from quorate.registry.records.keys import (
     ASSIGNMENTS,
     FAILURES,
@@ -108,7 +109,11 @@ class Appointments:
             if node is None or (record := site.store.peek(member_key(node)).value) is None:
                 return None
             member = decode_member(site.codec, record)
-            if not (member.library and member.takes(part.kind) and await self._probes.is_alive(member.host)):
+            if not (
+                member.can(APPOINTMENTS)
+                and member.takes(part.kind)
+                and await self._probes.is_alive(member.host)
+            ):
                 return None
             guards, then = self._transactions.acquisition(
                 name, member.host, member.session, revision_of(place)

@@ -26,6 +26,7 @@ from quorate.consensus.capabilities import capabilities_of
 from quorate.core import DecodeError, Pid
 from quorate.core.values.address import has_no_port
 from quorate.registry.placement.isolation_machine import IsolationMachine, Situation
+from quorate.registry.records.capabilities import ISOLATION
 from quorate.registry.records.keys import COMPLAINTS
 from quorate.registry.records.members import Member
 from quorate.registry.shards.site import Site
@@ -93,8 +94,8 @@ class Isolation:
         node, member = self._site.node, self._site.directory.members.get(host.node)
         if host.node == node.name or node.is_linked(host.node) or self._machine.isolated:
             return False
-        heeds = member is not None and member.host == host and member.library and not member.isolated
-        return bool(heeds) and node.lowlevel.link_forbidden(host.node) is None
+        heeds = member is not None and member.host == host and member.can(ISOLATION) and not member.isolated
+        return heeds and node.lowlevel.link_forbidden(host.node) is None
 
     def _complain(self, now: float) -> None:
         """Write or withdraw one complaint."""

@@ -13,7 +13,7 @@ from quorate.registry.states import buckets
 
 from .admission import Admission
 from .host import Host
-from .old_clients import releases_if_new
+from .vacancy import releases_if_new
 
 log = logging.getLogger("quorate.registry")
 
@@ -44,7 +44,7 @@ class MemberRecord:
         self._host = host
         site = self._site = host.site
         self._identities = Identities(site.node, site.store, site.directory, site.task, self.changed)
-        self._admission = Admission(site, self.changed, refused, hosts=weight > 0)
+        self._admission = Admission(site, self.changed, refused, hosts=weight > 0, listed=listed)
         self._key = member_key(site.node.name)
         self._library = library
         self._passes_on = passes_on
@@ -70,7 +70,7 @@ class MemberRecord:
     def why_not_listed(self) -> str:
         """Why the cluster does not count on this node, or ""."""
         if not self._listed:
-            return ""
+            return self._admission.why_not
         return self._admission.why_not or (
             "" if self._is_stored() else "the node is not listed as a member yet"
         )
@@ -86,9 +86,11 @@ class MemberRecord:
         return self._is_known()
 
     def _is_known(self) -> bool:
+        if not self._listed:
+            return self._admission.admits_client()
         admitted = self._admission.passed and not self._admission.is_refused
         offers_all = self._site.directory.current and not self._identities.is_recording()
-        return not self._listed or (admitted and offers_all and self._is_stored() and not self._unwritten())
+        return admitted and offers_all and self._is_stored() and not self._unwritten()
 
     def _is_stored(self) -> bool:
         item = self._site.store.peek(self._key).value
@@ -134,11 +136,11 @@ class MemberRecord:
                 and self._host.keeper.has_nothing_from_before(session)
             )
             self._nothing_before = max(self._nothing_before, session if emptied else self.first_session)
-        if not session or not self._listed:
+        if not session:
             return
-        self._admission.look(self._site.kinds())
+        self._admission.look(self._site.kinds() if self._listed else frozenset())
         self._progress.set()
-        if not self._clears_up() and not self._writing and self._unwritten():
+        if self._listed and not self._clears_up() and not self._writing and self._unwritten():
             self._writing = True
             self._site.transport.task(self._put_member())
 

@@ -50,7 +50,7 @@ from .host import Host
 from .isolation import Isolation
 from .loss_watch import LossWatch
 from .member_record import MemberRecord
-from .old_owners import OldOwners
+from .old_nodes import OldNodes
 from .released import Released
 from .trouble_record import TroubleRecord
 from .vacancy import orphan_release
@@ -111,7 +111,7 @@ class Parts:
         self._dropped_jobs = DroppedJobs(self.host.site)
         self._loss_watch = LossWatch(self.host.site, self.host.shards)
         self._hint_search = HintSearch(self.host.site, self.host.shards, self.wants.add_partition)
-        self._old_owners = OldOwners(self.host.site)
+        self._old_nodes = OldNodes(self.host.site)
         self._released = Released(self.host.site, self.wants.add_partition)
         self.catalog = Catalog(self.host.site, self.host.shards)
         self.stories = Stories(self.host.site, self.host.shards)
@@ -160,7 +160,6 @@ class Parts:
             self._tick_timer.cancel()
         self._session_watch.cancel()
         self._leader_watch.cancel()
-        self._old_owners.close()
         self.directory.close()
         self._renames.close()
         self.sweeper.close()
@@ -179,7 +178,7 @@ class Parts:
     async def _leave_routers(self) -> None:
         """Routers may still take this node for the owner of the partitions that its stop has released (`releases.py`)."""
         transport, releases = self.transport, self.host.releases
-        if releases.deferred and not self.directory.has_old_nodes():
+        if releases.deferred:
             members = [one.host for one in self.directory.members.values()]
             routers = dict.fromkeys([*members, *transport.peers()])
             await self._probes.leave(one for one in routers if releases or transport.linked(one))
@@ -238,6 +237,7 @@ class Parts:
         self.transport.submit(self.router.failure_changed, name)
 
     def members_changed(self) -> None:
+        self._old_nodes.bar_members()
         self.controller.members_changed()
         self.host.changed.set()  # a drain may have no node left to wait for
 
@@ -300,8 +300,8 @@ class Parts:
         self.mover.look()
         self._hint_search.look()
         self._loss_watch.look()
+        self._old_nodes.look()
         self._released.look()
-        self._old_owners.look()
         self._troubles.look()
         if self.stories.watched:
             self.stories.look()

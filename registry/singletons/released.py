@@ -1,4 +1,4 @@
-"""Starts released partitions that no message asks for: at the time of their hints, and all of them while an earlier release runs.
+"""Starts released partitions that no message asks for, at the time of their hints.
 
 Only the leader does that. It reads all it needs from the store, so a new leader carries on where a dead one has stopped.
 """
@@ -12,8 +12,6 @@ from quorate.registry.due.timetable import UNDER_WAY_S, Timetable
 from quorate.registry.records.keys import PARTITION, WANTS
 from quorate.registry.shards.site import Site
 from quorate.registry.states.hints import IMMEDIATELY, Hint
-
-from .old_clients import OldClients
 
 UNDER_WAY = 64
 AGAIN_S = 1.0
@@ -36,24 +34,20 @@ class Released:
     def __init__(self, site: Site, start: Callable[[bytes], Awaitable[object]]) -> None:
         self._site = site
         self._start = start
-        self._old_clients = OldClients(site)
         self._timetable = Timetable[_Start](
             site.clock, site.due, UNDER_WAY, lambda one: site.task(self._begin(one))
         )
         self._starts: dict[bytes, list[_Start]] = {}
         self._backlog = Backlog(site.clock)
         self._watch: Watch | None = None  # while this node leads
-        self._starts_all = False
 
     def look(self) -> None:
         """Call this periodically."""
         store, directory = self._site.store, self._site.directory
-        self._old_clients.look()
         if not (store.leads() and directory.current and directory.released_kinds):
             self.close()
-        elif self._watch is None or self._starts_all != directory.has_old_nodes():
-            self._starts_all = directory.has_old_nodes()
-            self._watch = self._watch or store.watch(WANTS + PARTITION, self._changed)
+        elif self._watch is None:
+            self._watch = store.watch(WANTS + PARTITION, self._changed)
             self._backlog.add(self._consider, store.peek_range(WANTS + PARTITION).value)
 
     def close(self) -> None:
@@ -71,9 +65,9 @@ class Released:
         for one in self._starts.pop(name, ()):
             self._timetable.remove(one)
         data = site.directory.released_hint(name)
-        if data is None or self._watch is None or not (data or self._starts_all):
+        if not data or self._watch is None:
             return
-        hint = Hint(IMMEDIATELY) if self._starts_all else Hint.decode(data)
+        hint = Hint.decode(data)
         self._starts[name] = [_Start(name, hint, is_for_a_time) for is_for_a_time in (False, True)]
         for one in self._starts[name]:
             self._timetable.add(one)

@@ -7,9 +7,11 @@ messages return to their routers, in order. Then one transaction ends the owners
     changed   the spec says `released`, and when to start the partition; `IN_USE` gets the last write to a database
     kept      `STORED`, the states, and the history if anything depends on it
 
-A partition is released while its spec says so and it has no assignment. Earlier releases see an ordinary spec, so their listings are
-complete, and their controllers assign it. Writing the plain spec starts it: for a message (`routing/demand.py`), or for any other reason
-(`released.py`). A needless start is always harmless. Fences are revisions, so they keep growing.
+A partition is released while its spec says so and it has no assignment. Writing the plain spec starts it: for a message
+(`routing/demand.py`), or for a hint (`released.py`). A needless start is always harmless. Fences are revisions, so they keep growing.
+
+Only a cluster with the record `RELEASES` does this: one whose entities no release before 0.4.0 has run, or whose operator has run
+`quorate states move`. Programs for those releases may expect that each partition has an owner.
 
 The leader releases a partition whose node has left, if its next owner would find nothing to do: nothing may be due in it, and the
 leader knows that its class parks no states. The history stays, because the node may have had another version of the class.
@@ -28,7 +30,9 @@ from quorate.registry.records.keys import (
     HISTORIES,
     NEW_FENCES,
     OWNERS,
+    PARTITION,
     PARTITIONS,
+    RELEASES,
     STORED,
     WANTS,
     PartitionName,
@@ -129,3 +133,10 @@ class Vacancy:
         result = await site.groups.txn(lease.session, self._guards, self._then, [Get(OWNERS + lease.name)])
         item = None if result.succeeded else result.results[0]
         return result.succeeded, None if item is None else decode_owner(site.codec, item), result.revision
+
+
+def releases_if_new(site: Site) -> list[Put]:
+    """What a member writes with its record, and so before it owns a partition."""
+    if site.store.peek(RELEASES).value is not None or site.directory.too_old:
+        return []
+    return [] if site.store.peek_range(HISTORIES + PARTITION).value else [Put(RELEASES, b"")]

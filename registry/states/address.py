@@ -1,20 +1,15 @@
 """Reads the address of a state store, as in `Node(states="postgresql://db/app")`."""
 
-import logging
-import os
-from pathlib import Path
-
 from quorate.consensus.engines.sql.port import LogDatabase, Password
 from quorate.consensus.engines.sql.postgres_url import is_postgres_url
 from quorate.consensus.engines.sql.sqlite_url import sqlite_path
 from quorate.core import ConfigError
 from quorate.core.values.saved_text import setting
+from quorate.registry.records.old_data import old_states_file
 
 from .port import StateStore
 from .redis_url import is_redis_url
 from .sqlite import SqliteStates
-
-log = logging.getLogger("quorate.registry")
 
 
 def state_store(
@@ -26,7 +21,7 @@ def state_store(
     The message never has the address, which may contain a password.
     """
     url = setting(address)
-    if (path := _file_of_earlier_version(address) or sqlite_path(url)) is not None:
+    if (path := old_states_file(address) or sqlite_path(url)) is not None:
         return SqliteStates(path)
     try:
         if is_postgres_url(url):
@@ -44,21 +39,3 @@ def state_store(
         "states must be tables, voters, postgresql://HOST/DATABASE, redis://HOST:PORT or sqlite://PATH; leave it out to keep "
         "the states with the cluster's `store`"
     )
-
-
-def _file_of_earlier_version(address: str) -> Path | None:
-    """Earlier versions took all that follows `sqlite://` for the name of the file. If that file exists, it has the states."""
-    scheme, _, name = address.partition("://")
-    if scheme != "sqlite" or not (name == ":memory:" or os.path.isfile(name)):
-        return None
-    try:
-        meant = sqlite_path(setting(address))
-    except ConfigError:
-        return Path(name)
-    if meant is not None and meant.resolve() != Path(name).resolve():
-        log.warning(
-            "the states are in the file %r, which an earlier version has created, and not in %r. To change that, stop all "
-            "nodes, and rename the file, with its -wal and -shm",
-            *(name, str(meant)),
-        )
-    return Path(name)

@@ -29,7 +29,7 @@ from quorate.hashing import hash64
 
 from .port import Changes
 
-ROWS_VERSION, VERSION = 2, 3
+VERSION = 3
 BUCKETS = 64  # another number would lose parts
 LARGE_BYTES = 1024  # a smaller bucket costs no more than a row
 ROWS_LIMIT = 32

@@ -6,7 +6,6 @@
 A change is computed from this node's copy, and its only guard is that the head is unchanged. That is enough, because:
 
 * Each write changes the head, unless it is in a batch and only replaces small buckets. Most are like that, and cost one put.
-  None is while a member knows only version 1 of `buckets.py`: its `delete` would not notice a late write that brings a bucket back.
 * An owner begins by changing the head, and makes one write at a time. A node's copy has all that node's confirmed writes.
 * After a batch whose outcome is unknown, the head is changed before the copy is read again. The batch cannot take effect any more then.
 
@@ -15,16 +14,15 @@ So a large change can be computed over several turns of the loop. It is still on
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import suppress
 from functools import partial
 
-from quorate.consensus import KEY_LIMIT_BYTES, OPS_LIMIT, Delete, Get, KeyValue, Op, Put, Store, unchanged
+from quorate.consensus import KEY_LIMIT_BYTES, OPS_LIMIT, Delete, Get, Op, Put, Store, unchanged
 from quorate.core import QuorateError, TooLarge, slices
 from quorate.registry.records.keys import PARTS, sized, too_long
 from quorate.registry.records.txn_groups import TxnGroups
 
 from . import buckets
-from .buckets import APART, BUCKETS, LARGE_BYTES, REPLY, ROW, ROWS_LIMIT, Touched
+from .buckets import BUCKETS, LARGE_BYTES, REPLY, ROWS_LIMIT, Touched
 from .guarded import Guarded, commit_all
 from .port import KEYS_AT_ONCE, PARTS_AT_ONCE, Changes, Fence, StateWrite, stale
 from .records import fence_in
@@ -32,9 +30,7 @@ from .sizes import Sizes
 
 REWRITTEN_BYTES = 1024 * 1024  # by one batch; its further writes are made alone
 SLICE_BYTES = 64 * 1024  # of buckets that are decoded in one turn of the loop
-REMINDERS = (
-    b"r"  # begins their owners. They get no rows, because an old node would silently deliver none of them
-)
+REMINDERS = b"r"  # begins their owners, which get no rows
 REPLY_BYTES = len(REPLY)
 
 Step = tuple[list[Op], bool]
@@ -42,15 +38,11 @@ Step = tuple[list[Op], bool]
 
 
 class CoordinationStates:
-    """The `StateStore` in the coordination store. It also keeps the reminders that are not parts of a state.
-
-    `readable()` is the version of `buckets.py` that all nodes know.
-    """
+    """The `StateStore` in the coordination store. It also keeps the reminders that are not parts of a state."""
 
     name = "the coordination store"
 
-    def __init__(self, store: Store, groups: TxnGroups, readable: Callable[[], int]) -> None:
-        self.readable = readable
+    def __init__(self, store: Store, groups: TxnGroups) -> None:
         self._store = store
         self._groups = groups
         self._sizes = Sizes(store)
@@ -86,9 +78,9 @@ class CoordinationStates:
     async def save_all(self, writes: Sequence[StateWrite]) -> Sequence[bool]:
         """See `StateStore`."""
         changes: list[Guarded | None] = []
-        room_bytes, all_new = REWRITTEN_BYTES, self.readable() >= buckets.ROWS_VERSION
+        room_bytes = REWRITTEN_BYTES
         for write in writes:
-            change = self._guarded(write, all_new=all_new) if room_bytes > 0 else None
+            change = self._guarded(write) if room_bytes > 0 else None
             changes.append(change)
             if change is not None:
                 room_bytes -= change.size_bytes
@@ -98,14 +90,14 @@ class CoordinationStates:
             self._in_doubt.update(write.owner for write in writes)
             raise
 
-    def _guarded(self, write: StateWrite, *, all_new: bool) -> Guarded | None:
+    def _guarded(self, write: StateWrite) -> Guarded | None:
         """The change for a batch. None if it may have to be refused, or has to wait."""
         head, text = _head(write.owner), write.fence.text().encode()
         item = self._store.peek(head).value
         if item is None or item.value > text or write.owner in self._in_doubt:
             return None
         ops: list[Op] = []
-        keeps_head = all_new
+        keeps_head = True
         for key, changes in write.states.items():
             touched, apart = self._placed(head + sized(key), changes)
             try:
@@ -132,7 +124,7 @@ class CoordinationStates:
         try:
             await self._write(owner, key, fence, step)
         except TooLarge:
-            if self.readable() < buckets.VERSION or owner.startswith(REMINDERS):
+            if owner.startswith(REMINDERS):
                 raise
             await self._write(
                 owner,
@@ -224,7 +216,7 @@ class CoordinationStates:
                 continue
             only_replaces = False
             records = [] if bucket is None else self._store.peek_range(path).value
-            allowed = rows and bucket is not None and self.readable() >= buckets.ROWS_VERSION
+            allowed = rows and bucket is not None
             by_rows = buckets.as_rows(path, records, own) if allowed else None
             ops += by_rows or buckets.rewritten(path, records, own)
         return ops, only_replaces
@@ -260,42 +252,6 @@ class CoordinationStates:
     def _folded(self, path: bytes) -> list[Op]:
         records = self._store.peek_range(path).value
         return buckets.rewritten(path, records, {}) if len(records) > 1 else []
-
-    async def fold_rows(self) -> bool:
-        """Take all states back to the `readable` version, whoever owns them. Returns whether any had a later one. Raises `StoreError`."""
-        after, found = PARTS, False
-        while records := await self._store.page(PARTS, after, KEYS_AT_ONCE):
-            after = records[-1].key
-            for row in records:
-                if row.value.startswith(APART):
-                    found = True
-                    with suppress(TooLarge):  # no earlier version can hold this state
-                        await self._put_back(row)
-                elif row.value.startswith(ROW) and self.readable() < buckets.ROWS_VERSION:
-                    found = True
-                    await self._fold(row)
-            await asyncio.sleep(0)
-        return found
-
-    async def _fold(self, row: KeyValue) -> None:
-        head = row.key[: _end(row.key, len(PARTS))]
-        path = row.key[: _end(row.key, len(head)) + 1]
-        while (item := self._store.peek(head).value) is not None and (ops := self._folded(path)):
-            await self._store.txn([unchanged(head, item.mod_revision)], [Put(head, item.value), *ops])
-
-    async def _put_back(self, reply: KeyValue) -> None:
-        """Move a reply into its bucket. A batch may replace a small bucket without changing the head, so both are guarded."""
-        head = reply.key[: _end(reply.key, len(PARTS))]
-        state, peek = reply.key[: _end(reply.key, len(head))], self._store.peek
-        while (item := peek(head).value) is not None and (found := peek(reply.key).value) is not None:
-            [(path, changes)] = buckets.by_bucket(state, buckets.parts_in([found])).items()
-            records = self._store.peek_range(path).value
-            guards = [
-                unchanged(head, item.mod_revision),
-                unchanged(path, records[0].mod_revision if records else 0),
-            ]
-            ops = [Put(head, item.value), Delete(reply.key), *buckets.rewritten(path, records, changes)]
-            await self._store.txn(guards, ops)
 
     async def delete(self, owner: bytes, fence: Fence) -> None:
         head = _head(owner)

@@ -21,6 +21,7 @@ from quorate.consensus.capabilities import capabilities_of
 from quorate.core import Clock, ConfigError, QuorateError, pack, sleep, slices, timeout, unpack
 from quorate.core.values.passwords import without_quoted_passwords
 from quorate.registry.errors import StateUnavailable
+from quorate.registry.records.capabilities import STATE_MOVES
 from quorate.registry.records.keys import RELEASES, STORED
 from quorate.registry.records.members import Member
 
@@ -308,7 +309,7 @@ class MoveRequests:
 
 def old_members(members: Collection[Member]) -> str:
     """Why the members cannot move states, or ""."""
-    old = ", ".join(sorted(one.node for one in members if not one.library))
+    old = ", ".join(sorted(one.node for one in members if not one.can(STATE_MOVES)))
     return (
         old and f"Quorate before 0.4.0 cannot follow a move, and runs on {old}. Upgrade or stop those nodes"
     )

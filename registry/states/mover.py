@@ -104,8 +104,6 @@ class Mover:
         result = await self._store.txn([unchanged(LAYOUT, layout.revision)], then)
         if result.succeeded and not following.moves:
             log.info("the states have moved from %s to %s", *layout.ends())
-            if following.present.address == COORDINATION:
-                log.warning("%s", reminder_place.BEFORE_A_ROLLBACK)
 
     # LISTING
 

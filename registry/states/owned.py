@@ -126,7 +126,6 @@ class Stores:
         overtime: Overtime,
         task: Callable[[Coroutine[Any, Any, Any]], "asyncio.Task[Any]"],
         states: StateStore | None,
-        readable: Callable[[], int],
         deleting: Callable[[bytes, Mapping[bytes, bytes]], Awaitable[None]],
     ) -> None:
         """`deleting` gets the name and the state of a removed singleton, before that is deleted."""
@@ -134,7 +133,7 @@ class Stores:
         self.store = store
         self.clock = clock
         self.task = task
-        self.reminders = CoordinationStates(store, groups, readable)
+        self.reminders = CoordinationStates(store, groups)
         self.homes = Homes(store, clock, task, self.reminders, states)
         self._batches: dict[Home, Batcher[Owned, Batch]] = {}
         self.losses = Losses(store, task)

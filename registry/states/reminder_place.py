@@ -9,10 +9,6 @@ places, and an object gathers its own in one when it starts. So the record may c
 from quorate.consensus import Delete, Op, Put
 
 IN_STATES = b"sb/reminders"
-BEFORE_A_ROLLBACK = (
-    "reminders stay in the state of their object until its next start, and Quorate before 0.4.0 does not see them there. Before a "
-    "rollback, restart the nodes, and then start each entity (node.entities(Class).each)"
-)
 
 
 def record(in_states: bool) -> Op:

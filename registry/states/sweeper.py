@@ -3,8 +3,6 @@
 A singleton that has stored something has two records: `STORED` and `IN_USE`. Its removal deletes only the second. Any node with
 the right state store then deletes the data, and at last the first record. If a new singleton of that name starts earlier, it does
 that itself (`owned.py`). During a move the first record stays, so that the move deletes the old copy too.
-
-While a member knows only an earlier format of the states in the coordination store, all other nodes take them back to that.
 """
 
 import asyncio
@@ -15,12 +13,11 @@ from dataclasses import replace
 from itertools import islice
 from typing import NamedTuple
 
-from quorate.consensus import Delete, Event, Get, KeyValue, Op, Put, StoreError, Watch, absent, unchanged
+from quorate.consensus import Delete, Event, Get, KeyValue, Op, Put, Watch, absent, unchanged
 from quorate.core import Backlog, Subject, sleep, slices, timeout
 from quorate.registry.errors import StaleFence
-from quorate.registry.records.keys import IN_USE, MEMBERS, OWNERS, STORED, WANTS, decode_name, is_partition
+from quorate.registry.records.keys import IN_USE, OWNERS, STORED, WANTS, decode_name, is_partition
 
-from . import buckets
 from .acceptance import home_to_accept
 from .checked import FENCES_AT_ONCE
 from .homes import Home, States
@@ -33,7 +30,6 @@ from .tables import names_tables
 log = logging.getLogger("quorate.registry")
 
 RETRY_S = 5.0
-FOLD_S, MAX_FOLD_S = 0.5, 120.0  # between two rounds
 AT_ONCE = 100  # names in one round
 
 
@@ -53,17 +49,12 @@ class Sweeper:
         self._names: dict[bytes, None] = {}  # to look at
         self._running = False
         self._watch: Watch | None = None
-        self._members: Watch | None = None
         self._layout: Watch | None = None
-        self._members_at = 0.0  # when they last changed
-        self._folds = False
 
     def open(self) -> None:
         self._stores.homes.look()
         self._layout = self._store.watch(LAYOUT, self._layout_changed)
         self._watch = self._store.watch(IN_USE, self._changed)
-        self._members = self._store.watch(MEMBERS, self._members_changed)
-        self._members_changed(())
         self._layout_changed(())
 
     def _layout_changed(self, _: Sequence[Event]) -> None:
@@ -72,10 +63,10 @@ class Sweeper:
         Backlog(self._stores.clock).add(lambda item: self._consider(item.key.removeprefix(STORED)), found)
 
     def close(self) -> None:
-        for watch in (self._watch, self._members, self._layout):
+        for watch in (self._watch, self._layout):
             if watch is not None:
                 watch.cancel()
-        self._watch = self._members = self._layout = None
+        self._watch = self._layout = None
 
     async def store_to_accept(self) -> str:
         """What `accept_state_store` would take over, without a password."""
@@ -150,36 +141,6 @@ class Sweeper:
                     await states.save(name, b"", Fence(era, 0, 0), {})
                 return
             [item] = result.results
-
-    def _members_changed(self, _: Sequence[Event]) -> None:
-        self._members_at = self._stores.clock.monotonic()
-        if not self._folds:
-            self._folds = True
-            self._stores.task(self._fold_for_old_members())
-
-    async def _fold_for_old_members(self) -> None:
-        """Owners add no later records once they know of such a member. The later rounds find those that were under way then."""
-        states, clock = self._stores.reminders, self._stores.clock
-        pause_s, due, reported = FOLD_S, 0.0, False
-        while self._members is not None:
-            began = clock.monotonic()
-            await sleep(clock, FOLD_S)  # the directory follows the store in slices
-            if not 0 < states.readable() < buckets.VERSION:
-                if self._members_at <= began:
-                    break
-                pause_s, due, reported = FOLD_S, 0.0, False
-            elif clock.monotonic() >= due:
-                with suppress(StoreError):
-                    found = await states.fold_rows()
-                    if not found and not reported:
-                        log.info(
-                            "all stored states are in the format of the %s release, and stay so while it runs on a member",
-                            "second" if states.readable() < buckets.ROWS_VERSION else "third",
-                        )
-                    reported = not found
-                    pause_s = min(4 * pause_s, MAX_FOLD_S)
-                    due = clock.monotonic() + pause_s
-        self._folds = False
 
     def _changed(self, events: Sequence[Event]) -> None:
         for event in events:

@@ -228,25 +228,11 @@ MUTANTS = (
         first="states/test_stores.py::test_a_late_batch_has_no_effect_once_its_write_was_repeated",
     ),
     Mutant(
-        "rows written for a member that cannot read them",
-        "states/coordination.py",
-        " and self.readable() >= buckets.ROWS_VERSION",
-        "",
-        first="states/test_buckets.py::test_while_a_member_cannot_read_rows_there_are_none",
-    ),
-    Mutant(
         "rows written for reminders",
         "states/coordination.py",
         "rows=not owner.startswith(REMINDERS)",
         "rows=True",
         first="states/test_buckets.py::test_reminders_get_no_rows",
-    ),
-    Mutant(
-        "a batch that an old node's deletion does not notice",
-        "states/coordination.py",
-        "keeps_head = all_new",
-        "keeps_head = True",
-        first="states/test_stores.py::test_a_late_batch_leaves_nothing_behind_when_an_old_node_deletes_its_owner[True]",
     ),
     Mutant(
         "a batch that bypasses the `save` of a subclass",

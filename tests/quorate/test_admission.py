@@ -47,12 +47,12 @@ async def post(node, amount, keys=range(4)):
     return {await node.entity(Account, key).within(30).call(Account.post, amount) for key in keys}
 
 
-def play(store, scene):
+def play(store, scene, **settings):
     """The node n1 runs throughout, keeps the log of Raft, and has no singletons."""
 
     async def main():
         async with Simulation(nodes=4, members=3, store=store, exports=[Account], start=False) as sim:
-            await scene(sim, await start(sim, "n1", weight=0))
+            await scene(sim, await start(sim, "n1", weight=0, **settings))
 
     simulate(main)
 

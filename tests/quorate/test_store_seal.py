@@ -1,7 +1,6 @@
 """The source of `quorate store copy` refuses nodes until it is released."""
 
 import asyncio
-import os
 import subprocess
 import sys
 from contextlib import asynccontextmanager
@@ -16,13 +15,13 @@ from quorate.consensus.engines.sql.port import DatabaseProblem
 from quorate.consensus.engines.sql.sqlite import SqliteLog
 from tests import servers
 from tests.consensus.engines.etcd.members import Members
+from tests.released.code import LAST, environment, source_of
 from tests.released.conftest import unpacked
 from tests.support import run
 
 from .test_database_commands import TIMING, running
 from .test_node import names
 from .test_store_copy import incremented
-from .test_upgrade import LAST, source_of
 
 LONG = pytest.mark.long
 KINDS = ["sqlite", "directory", pytest.param("postgresql", marks=LONG), pytest.param("etcd", marks=LONG)]
@@ -84,8 +83,8 @@ def test_a_source_refuses_nodes_until_it_is_released(kind, tmp_path, capsys):
 
 @LONG
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_seal_also_stops_a_rollback_to_the_last_release(kind, tmp_path):
-    environment = {**os.environ, "PYTHONPATH": str(source_of(LAST, tmp_path / "release"))}
+def test_a_seal_also_stops_a_rollback_to_the_last_release(kind, tmp_path, tmp_path_factory):
+    released = environment(source_of(LAST, tmp_path_factory))
 
     async def main():
         (name,) = await names("a")
@@ -93,7 +92,7 @@ def test_a_seal_also_stops_a_rollback_to_the_last_release(kind, tmp_path):
 
             async def starts():
                 command = [sys.executable, "-c", START, name, setting, old]
-                return not await asyncio.to_thread(subprocess.call, command, env=environment, cwd=tmp_path)
+                return not await asyncio.to_thread(subprocess.call, command, env=released, cwd=tmp_path)
 
             assert await starts()
             assert await store("seal", old) == DONE

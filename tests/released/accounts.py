@@ -1,4 +1,4 @@
-"""A worker for `test_states_move.py`, which runs with the code of 0.3.0 and with the present one.
+"""A worker for `test_states_move.py`, which runs with the code of 0.3.0 and of all later releases.
 
 Each account has a reminder for tomorrow. The callers add words to a few more objects, each through a reminder.
 """
@@ -16,7 +16,7 @@ import quorate
 
 AT_ONCE = 32
 BUSY = 6  # entities
-# A node that loses its session is no member, so it would neither refuse a move nor stay the oldest.
+# A node that loses its session is no member, so it would not stay the oldest.
 TIMING = quorate.Timing(session_ttl_s=30.0, request_s=30.0)
 
 

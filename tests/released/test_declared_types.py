@@ -1,13 +1,10 @@
-"""A program that catches its declared, unexported error as a `RemoteError` works on every mix of 0.3.0 and this version."""
+"""A program that catches its declared, unexported error as a `RemoteError` works on every mix of the last release and this one."""
 
-import asyncio
 from contextlib import ExitStack
 
 import pytest
 
-from quorate.core import RealEntropy, RealNetwork
-from tests.ports import free_ports
-from tests.quorate.test_upgrade import ROOT, Running, source_of
+from .code import LAST, ROOT, Running, node_names, source_of
 
 PROGRAM = """
 import asyncio, dataclasses, enum, sys
@@ -53,11 +50,10 @@ asyncio.run(main(*sys.argv[1:]))
 @pytest.mark.long
 @pytest.mark.timeout(120)
 @pytest.mark.parametrize("owner_is_old", [True, False])
-def test_explicit_names_and_remote_errors_stay_as_they_were(owner_is_old, tmp_path):
-    old = source_of("fd751cf4", tmp_path / "old")
+def test_explicit_names_and_remote_errors_stay_as_they_were(owner_is_old, tmp_path, tmp_path_factory):
+    old = source_of(LAST, tmp_path_factory)
     (tmp_path / "program.py").write_text(PROGRAM)
-    ports = asyncio.run(free_ports(RealNetwork(), RealEntropy(), 2))
-    names = [f"n{port}@127.0.0.1:{port}" for port in ports]
+    names = node_names("ab")
     with ExitStack() as running:
         for name, source in zip(names, (old, ROOT) if owner_is_old else (ROOT, old), strict=True):
             node = Running(name, names[:1], source, tmp_path)

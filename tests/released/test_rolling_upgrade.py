@@ -1,6 +1,5 @@
 """Three real nodes of the last release are upgraded one by one, while all call objects of each kind."""
 
-import asyncio
 import json
 import shutil
 from collections import defaultdict
@@ -9,21 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from quorate.core import RealEntropy, RealNetwork
-from tests.ports import free_ports
-from tests.quorate import test_upgrade
-from tests.quorate.test_upgrade import ROOT, Running
-
-before = test_upgrade.before
+from .code import LAST, ROOT, Running, node_names, source_of
 
 
 @pytest.mark.slow
 @pytest.mark.long
 @pytest.mark.timeout(300)
-def test_nothing_that_was_acknowledged_is_lost_or_repeated(before, tmp_path):
+def test_nothing_that_was_acknowledged_is_lost_or_repeated(tmp_path, tmp_path_factory):
     shutil.copy(Path(__file__).with_name("rolling.py"), tmp_path / "program.py")
-    ports = asyncio.run(free_ports(RealNetwork(), RealEntropy(), 3))
-    names = [f"{letter}@127.0.0.1:{port}" for letter, port in zip("abc", ports, strict=True)]
+    names = node_names("abc")
     nodes, acknowledged = {}, defaultdict(set)
 
     def start(source, *some):
@@ -40,11 +33,15 @@ def test_nothing_that_was_acknowledged_is_lost_or_repeated(before, tmp_path):
             acknowledged[label].update(words)
 
     with ExitStack() as running:
-        start(before, *names)
+        start(source_of(LAST, tmp_path_factory), *names)
         for name in names:
             finish(nodes[name])
             nodes[name].stop()
             start(ROOT, name)
+            other = names[names.index(name) - 1]
+            for target in (name, other):
+                assert json.loads(nodes[other].ask(f"move {target}")) == target
+                assert json.loads(nodes[name if target == other else other].ask(f"find {target}")) == target
         for node in nodes.values():
             finish(node)
         found = json.loads(nodes[names[0]].ask("read"))

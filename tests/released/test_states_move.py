@@ -1,9 +1,8 @@
-"""Three real workers of 0.3.0 are upgraded one by one. Then their states move to tables, under calls, and with two kills.
+"""Real workers of the last release and of this one move the states of 0.3.0 to tables, under calls, and with two kills.
 
 For a large run: `MOVE_ENTITIES=100000 MOVE_STORE=postgres pytest -s tests/released/test_states_move.py`.
 """
 
-import asyncio
 import json
 import os
 import shutil
@@ -15,27 +14,21 @@ from pathlib import Path
 import pytest
 
 from quorate.cli import main as command
-from quorate.core import RealEntropy, RealNetwork
 from tests import servers
-from tests.ports import free_ports
-from tests.quorate import test_upgrade
-from tests.quorate.test_upgrade import ROOT, Running
 from tests.registry.states import test_databases
+
+from .code import LAST, ROOT, TOO_OLD, Running, node_names, source_of
 
 ENTITIES = int(os.environ.get("MOVE_ENTITIES", "60"))
 STORE = os.environ.get("MOVE_STORE", "sqlite")
-
-before = test_upgrade.before
 
 
 @pytest.mark.slow
 @pytest.mark.long
 @pytest.mark.timeout(300 + ENTITIES // 30)
-@pytest.mark.parametrize("before", [test_upgrade.LAST], indirect=True)
-def test_an_upgraded_cluster_moves_its_states_and_loses_nothing(before, tmp_path):
+def test_an_upgraded_cluster_moves_its_states_and_loses_nothing(tmp_path, tmp_path_factory):
     shutil.copy(Path(__file__).with_name("accounts.py"), tmp_path / "program.py")
-    ports = asyncio.run(free_ports(RealNetwork(), RealEntropy(), 3))
-    a, b, c = (f"{letter}@127.0.0.1:{port}" for letter, port in zip("abc", ports, strict=True))
+    a, b, c = node_names("abc")
     nodes = {}
 
     def start(source, *names):
@@ -46,22 +39,16 @@ def test_an_upgraded_cluster_moves_its_states_and_loses_nothing(before, tmp_path
             assert Path(json.loads(nodes[name].line())).is_relative_to(source)
             nodes[name].ask("call")
 
-    def upgrade(name):
-        nodes[name].stop()
-        start(ROOT, name)
-
     with servers.folder() as folder, ExitStack() as running:
         store = test_databases.start(STORE, folder, running)
         move = ["states", "move", "tables", "--store", store]
         program = [sys.executable, "-m", "quorate", *move]
-        start(before, a, b, c)
+        start(source_of(TOO_OLD, tmp_path_factory), a)
         nodes[a].ask(f"fill {ENTITIES}")
-        upgrade(a)
-        upgrade(b)
-        refused = subprocess.run(program, capture_output=True, text=True, cwd=ROOT, check=False)
-        assert refused.returncode == 1
-        assert f"runs on {c}. Upgrade or stop" in refused.stderr
-        upgrade(c)
+        nodes[a].stop()
+        start(ROOT, a)
+        start(source_of(LAST, tmp_path_factory), b)
+        start(ROOT, c)
 
         nodes[a].ask("doom")  # it is the oldest member, which ends the phases
         first = running.enter_context(subprocess.Popen(program, stderr=subprocess.PIPE, text=True, cwd=ROOT))

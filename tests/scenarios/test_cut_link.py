@@ -110,13 +110,9 @@ def test_the_return_to_the_direct_way_loses_nothing_and_fires_no_monitor(seed):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("rule", ["the ends may not link", "no other may link with the callee", "too old"])
-def test_a_relay_obeys_the_topology_and_old_nodes_are_not_asked(rule, monkeypatch):
-    forbidden = {"the ends may not link": {"a", "b"}, "no other may link with the callee": {"c", "b"}}.get(
-        rule
-    )
-    if rule == "too old":
-        monkeypatch.setattr("quorate.topology.keeper.TopologyKeeper.may_relay", lambda self, name: False)
+@pytest.mark.parametrize("rule", ["the ends may not link", "no other may link with the callee"])
+def test_a_relay_obeys_the_topology(rule):
+    forbidden = {"the ends may not link": {"a", "b"}, "no other may link with the callee": {"c", "b"}}[rule]
 
     async def main():
         async with Simulation(

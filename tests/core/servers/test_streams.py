@@ -23,7 +23,6 @@ from quorate.core import (
     ResultLost,
     raises,
     reentrant,
-    start_proxy,
     stream_position,
 )
 from quorate.core.servers.channel import WINDOW_BYTES, WINDOW_ITEMS
@@ -398,15 +397,3 @@ def test_first_mistakes_say_what_to_use(anywhere: Play, caplog: pytest.LogCaptur
         assert caplog.text.count("was dropped: Source.count is a generator") == 1
 
     anywhere.two(main)
-
-
-def test_a_node_of_an_earlier_release_is_named_as_the_cause(play: Play) -> None:
-    async def main(a: ProcessNode, b: ProcessNode, world: World) -> None:
-        def refuse(request: Any) -> None:
-            request.fail(NotCallable(f"Source has no public method {request.method!r}; nothing happened"))
-
-        ref = a.ref(start_proxy(b.kernel, refuse, "old").pid, Source)
-        with pytest.raises(NotCallable, match="release of Quorate has no streams"):
-            await anext(ref.stream(Source.count, 1))
-
-    play.two(main)

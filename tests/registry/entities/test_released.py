@@ -12,7 +12,7 @@ from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.keys import RELEASES
 from quorate.registry.routing.delivery_machine import Delivery
 from quorate.registry.shards.site import Site
-from quorate.registry.singletons import host, old_clients
+from quorate.registry.singletons import host
 from quorate.registry.singletons.vacancy import KEEP_HISTORY
 from tests.registry.states.support import Database
 
@@ -385,35 +385,6 @@ def test_an_accepted_database_may_have_an_earlier_hint_than_the_release_has_reco
 
     database = Database()
     run(steps, states=database)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("joins", ["old member", "old client", "new client"])
-def test_all_partitions_run_while_an_earlier_release_is_there(joins, monkeypatch):
-    async def steps(sim):
-        await sim.stop("n3")
-        await call(sim, "n1", Cart.add, 1)
-        for name in ("n1", "n2"):  # so that they have never seen the third as a member
-            await sim.stop(name)
-            sim.restart(name)
-            await sim.run_for(2)
-        await sim.run_for(HINTED_S + 2)
-        assert owners(sim) == []
-        if joins == "old member":
-            monkeypatch.setattr("quorate.node.VERSION", "")
-        else:
-            sim.configure("n3", topology=quorate.Topology.hidden(), weight=0)
-        if joins == "old client":
-            monkeypatch.setattr(old_clients.OldClients, "_announce", lambda *_: asyncio.sleep(0))
-        sim.restart("n3")
-        for _ in range(2):
-            await sim.run_for(12)
-            assert any(owners(sim)) == (joins != "new client")
-        await sim.stop("n3")
-        await sim.run_for(20)
-        assert owners(sim) == []
-
-    run(steps)
 
 
 @pytest.mark.long

@@ -157,14 +157,3 @@ def test_a_store_is_left_as_soon_as_the_log_says_so(cluster, caplog):
         assert c.new.after is None
 
     assert "correct `states`" not in caplog.text
-
-
-def test_a_rollback_after_a_move_back_is_warned_of_its_reminders(cluster, caplog, monkeypatch):
-    @run(cluster(nodes=2, store="sql"))
-    async def _(c):
-        await c.add()
-        await c.move("coordination")
-        monkeypatch.setattr("quorate.node.VERSION", "")
-        await c.restart("n2", states=None)
-
-    assert "runs on sim@n2:9000, after a move of the states: reminders" in caplog.text

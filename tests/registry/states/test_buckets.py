@@ -3,7 +3,6 @@
 import itertools
 import json
 import random
-from dataclasses import replace
 from pathlib import Path
 from typing import Any, cast
 
@@ -11,10 +10,8 @@ import pytest
 
 from quorate import DecodeError, Durable, Fence, Name, Node, StateWrite
 from quorate.consensus import KeyValue, Put
-from quorate.core import unpack
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.keys import PARTS
-from quorate.registry.singletons.member_record import MemberRecord
 from quorate.registry.states import buckets
 from tests.support import run
 
@@ -74,35 +71,6 @@ def test_reminders_get_no_rows() -> None:
                 await ref.call(Rows.plan, text)
             await sim.run_for(1)
             assert rows_on(sim.node("n1")) == []
-
-    simulate(main)
-
-
-@pytest.mark.long
-def test_while_a_member_cannot_read_rows_there_are_none(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
-    caplog.set_level("INFO", "quorate.registry")
-
-    async def main() -> None:
-        async with cluster(Rows) as sim:
-            ref = await filled(sim)
-            await ref.call(Rows.put, 7, "before")
-            await sim.run_for(1)
-            [row] = rows_on(sim.node("n1"))
-            with pytest.raises(DecodeError):  # so a node of the release refuses the state
-                unpack(row.value)
-            usual = MemberRecord._member
-            monkeypatch.setattr(MemberRecord, "_member", lambda self: replace(usual(self), states_version=1))
-            sim.node("n1").singletons.draining = True  # so it writes its record
-            await sim.run_for(2)
-            await ref.call(Rows.put, 8, "after")
-            await sim.run_for(0.1)
-            assert rows_on(sim.node("n1")) == []
-            await sim.run_for(30)
-            assert caplog.text.count("in the format of the second release") == len(sim.names)
-            await kill_owner(sim)
-            assert [await ref.call(Rows.get, key) for key in (7, 8)] == ["before", "after"]
 
     simulate(main)
 

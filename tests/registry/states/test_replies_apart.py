@@ -70,7 +70,7 @@ class Compared:
 def test_replies_that_are_apart_are_changed_and_deleted(count):
     async def main():
         async with opened(None) as store:
-            store.readable, state = lambda: 3, Compared(store)
+            state = Compared(store)
             await state.fill(count, 4_000_000 // count)
             assert not state.apart()
             await state.save(PRICES)
@@ -87,27 +87,11 @@ def test_a_large_reply_fits_beside_a_large_value(monkeypatch):
 
     async def main():
         async with opened(None) as store:
-            store.readable, state = lambda: 3, Compared(store)
+            state = Compared(store)
             await state.save({})
             await state.save({b"value": bytes(700_000), buckets.REPLY: bytes(700_000)})
             with pytest.raises(TooLarge):
                 await state.save({b"another": bytes(700_000)})
-
-    run(main())
-
-
-def test_no_reply_is_apart_while_a_member_cannot_read_that():
-    async def main():
-        async with opened(None) as store:
-            store.readable, state = lambda: 2, Compared(store)
-            await state.fill(100, 40_000)
-            with pytest.raises(TooLarge):
-                await state.save(PRICES)
-            store.readable = lambda: 3
-            await state.save(PRICES)
-            store.readable = lambda: 2
-            assert await store.fold_rows() and not state.apart()
-            await state.save({b"count": b"1"})
 
     run(main())
 

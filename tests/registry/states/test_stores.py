@@ -14,7 +14,7 @@ import asyncpg
 import pytest
 
 from quorate import ConfigError, Fence, Name, Node, ProcessConfig, StaleFence, StateStore, StateWrite
-from quorate.consensus import Delete, OutcomeUnknown, unchanged
+from quorate.consensus import Delete, OutcomeUnknown
 from quorate.registry import state_store
 from quorate.registry.records.keys import PARTS
 from quorate.registry.records.txn_groups import TxnGroups
@@ -63,7 +63,7 @@ async def opened(address: str | None) -> AsyncIterator[StateStore]:
         async with Node("a@127.0.0.1", cookie="a cookie for tests", tune_gc=False) as node:
             await node.ready()
             yield CoordinationStates(
-                node.store, TxnGroups(node.store, node.runtime.clock, asyncio.ensure_future), lambda: 2
+                node.store, TxnGroups(node.store, node.runtime.clock, asyncio.ensure_future)
             )
         return
     if address == "voters":
@@ -314,29 +314,14 @@ def test_a_batch_in_postgres_gives_up_at_a_locked_part(address: str | None, valu
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("old_member", [True, False])
-def test_a_late_batch_leaves_nothing_behind_when_an_old_node_deletes_its_owner(old_member: bool) -> None:
-    """That release deletes in steps, of which only the last changes the head. It may have joined after the batch was sent."""
-
+def test_a_bucket_that_an_earlier_release_has_left_without_its_head_is_deleted() -> None:
     async def main() -> None:
         async with opened(None) as found:
             store, since = cast("Any", found), Fence(0, 1, 0)
-            store.readable = lambda: 1 if old_member else 2
             await store.save(b"o", b"", since, {})
             await store.save(b"o", b"k", since, {b"a": b"0"})
-            head, bucket = await store._store.range(PARTS)
-            late = store._store.txn
-
-            async def between_the_steps(*branches: Any, **options: Any) -> Any:
-                guard = [unchanged(head.key, head.mod_revision)]
-                await late(guard, [Delete(bucket.key)])
-                result = await late(*branches, **options)
-                assert (await late(guard, [Delete(head.key)])).succeeded != old_member
-                return result
-
-            with pytest.MonkeyPatch.context() as patch:
-                patch.setattr(store._store, "txn", between_the_steps)
-                await store.save_all([StateWrite(b"o", Fence(0, 1, 1), since, {b"k": {b"a": b"1"}})])
+            head, _ = await store._store.range(PARTS)
+            await store._store.txn([], [Delete(head.key)])
             await store.delete(b"o", Fence(0, 2, 0))
             assert not await store._store.range(PARTS)
 

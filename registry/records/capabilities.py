@@ -1,0 +1,25 @@
+"""What a member can take part in, by name, and which members are too old to share a cluster with this release.
+
+To change a protocol between members, add a capability, and use the change only with members that state it. Never compare versions.
+A capability may join `REQUIRED` once the last release states it.
+"""
+
+APPOINTMENTS = "appoint"  # it answers probes, and starts a partition that a caller has acquired for it
+EXODUS = "exodus"  # when it stops, it gives its partitions away without the leader
+ISOLATION = "isolate"  # it heeds the complaints of callers that cannot reach it
+STATE_MOVES = "move"  # it follows `quorate states move`
+DECLARATIONS = "declare"  # it records what it exports, so that renames are noticed
+
+UNSTATED = frozenset({APPOINTMENTS, EXODUS, ISOLATION, STATE_MOVES, DECLARATIONS})
+"""The capabilities of 0.4.0, whose record has no list of them."""
+
+OWN = UNSTATED
+REQUIRED = UNSTATED
+
+BARRED = "barred"
+"""No node states this. Others put it into the record of a member that is too old (`singletons/old_nodes.py`)."""
+
+TOO_OLD = (
+    "Quorate 0.3.0 or older, which cannot share a cluster with this release. Upgrade all nodes and clients to 0.4.0 first, or "
+    "stop them all before you start this release"
+)
