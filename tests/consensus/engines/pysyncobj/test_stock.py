@@ -9,7 +9,7 @@ from quorate.jepsen_like.record import RunRecord
 from quorate.jepsen_like.runs.runner import RunSpec, run
 
 FAULTS = "partition-one,partition-halves,partition-leader"
-SEEDS = range(1, 41)  # a write is lost with about one in three, and any change of the traffic changes which
+SEEDS = range(1, 101)  # only a few lose a write, and any change of the traffic changes which
 
 
 def a_run(workload: str, store: str, seed: int) -> RunRecord:
