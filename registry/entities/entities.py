@@ -164,11 +164,14 @@ class Entities(Generic[S]):
     async def show(self, key: object) -> EntityInfo | None:
         """Describe one entity without starting it, or return None if there is none. Raises `IncompleteListing`."""
         encoded, coverage = encode_name(key), await self._coverage()
-        entity_key(entities_partition(coverage.kind, encoded), encoded)  # raises `TooLarge`
+        partition = entities_partition(coverage.kind, encoded)
+        entity_key(partition, encoded)  # raises `TooLarge`
         look = await coverage.look(encoded, SHOWN_BYTES)
         if look is None:
             return None
         coverage.require_complete(1)
+        if look.owner is None and self._site.directory.is_released(partition):
+            self._catalog.warn_of_idle_partitions()
         self._site.runnable(coverage.kind)  # exports the types of its state
         try:
             (state, version), why = await typed_state(look, self._site.codec), None
