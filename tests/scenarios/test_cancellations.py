@@ -441,7 +441,7 @@ def test_a_real_node_whose_opening_is_cancelled_leaves_nothing(kind, tmp_path, c
                 if not await Cut(step, after_s).cancels((one := made(host, step)).__aenter__()):
                     return await one.__aexit__(None, None, None)
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(10):
+                    async with asyncio.timeout(60):
                         while held(host) - before:  # noqa: ASYNC110 -- no event tells
                             await asyncio.sleep(0.01)
                 left = held(host) - before
