@@ -62,7 +62,7 @@ from quorate.registry.records.keys import (
 )
 from quorate.registry.records.txn_groups import TxnGroups
 
-from .availability import Availability
+from .availability import Availability, Obstacle
 from .checked import Adapted, CheckedStore
 from .concurrency import both
 from .coordination import REMINDERS, CoordinationStates
@@ -223,9 +223,9 @@ class Stores:
                         await other.states.delete(name, Fence(stored.copy_era, revision, 0))
         await self.reminders.delete(reminders_of(name), Fence(0, revision, 0))
 
-    def report(self, name: bytes, error: Exception) -> None:
+    def report(self, name: bytes, error: Exception, obstacle: Obstacle | None = None) -> None:
         if self.availability is not None:
-            self.availability.doubt()
+            self.availability.doubt(obstacle)
         if (now := self.clock.monotonic()) >= self._report_at:
             self._report_at = now + REPORT_S
             log.warning(
@@ -900,13 +900,16 @@ class Owned:
                 self._error, outcome = error, "unknown"
                 if isinstance(error, DatabaseProblem) and error.crowded:
                     until = max(until, clock.monotonic() + LOAD_S)
-                self._stores.report(self.name, error)
+                self._stores.report(self.name, error, self._obstacle)
             else:
                 self._error = None
                 return result
             await sleep(clock, backoff.next_s())
         reachable("states: the ownership has ended before a read or a write")
         return self._claim_lost(outcome)
+
+    def _obstacle(self) -> Exception | None:
+        return self._error if self._queue else None
 
     def _claim_lost(self, outcome: Literal["no", "unknown"]) -> ClaimLost:
         return ClaimLost(decode_name(self.name), self._lease.fence).with_outcome(outcome)

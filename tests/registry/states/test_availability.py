@@ -1,11 +1,14 @@
 """A node is ready only while it can use its state store."""
 
 import asyncio
+import errno
+import sqlite3
 
 import pytest
 
-from quorate import Fence, Node
+from quorate import CallTimeout, Fence, Node
 from quorate.consensus.engines.sql.port import DatabaseProblem
+from quorate.consensus.engines.sql.sqlite_connection import SqliteProblem
 from quorate.jepsen_like import simulate
 from quorate.registry.states.tenancy import TENANT
 from tests import servers
@@ -21,7 +24,7 @@ class Flaky(Database):
 
     failures = reads = 0
     silent = False
-    broken_key = problem = None
+    broken_key = problem = no_room = None
 
     async def fence(self, owner):
         self.reads += 1
@@ -35,6 +38,8 @@ class Flaky(Database):
         return await super().fence(owner)
 
     async def save(self, owner, key, fence, changes):
+        if changes and self.no_room:
+            raise self.no_room
         if changes and key == self.broken_key:
             raise OSError("this row is locked")
         await super().save(owner, key, fence, changes)
@@ -132,6 +137,28 @@ def test_a_database_that_refuses_all_writes_makes_the_node_unready(recorded):
             await sim.run_for(3)
             assert sim.node("n2").health().ready
             await asyncio.gather(call, return_exceptions=True)
+
+    simulate(main)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "error", [OSError(errno.ENOSPC, "no room"), SqliteProblem("no room", sqlite3.SQLITE_FULL)]
+)
+def test_a_node_is_not_ready_while_only_fences_fit_and_recovers_without_a_further_call(error):
+    async def main():
+        async with cluster(Ledger, states=(database := Flaky()), nodes=2) as sim:
+            ledger = await find(sim, Ledger, entity=True)
+            await ledger.call(Ledger.put, a=1)
+            database.no_room = error
+            with pytest.raises(CallTimeout):
+                await ledger.within(5).call(Ledger.put, a=2)
+            await sim.run_for(2)
+            [why] = await reasons(sim, "n2", 40)
+            assert "no room" in why and sim.node("n2").health().live
+            database.no_room = None
+            await sim.run_for(5)
+            assert sim.node("n2").health().ready
 
     simulate(main)
 
