@@ -17,6 +17,7 @@ from redis.exceptions import AuthenticationError, BusyLoadingError, RedisError, 
 from redis.exceptions import ConnectionError as RedisConnectionError
 
 from quorate.consensus.engines.sql.port import REFUSED_S, DatabaseProblem
+from quorate.core.runtime.tcp_keepalive import TcpKeepalive
 
 from .redis_url import client_url
 
@@ -113,4 +114,8 @@ class RedisClients:
 
 
 def _pool_at(url: str) -> Any:
-    return BlockingConnectionPool.from_url(url, max_connections=CONNECTIONS, timeout=None)
+    """The parameters of the URL override these."""
+    defaults: dict[str, Any] = {"max_connections": CONNECTIONS, "timeout": None}
+    if not url.startswith("unix:"):
+        defaults |= {"socket_keepalive": True, "socket_keepalive_options": TcpKeepalive().options()}
+    return BlockingConnectionPool.from_url(url, **defaults)

@@ -20,6 +20,7 @@ REAL_RUNTIME = {
     "core/runtime/orm.py",
     "core/runtime/program.py",
     "core/runtime/routes.py",
+    "core/runtime/tcp_keepalive.py",
     "core/runtime/leftovers.py",
     "core/runtime/template.py",
     "core/runtime/loop_monitor.py",

@@ -218,7 +218,10 @@ class Connector:
         )
         try:
             accepted()
-            FORK_GUARD.add(connection._transport.get_extra_info("socket").fileno())
+            own = connection._transport.get_extra_info("socket")
+            FORK_GUARD.add(own.fileno())
+            if self.url.keepalive is not None:
+                self.url.keepalive.apply(own)
             # A pooler invents the process id that it reports at the login.
             probe = f"SELECT WHERE pg_backend_pid() = {connection.get_server_pid()}"
             with self.expecting_prompt_reply(undecided=True):

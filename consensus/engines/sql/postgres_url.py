@@ -6,6 +6,7 @@ An error names the parameter and never a value, because a malformed URL can have
   database with the user's name.
 * `currentSchema` and `options=-csearch_path=` mean `search_path`. Each of several hosts gets 5 s, or `connect_timeout`.
 * `pgbouncer=true` skips the detection of a pooler. Through a pooler, a node can notice a change up to 0.35 s later.
+* TCP keepalives are on, unless `keepalives=0`. `keepalives_idle`, `keepalives_interval` and `keepalives_count` default to 15, 5 and 3.
 * Settings of the server are sent at the login, and PgBouncer refuses most. Parameters that tune other clients are ignored.
 * `states` follows a `SET search_path` or `SET ROLE` on a pooler's connection. `store` never does, and logs a warning.
 """
@@ -18,6 +19,7 @@ from typing import NamedTuple
 from urllib.parse import parse_qsl, quote, unquote, urlencode
 
 from quorate.core import ConfigError
+from quorate.core.runtime.tcp_keepalive import LARGEST, TcpKeepalive
 from quorate.core.values.passwords import has_password
 
 log = logging.getLogger("quorate.consensus")
@@ -65,8 +67,8 @@ sslcert sslcrl sslkey sslmode sslnegotiation sslpassword sslrootcert target_sess
 """
 # These tune another client's pool, cache or sockets. A node has its own time limits.
 _IGNORED = """
-client_encoding command_timeout conn_health_checks conn_max_age gssencmode keepalives keepalives_count
-keepalives_idle keepalives_interval load_balance_hosts max_overflow pool pool_max_conns pool_min_conns pool_size
+client_encoding command_timeout conn_health_checks conn_max_age gssencmode load_balance_hosts max_overflow
+max_protocol_version min_protocol_version pool pool_max_conns pool_min_conns pool_size
 pool_timeout prepare_threshold prepared_statement_cache_size preparethreshold socket_timeout sslcompression sslsni
 statement_cache_size supa tcp_user_timeout uselibpqcompat workaround
 """
@@ -105,6 +107,7 @@ class PostgresUrl:
     connect_timeout_s: float  # for each host
     parameters: Mapping[str, str] = field(repr=False)
     connection_limit: int | None = None  # for each node; None if the URL has none, or 0
+    keepalive: TcpKeepalive | None = None
 
     @property
     def where(self) -> str:
@@ -166,6 +169,7 @@ def read_url(text: str) -> PostgresUrl:
     limit = given.pop("connection_limit", "0")
     if not re.fullmatch(r"[0-9]{1,6}", limit):
         raise ConfigError("connection_limit in the PostgreSQL URL must be a whole number of connections")
+    keepalive = _take_keepalive(given)
     given.setdefault("application_name", given.pop("fallback_application_name", "quorate"))
     if len(hosts) > 1:
         given["target_session_attrs"] = "read-write"
@@ -184,7 +188,9 @@ def read_url(text: str) -> PostgresUrl:
                 f"server, write options=-c{name}=VALUE"
             )
     timeout_s = float(timeout) or (NEXT_HOST_S if len(hosts) > 1 else CONNECT_TIMEOUT_S)
-    url = PostgresUrl(hosts, hidden, schemas, pooled, system_roots, timeout_s, given, int(limit) or None)
+    url = PostgresUrl(
+        hosts, hidden, schemas, pooled, system_roots, timeout_s, given, int(limit) or None, keepalive
+    )
     for name in ignored:
         log.warning(
             "a parameter %s of the PostgreSQL URL is ignored, because another part overrides it. The URL leads to %s. "
@@ -286,6 +292,20 @@ def _take_schemas(given: dict[str, str]) -> tuple[str, ...]:
     if any(len(schema.encode()) > NAME_BYTES for schema in schemas):
         raise ConfigError(f"a schema in the PostgreSQL URL must have at most {NAME_BYTES} bytes")
     return schemas
+
+
+def _take_keepalive(given: dict[str, str]) -> TcpKeepalive | None:
+    """A value of 0 means the default. An invalid one is no error, because released programs may have it."""
+    names, values = ("keepalives_idle", "keepalives_interval", "keepalives_count"), list[int]()
+    for name, default, largest in zip(names, TcpKeepalive(), LARGEST, strict=True):
+        text = given.pop(name, "0")
+        if not (re.fullmatch(r"[0-9]{1,5}", text) and int(text) <= largest):
+            log.warning("%s in the PostgreSQL URL is ignored. Use a whole number up to %d", name, largest)
+            text = "0"
+        values.append(int(text) or default)
+    return (
+        None if given.pop("keepalives", "").lower() in ("0", "false", "no", "off") else TcpKeepalive(*values)
+    )
 
 
 def _take_tls(given: dict[str, str]) -> bool:
