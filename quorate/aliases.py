@@ -665,7 +665,9 @@ def _lacks(thing: object, port: type, name: str) -> bool:
 
 
 def _takes(method: Function, keyword: str) -> bool:
-    parameters = inspect.signature(method).parameters.values()
+    from quorate.core.runtime.signatures import signature
+
+    parameters = signature(method).parameters.values()
     return any(one.name == keyword or one.kind is one.VAR_KEYWORD for one in parameters)
 
 

@@ -16,6 +16,7 @@ from typing import Annotated, Any, ForwardRef, Literal, NewType, TypeVar, get_ar
 
 from quorate.core.errors import CallError
 from quorate.core.runtime.safe_logger import SafeLogger
+from quorate.core.runtime.signatures import annotations_of
 
 from .annotation_scope import Scope
 from .message_types import field_names_of, is_model, why_not_whole
@@ -111,7 +112,7 @@ class TypeSearch:
     def _function(self, function: Any, owner: type | None) -> None:
         self._add(getattr(function, "_quorate_raises", ()))
         function = inspect.unwrap(function)
-        if not str(function.__module__).startswith(_OWN) and (hints := _annotations(function)):
+        if not str(function.__module__).startswith(_OWN) and (hints := annotations_of(function)):
             self._add_named(
                 f"{owner.__name__ if owner else ''}:{function.__name__}", hints, Scope.of(function, owner)
             )
@@ -126,7 +127,7 @@ class TypeSearch:
             )
         for base in _written(kind):
             hints = {
-                name: hint for name, hint in _annotations(base).items() if names is None or name in names
+                name: hint for name, hint in annotations_of(base).items() if names is None or name in names
             }
             self._add_named(f"{kind.__name__}:", hints, scope := Scope.of(base))
             for generic in vars(base).get("__orig_bases__", ()):
@@ -195,14 +196,6 @@ def _parts(text: str) -> list[str]:
                     parts = [one.value for one in parts if isinstance(one, ast.Attribute)]
                 return [name, *map(ast.unparse, parts[:1] if name.endswith("Annotated") else parts)]
     return []
-
-
-def _annotations(thing: Any) -> dict[str, Any]:
-    try:
-        return inspect.get_annotations(thing)
-    except NameError:  # from Python 3.14 on, annotations are evaluated when they are read
-        library = import_module("annotationlib")
-        return dict(library.get_annotations(thing, format=library.Format.STRING))
 
 
 def is_given(kind: type) -> bool:

@@ -6,10 +6,11 @@ their libraries.
 """
 
 import dataclasses
-import inspect
 from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, Generic, Protocol, TypeVar, get_type_hints
+
+from quorate.core.runtime.signatures import signature
 
 from .record import field_names
 
@@ -140,7 +141,7 @@ def why_not_whole(kind: Any, names: tuple[str, ...]) -> str | None:
 @lru_cache(maxsize=1000)  # each node exports the library's messages, and `signature` is slow
 def _why_not_created(kind: Any, names: tuple[str, ...]) -> str | None:
     try:
-        inspect.signature(kind).bind(**dict.fromkeys(names))
+        signature(kind).bind(**dict.fromkeys(names))
     except TypeError as error:
         return f"it cannot be created from its fields ({error}); do not use field(init=False) or InitVar"
     return None

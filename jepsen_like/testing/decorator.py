@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, overload
 
 from quorate.core import ConfigError
 from quorate.core.runtime.real import read_file, write_file
+from quorate.core.runtime.signatures import signature
 from quorate.jepsen_like.goals import Goals, declared
 from quorate.jepsen_like.nemesis import Fault, describe, dump_plan, parse_plan
 from quorate.jepsen_like.report.text import count
@@ -102,8 +103,8 @@ def sim_test(
     def decorate(function: Body) -> Callable[..., None]:
         if not inspect.iscoroutinefunction(function):
             raise ConfigError(f"a sim_test must be an `async def`, not {function!r:.80}")
-        signature = inspect.signature(function)
-        named = signature.parameters
+        takes = signature(function)
+        named = takes.parameters
 
         @functools.wraps(function)
         def test(*args: object, request: "pytest.FixtureRequest", **fixtures: object) -> None:
@@ -122,7 +123,7 @@ def sim_test(
 
         kept = [one for one in named.values() if one.name not in (*ARGUMENTS, "request")]
         kept.append(inspect.Parameter("request", inspect.Parameter.KEYWORD_ONLY))
-        test.__signature__ = signature.replace(parameters=kept)  # type: ignore[attr-defined]  # pytest reads it
+        test.__signature__ = takes.replace(parameters=kept)  # type: ignore[attr-defined]  # pytest reads it
         return test
 
     return decorate if function is None else decorate(function)

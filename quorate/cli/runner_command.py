@@ -23,6 +23,7 @@ from quorate.background import importing_for_runner
 from quorate.configuration.options import MAKES_NODE
 from quorate.configuration.runner import HOST_VARIABLE
 from quorate.core import ConfigError
+from quorate.core.runtime.signatures import signature
 from quorate.core.runtime.worker import Worker
 from quorate.node import Node, runner_node
 from quorate.pools import Orders, kept_log, workers
@@ -127,7 +128,7 @@ def _node_of(found: object) -> Node | None:
 
 def _takes_no_arguments(found: Any) -> bool:
     try:
-        inspect.signature(found).bind()
+        signature(found).bind()
     except (TypeError, ValueError):
         return False
     return not inspect.iscoroutinefunction(found)

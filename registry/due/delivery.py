@@ -11,13 +11,13 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from functools import partial
-from inspect import signature
 from traceback import walk_tb
 from typing import Any, Protocol
 
 from quorate.core import Clock, DecodeError, Exit
 from quorate.core.goals import reachable
 from quorate.core.runtime.safe_logger import SafeLogger
+from quorate.core.runtime.signatures import signature
 from quorate.core.servers.replies import for_the_caller
 from quorate.registry.records.failures import Failures
 from quorate.registry.records.keys import decode_name

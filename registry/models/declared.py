@@ -6,10 +6,10 @@ from collections.abc import Container, Iterator
 from contextlib import suppress
 from dataclasses import Field, dataclass, fields, is_dataclass
 from enum import Enum
-from inspect import get_annotations
 from typing import Annotated, Any, get_args, get_origin, get_type_hints
 
 from quorate.core import Ref
+from quorate.core.runtime.signatures import annotations_of
 
 from .records import ATOMS
 from .table import MARK, Table
@@ -249,7 +249,7 @@ def _require_only_fields(kind: Any, path: str) -> None:
     for base in kind.__mro__:
         for name, value in vars(base).items():
             is_declared = name in kind.__dataclass_fields__ or "ClassVar" in str(
-                get_annotations(base).get(name)
+                annotations_of(base).get(name)
             )
             if isinstance(value, list | dict | set | deque | Table | Field) and not (
                 is_declared or name.startswith("__")

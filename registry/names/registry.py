@@ -8,7 +8,6 @@ This module checks the arguments, and passes each operation to the scope of its 
 """
 
 import asyncio
-import inspect
 import itertools
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -32,6 +31,7 @@ from quorate.core import (
     slices,
     timeout,
 )
+from quorate.core.runtime.signatures import signature
 from quorate.registry.errors import ClaimLost, NameTaken
 from quorate.registry.groups.changes import Changes
 from quorate.registry.groups.groups import Groups
@@ -550,6 +550,6 @@ def _check_options(on_lost: OnLost, resolve_conflict: Resolver | None, merge: Me
 def _check_function(option: str, given: Callable[..., object], parameters: str) -> None:
     try:
         with suppress(ValueError):  # built-in, without a signature
-            inspect.signature(given).bind(*parameters.split(", "))
+            signature(given).bind(*parameters.split(", "))
     except TypeError:
         raise ConfigError(f"{option} must be a function of ({parameters}), not {given!r:.100}") from None

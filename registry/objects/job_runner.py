@@ -8,12 +8,12 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractContextManager, suppress
 from datetime import datetime
-from inspect import signature
 from math import inf
 from typing import NamedTuple, Protocol
 
 from quorate.core import CallerError, Clock, Exit, Pid, QuorateError, current_log, timeout
 from quorate.core.goals import reachable
+from quorate.core.runtime.signatures import signature
 from quorate.core.runtime.timers import call_routinely
 from quorate.core.servers.offshoots import PART, Offshoots, end_part
 from quorate.core.values.pid import NORMAL

@@ -8,13 +8,13 @@ from inspect import (
     isasyncgenfunction,
     iscoroutinefunction,
     isgeneratorfunction,
-    signature,
 )
 from typing import Any, TypeVar
 from zoneinfo import ZoneInfo
 
 from quorate.core import ConfigError
 from quorate.core.runtime.program import Origin
+from quorate.core.runtime.signatures import signature
 from quorate.registry.logs import LOGGER
 from quorate.registry.records.keys import encode_name
 

@@ -2,11 +2,12 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from inspect import iscoroutinefunction, signature
+from inspect import iscoroutinefunction
 from typing import Any
 
 from quorate.core import Backoff, current_log, sleep
 from quorate.core.runtime.program import Origin
+from quorate.core.runtime.signatures import signature
 from quorate.registry.logs import LOGGER
 from quorate.registry.records.keys import encode_name
 

@@ -9,13 +9,13 @@ from functools import lru_cache
 from inspect import (
     BoundArguments,
     iscoroutinefunction,
-    signature,
 )
 from itertools import pairwise
 from math import floor, inf
 from typing import Any, Literal
 
 from quorate.core import Exit, Pid, current_log
+from quorate.core.runtime.signatures import signature
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import LOGGER
 

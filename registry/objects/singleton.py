@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from enum import Enum
 from functools import lru_cache, partial
-from inspect import isawaitable, iscoroutinefunction, signature
+from inspect import isawaitable, iscoroutinefunction
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -39,6 +39,7 @@ from quorate.core import (
     current_log,
     method_name,
 )
+from quorate.core.runtime.signatures import signature
 from quorate.core.scheduling import cleanup
 from quorate.core.scheduling.call_context import current_process
 from quorate.core.servers.replies import for_the_caller

@@ -1,12 +1,13 @@
 """`Ref.after_save`: checks a message while its sender can still fail, and adds it to the outbox of the running code."""
 
 from collections.abc import Callable
-from inspect import isasyncgenfunction, isfunction, isgeneratorfunction, ismethod, signature
+from inspect import isasyncgenfunction, isfunction, isgeneratorfunction, ismethod
 from typing import Any
 from weakref import WeakKeyDictionary, WeakSet
 
 from quorate.core import GenServer, TooLarge
 from quorate.core.processes.kernel import Kernel
+from quorate.core.runtime.signatures import signature
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import entities_partition, partition_named
 from quorate.registry.transactions.journal import Journal, running_journal

@@ -2,11 +2,12 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
-from inspect import getattr_static, isasyncgenfunction, isfunction, isgeneratorfunction, signature
+from inspect import getattr_static, isasyncgenfunction, isfunction, isgeneratorfunction
 from typing import Any, TypeVar
 
 from quorate.core import ConfigError, Ref
 from quorate.core.distribution.call_results import needs_no_export
+from quorate.core.runtime.signatures import signature
 from quorate.core.values.annotations import TypeSearch
 from quorate.core.values.exports import Exports
 

@@ -7,7 +7,6 @@ those of an encoded reply, or one of the refusals below and a text.
 
 from contextlib import suppress
 from hashlib import blake2b
-from inspect import signature
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
@@ -24,6 +23,7 @@ from quorate.core import (
     method_name,
 )
 from quorate.core.goals import reachable
+from quorate.core.runtime.signatures import signature
 from quorate.core.servers.late_calls import Variant
 from quorate.core.servers.repeats import KEYED, repeat
 from quorate.core.values.canonical import fingerprint
