@@ -19,6 +19,7 @@ from typing import Any, Protocol
 
 from quorate.core import Clock, Entropy, Timer, sleep
 from quorate.core.goals import reachable
+from quorate.core.runtime.background import own_task
 
 from .errors import StoreError
 from .node_session import NodeSession
@@ -120,7 +121,7 @@ class SessionKeeper:
         if self._holder.id:
             self._send_keepalive(now)
         else:
-            self._opening = self._loop.create_task(self._open(), context=Context())
+            self._opening = own_task(self._open(), loop=self._loop)
 
     def leader_changed(self) -> None:
         """Send a keepalive immediately, because the new leader may not have received the last one."""
@@ -181,7 +182,7 @@ class SessionKeeper:
 
     def _prolong_soon(self) -> None:
         if self._holder.id and not (self._closing or self._disk_hangs or _runs(self._prolonging)):
-            self._prolonging = self._loop.create_task(self._prolong(self._holder.id), context=Context())
+            self._prolonging = own_task(self._prolong(self._holder.id), loop=self._loop)
 
     async def _prolong(self, session: int) -> None:
         """Give a session more time. If that fails, the next slow keepalive starts this again."""

@@ -13,7 +13,6 @@ directory is released last.
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
-from contextvars import Context
 from dataclasses import asdict, replace
 from functools import cached_property, partial
 from typing import Any, ClassVar, TypeVar, Unpack
@@ -56,6 +55,7 @@ from quorate.core.lanes.signal_lane import SignalLane
 from quorate.core.links.connection import Connection
 from quorate.core.links.endpoint import Endpoint
 from quorate.core.links.link import Handler
+from quorate.core.runtime.background import own_task
 from quorate.core.runtime.collector import Tuning
 from quorate.core.runtime.real import real_runtime
 from quorate.core.runtime.real_disk import RealDisk
@@ -559,7 +559,7 @@ class Node(ProcessNode):
             await self.start_application(application)
         if self._data_dir is not None and self._data_dir.moving:
             finishing = self._finish_move(self._data_dir)
-            self._move = asyncio.get_running_loop().create_task(finishing, context=Context())
+            self._move = own_task(finishing)
             return
         if self._settings.applications:
             singletons.begin()

@@ -19,6 +19,7 @@ from contextvars import Context
 from quorate.consensus.errors import DiskFailed, StoreStopped
 from quorate.consensus.raft.types import EntryBatch, HardState
 from quorate.core import Disk, File, TooLarge
+from quorate.core.runtime.background import own_task
 from quorate.core.runtime.real_disk import sync_starter
 
 from .log_end import PATH as LOG_END
@@ -263,7 +264,7 @@ class Wal:
                 done(None)
 
         assert self._file is not None
-        self._task = asyncio.create_task(sync(self._file), context=Context())
+        self._task = own_task(sync(self._file))
 
     def _sync_ended(self, error: Exception | None) -> None:
         """Record the sync, begin what is due next, and only then call its waiters."""
@@ -283,7 +284,7 @@ class Wal:
             pass  # the other waiters get the error
         else:
             if self._size >= self._segment_bytes:
-                self._task = asyncio.create_task(self._roll(self._seal(), self._appended), context=Context())
+                self._task = own_task(self._roll(self._seal(), self._appended))
             elif self._waiters:
                 self._sync_next()
         for done in served:

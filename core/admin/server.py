@@ -10,11 +10,13 @@ the cookie like a node, but it is not a peer: it has one connection, and other n
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
+from contextvars import copy_context
 from typing import Any
 
 from quorate.core.errors import ConfigError, DecodeError, EncodeError
 from quorate.core.links.connection import Connection
 from quorate.core.links.endpoint import Endpoint
+from quorate.core.runtime.background import own_task
 from quorate.core.runtime.ports import Timer
 from quorate.core.values.frames import Internal
 from quorate.core.values.packing import pack, unpack
@@ -146,8 +148,8 @@ class AdminSession:
             self.close("the client keeps asking, but does not read the replies")
             return
         self._stop_idle()
-        task = asyncio.get_running_loop().create_task(
-            self._answer(number, op, args), name=f"quorate admin {op[:40]}"
+        task = own_task(
+            self._answer(number, op, args), name=f"quorate admin {op[:40]}", context=copy_context()
         )
         self._tasks[task] = None
         task.add_done_callback(self._answered)

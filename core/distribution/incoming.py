@@ -17,6 +17,7 @@ from quorate.core.links.link import Peer
 from quorate.core.processes.calls import Request
 from quorate.core.processes.cell import Cell
 from quorate.core.processes.kernel import Kernel
+from quorate.core.runtime.background import own_task
 from quorate.core.runtime.slices import SLICE_S
 from quorate.core.scheduling.call_context import check_cycle
 from quorate.core.scheduling.tracing import portable
@@ -239,7 +240,7 @@ class Incoming:
         if isinstance(started, Pid):
             reply.reply(started)
         else:
-            task = self._kernel.loop.create_task(self._answer_when_started(reply, started))
+            task = own_task(self._answer_when_started(reply, started), loop=self._kernel.loop)
             self._starting.add(task)
             task.add_done_callback(self._starting.discard)
 

@@ -11,7 +11,6 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Container, Coroutine, Iterable
 from contextlib import asynccontextmanager, suppress
-from contextvars import Context
 from dataclasses import replace
 from itertools import islice
 from typing import Any
@@ -27,6 +26,7 @@ from quorate.core.errors import (
     NameInUse,
     TLSMismatch,
 )
+from quorate.core.runtime.background import own_task
 from quorate.core.runtime.backoff import Backoff
 from quorate.core.runtime.timers import timeout
 from quorate.core.values.address import Address, NodeName
@@ -233,8 +233,7 @@ class Dialer:
         target.task = self._start(self._pursue(target), target.address)
 
     def _start(self, dialling: Coroutine[Any, Any, None], address: Address) -> asyncio.Task[None]:
-        loop = asyncio.get_running_loop()
-        task = loop.create_task(dialling, name=f"quorate dial {address}", context=Context())
+        task = own_task(dialling, name=f"quorate dial {address}")
         self._tasks[task] = None
         task.add_done_callback(self._tasks.pop)
         return task

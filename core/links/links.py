@@ -12,6 +12,7 @@ import asyncio
 import errno
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextvars import copy_context
 from dataclasses import replace
 from typing import Protocol
 
@@ -24,6 +25,7 @@ from quorate.core.errors import ConfigError, DecodeError, LinkError, LinkForbidd
 from quorate.core.lanes.rate import Rate
 from quorate.core.lanes.signal_lane import AwaitedLane, SignalLane
 from quorate.core.lanes.stats import LinkStats
+from quorate.core.runtime.background import own_task
 from quorate.core.runtime.ports import Runtime, Server, Timer
 from quorate.core.runtime.slices import Overtime
 from quorate.core.runtime.timers import sleep, timeout
@@ -202,8 +204,8 @@ class Links:
         self._timer = self._endpoint.runtime.clock.call_later(self._endpoint.config.discovery_s, self._tick)
         if self._discovery is not None:
             self._discovery.announce(self.name)
-            self._discovering = asyncio.get_running_loop().create_task(
-                self._discover(self._discovery), name="quorate discovery"
+            self._discovering = own_task(
+                self._discover(self._discovery), name="quorate discovery", context=copy_context()
             )
 
     def set_cookie(self, cookie: Cookie) -> None:

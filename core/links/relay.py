@@ -8,12 +8,12 @@ It shares no queue with the relay's own links.
 """
 
 import asyncio
-from contextvars import Context
 from typing import cast
 
 from quorate.core.authentication.handshake import AcceptorHandshake, Refusal, State
 from quorate.core.errors import ConfigError
 from quorate.core.goals import reachable
+from quorate.core.runtime.background import own_task
 from quorate.core.runtime.ports import Timer
 from quorate.core.runtime.timers import timeout
 from quorate.core.values.address import NodeName
@@ -37,9 +37,7 @@ class Relay:
         """Finish the handshake of a connection when the member `to` is reached. Returns False if there is no room."""
         if len(self._tasks) >= CONNECTIONS_LIMIT:
             return False
-        task = asyncio.get_running_loop().create_task(
-            self._carry(connection, to), name=f"quorate relay to {to}", context=Context()
-        )
+        task = own_task(self._carry(connection, to), name=f"quorate relay to {to}")
         self._tasks[task], self._connecting[connection] = None, task
         task.add_done_callback(self._tasks.pop)
         return True

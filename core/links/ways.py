@@ -13,7 +13,6 @@ import math
 import ssl
 from collections.abc import Iterator
 from contextlib import suppress
-from contextvars import Context
 from dataclasses import dataclass, field, replace
 from itertools import chain, islice
 
@@ -21,6 +20,7 @@ from quorate.core.authentication.explanations import dial_error
 from quorate.core.authentication.ident import Ident
 from quorate.core.errors import HandshakeFailed, LinkError
 from quorate.core.goals import reachable
+from quorate.core.runtime.background import own_task
 from quorate.core.runtime.timers import sleep, timeout
 from quorate.core.values.frames import Lane
 
@@ -79,8 +79,8 @@ class Ways:
                     dial.forget()
 
     async def _race(self, name: str, dials: list[LaneDial]) -> Found:
-        loop, step_s = asyncio.get_running_loop(), self._endpoint.config.probe_s / STEPS
-        under_way = {loop.create_task(dials[0].identified(), context=Context()): dials[0]}
+        step_s = self._endpoint.config.probe_s / STEPS
+        under_way = {own_task(dials[0].identified()): dials[0]}
         config, now, search = self._endpoint.config, self._clock.monotonic(), self._searches.get(name)
         search = search if search is not None and now < search.until else _Search()
         search.until = now + 4 * (config.handshake_s + config.backoff_max_s)
@@ -112,7 +112,7 @@ class Ways:
                 # A node that has just joined may become known as a member only during the dial.
                 for via in self._next_relays(name, dials, islice(relays, 1 + sweeps)):
                     dials.append(RelayedDial(self._endpoint, name, Lane.CONTROL, via))
-                    under_way[loop.create_task(dials[-1].identified(), context=Context())] = dials[-1]
+                    under_way[own_task(dials[-1].identified())] = dials[-1]
                 if failure is not None and not under_way:
                     raise failure
         finally:

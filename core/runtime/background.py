@@ -1,4 +1,4 @@
-"""The background tasks of one part of a node."""
+"""The library's own tasks."""
 
 import asyncio
 import logging
@@ -9,6 +9,25 @@ from typing import Any, TypeVar
 log = logging.getLogger("quorate")
 
 T = TypeVar("T")
+
+
+def own_task(
+    work: Coroutine[Any, Any, T],
+    *,
+    name: str | None = None,
+    context: Context | None = None,
+    loop: asyncio.AbstractEventLoop | None = None,
+) -> asyncio.Task[T]:
+    """Start a task that belongs to no process, by default in an empty context. It begins in a later turn of the loop.
+
+    The program's task factory does not see it. That could run its first step before the caller has stored the task,
+    trace it, or report an error that the caller expects.
+    """
+    loop, context = loop or asyncio.get_running_loop(), Context() if context is None else context
+    task = asyncio.Task(work, loop=loop, name=name, context=context)
+    if (adopt := getattr(loop, "_quorate_adopt", None)) is not None:  # the simulation's loop
+        adopt(task, context)
+    return task
 
 
 class BackgroundTasks:
@@ -27,7 +46,7 @@ class BackgroundTasks:
 
     def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run `work` in a new task. After `cancel` or `close`, it is cancelled before it begins."""
-        task = self._loop.create_task(work, context=Context())
+        task = own_task(work, loop=self._loop)
         self._tasks[task] = None
         task.add_done_callback(self._ended)
         if self._closed:

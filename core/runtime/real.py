@@ -27,6 +27,7 @@ from typing import Any, BinaryIO, cast
 from uuid import UUID as UUID  # noqa: PLC0414 -- exports the type alone; its module also draws random numbers
 from zoneinfo import ZoneInfo
 
+from .background import own_task
 from .fork_guard import FORK_GUARD
 from .green import green_threads
 from .guarded_child import can_guard
@@ -199,7 +200,7 @@ class TLSServer:
             if len(self._unfinished) >= self._tls.limit:
                 self._make_room()
             self._unfinished[connection] = True
-            task = self._loop.create_task(self._secure(connection), name="quorate TLS handshake")
+            task = own_task(self._secure(connection), name="quorate TLS handshake", loop=self._loop)
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
 

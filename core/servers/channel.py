@@ -48,6 +48,7 @@ from quorate.core.processes.calls import Caller, PendingCall, Request, Ticket, t
 from quorate.core.processes.cell import Cell
 from quorate.core.processes.kernel import Kernel
 from quorate.core.processes.status import ALIVE
+from quorate.core.runtime.background import own_task
 from quorate.core.scheduling.call_context import CURRENT_PID
 from quorate.core.values.frames import WhenFull
 from quorate.core.values.pid import NOCONNECTION, NORMAL, Down, MonitorRef, Pid
@@ -270,7 +271,7 @@ class Outlet(_End):
         self._outbox.append([self.position - len(batch), self._bytes, batch, end, self.life])
         if self._retry is None and not self._send_batches():
             self._watch()
-            self._retry = self.kernel.loop.create_task(self._send_later(), context=Context())
+            self._retry = own_task(self._send_later(), loop=self.kernel.loop)
 
     def _send_batches(self) -> bool:
         """Returns False if the send queue is full."""

@@ -15,12 +15,12 @@ unexpectedly is always logged. (https://www.erlang.org/doc/apps/kernel/applicati
 import asyncio
 import logging
 from collections.abc import Callable
-from contextvars import Context
 from dataclasses import dataclass, field
 from typing import Any, Literal, get_args
 
 from quorate.core.errors import ApplicationFailed, ConfigError, QuorateError
 from quorate.core.processes.kernel import Kernel
+from quorate.core.runtime.background import own_task
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.runtime.timers import timeout
 from quorate.core.servers.ref import Ref
@@ -141,7 +141,7 @@ class Applications:
     def _ended(self, name: str, running: _Running, down: Down) -> None:
         del self._running[name]
         application = running.application
-        closing = self._kernel.loop.create_task(self._after(application), context=Context())
+        closing = own_task(self._after(application), loop=self._kernel.loop)
         self._closing.add(closing)
         closing.add_done_callback(self._closing.discard)
         closing.add_done_callback(lambda _: running.gone.set())

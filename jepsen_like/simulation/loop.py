@@ -482,6 +482,10 @@ class SimLoop(asyncio.BaseEventLoop):
         self.keep(task, group)
         return task
 
+    def _quorate_adopt(self, task: asyncio.Task[Any], context: Context) -> None:
+        """`keep` a task of `own_task`, which does not call `create_task`."""
+        self.keep(task, context.get(_GROUP))
+
     def keep(self, task: asyncio.Task[Any], group: Group | None) -> None:
         """Keep a reference to a task until it is done.
 

@@ -10,7 +10,6 @@ In both cases, the leader admits the new replica like any replaced directory (`c
 import asyncio
 import logging
 from collections.abc import Collection, Mapping
-from contextvars import Context
 
 from quorate.cluster_store import StoreSetup
 from quorate.consensus import DataDir, LogCorrupt, StoreChannel, StoreStopped, Timing
@@ -28,6 +27,7 @@ from quorate.consensus.storage.set_aside import decide_to_set_aside, next_folder
 from quorate.core import Channel, DataDirError, Links, Peer, ProcessNode, sleep
 from quorate.core.authentication.ident import Ident
 from quorate.core.goals import reachable
+from quorate.core.runtime.background import own_task
 from quorate.registry.records import state_files
 from quorate.registry.states import replica
 
@@ -131,7 +131,7 @@ class SecondCluster:
             disk = self._data_dir.disk
             aside = f" It then sets the data of the second one aside in {disk.describe(next_folder(disk))}."
             recording = self._record(self._data_dir, peer.cluster, why)
-            self._recording = asyncio.get_running_loop().create_task(recording, context=Context())
+            self._recording = own_task(recording)
         self.yielded = True
         store.stop(
             StoreStopped(

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from quorate.core import CallTimeout, Clock, QuorateError, RemoteError, Timer, timeout
+from quorate.core.runtime.background import own_task
 from quorate.operations.local_client import Client
 
 PATIENCE_S = 0.35  # for which a viewer waits for an answer
@@ -82,7 +83,7 @@ class Peer:
         ):
             self._under_way += 1
             answer.asked_at, answer.wait_until, answer.version = now, now + patience_s, version
-            answer.request = asyncio.create_task(self._update(answer, op, args))
+            answer.request = own_task(self._update(answer, op, args))
         if answer.request is not None and now < answer.wait_until:
             with suppress(TimeoutError):
                 async with timeout(self._clock, answer.wait_until - now):
@@ -168,6 +169,6 @@ class Peers:
                 key: one for key, one in peer.answers.items() if one.used_at > since or one.request
             }
             if not peer.answers:
-                self._closing.add(closing := asyncio.create_task(self._peers.pop(address).close()))
+                self._closing.add(closing := own_task(self._peers.pop(address).close()))
                 closing.add_done_callback(self._closing.discard)
         self._timer = self.clock.call_later(UNUSED_S, self._forget_unused) if self._peers else None

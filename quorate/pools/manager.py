@@ -108,6 +108,7 @@ class Manager(Singleton[Any]):
         self._launcher = Launcher(node.kernel, pool, self._group)
         self._pids: dict[str, Pid] = {}  # of the runners that are present
         self._talks: dict[str, asyncio.Task[None]] = {}  # with each of those
+        self._spawning = False
         self._sweeping: asyncio.Task[None] | None = None
         self._wake = asyncio.Event()
         self._timer: Timer | None = None
@@ -243,6 +244,8 @@ class Manager(Singleton[Any]):
     def _act(self) -> None:
         if self._tasks is None:
             return
+        if self._spawning:  # in the first step of an eager task, which is not yet stored
+            return self._wake.set()
         now, effects = self._clock.monotonic(), self._machine.effects
         due = self._machine.decide(now)
         for _ in range(min(BATCH, len(effects))):
@@ -286,7 +289,11 @@ class Manager(Singleton[Any]):
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
         assert self._tasks is not None
-        return self._tasks.create_task(work, context=self._context.copy())
+        outer, self._spawning = self._spawning, True
+        try:
+            return self._tasks.create_task(work, context=self._context.copy())
+        finally:
+            self._spawning = outer
 
     async def _save(self, records: Sequence[Record]) -> None:
         while True:

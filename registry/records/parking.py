@@ -16,12 +16,12 @@ import logging
 import struct
 from collections.abc import Iterator
 from contextlib import suppress
-from contextvars import Context
 from dataclasses import dataclass, replace
 
 import crc32c
 
 from quorate.core import DecodeError, Disk, File, pack, unpack
+from quorate.core.runtime.background import own_task
 
 from .singleton_records import CHECKPOINT_BYTES
 from .state_files import DIRECTORY, StateFile, StateFolder, read_file, write_file
@@ -250,7 +250,7 @@ class Parking:
         tries again, except for large states (see `retry`). If the caller is cancelled, writing continues.
         """
         if self._next is None:
-            self._next = asyncio.get_running_loop().create_task(self._write(), context=Context())
+            self._next = own_task(self._write())
         await asyncio.shield(self._next)
 
     async def retry(self, *, last: bool = False) -> None:

@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 
 from redis.exceptions import ResponseError
 
+from quorate.core.runtime.untraced import untraced
 from quorate.registry.errors import StateUnavailable
 
 from .checked import LOWEST, CheckedStore, must_exist
@@ -248,10 +249,11 @@ class RedisStates(CheckedStore):
 
     @asynccontextmanager
     async def _server(self) -> AsyncIterator[Any]:
-        async with self._clients.one() as client:
-            if not self._knows_policy:
-                await self._warn_of_eviction(client)
-            yield client
+        with untraced():
+            async with self._clients.one() as client:
+                if not self._knows_policy:
+                    await self._warn_of_eviction(client)
+                yield client
 
     async def _warn_of_eviction(self, client: Any) -> None:
         policy = ""

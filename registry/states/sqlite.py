@@ -7,13 +7,13 @@ import asyncio
 import logging
 import sqlite3
 from collections.abc import AsyncIterator, Coroutine, Sequence
-from contextvars import Context
 from pathlib import Path
 from typing import Any, TypeVar
 
 from quorate.consensus.engines.sql.port import DatabaseProblem
 from quorate.consensus.engines.sql.sqlite_connection import MEMORY, SqliteConnection, Work
 from quorate.consensus.engines.sql.sqlite_place import warn_of_reloader, why_not_local
+from quorate.core.runtime.background import own_task
 
 from .checked import LOWEST, CheckedStore, must_exist
 from .port import KEYS_AT_ONCE, Changes, Fence, StateWrite, stale
@@ -124,7 +124,7 @@ class SqliteStates(CheckedStore):
         await self._file.close()
 
     def _start(self, work: Coroutine[Any, Any, None]) -> None:
-        self._tasks.add(task := asyncio.create_task(work, name="quorate sqlite", context=Context()))
+        self._tasks.add(task := own_task(work, name="quorate sqlite"))
         task.add_done_callback(self._tasks.discard)
 
     async def _read_all(self, asked: Sequence[tuple[bytes, bytes | None]]) -> list[State]:

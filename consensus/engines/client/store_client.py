@@ -40,6 +40,7 @@ from quorate.consensus.transport import StoreChannel, Transport
 from quorate.consensus.watches import Freshness, Subscribers, Watches, differences
 from quorate.core import Clock, ConfigError, Entropy, Timer
 from quorate.core.goals import reachable
+from quorate.core.runtime.background import own_task
 
 from . import protocol
 from .admission import Admission, RequestWindow
@@ -240,9 +241,7 @@ class StoreClient(ABC):
     async def close(self) -> None:
         """See the port. A store that has failed or was abandoned must be closed, too. Closing twice does no harm."""
         if self._closing is None:
-            known = self._loop.create_future()
-            self._closing = self._loop.create_task(self._close(known))
-            known.set_result(None)
+            self._closing = own_task(self._close(), loop=self._loop)
         await asyncio.shield(self._closing)  # if the caller is cancelled, the closing continues
 
     def stop(self, error: StoreStopped) -> None:
@@ -444,8 +443,7 @@ class StoreClient(ABC):
         if self._closing is not None:
             raise StoreStopped("the store is closing; nothing happened")
 
-    async def _close(self, known: asyncio.Future[None]) -> None:
-        await known  # until `_closing` is set, because a callback may call `close` again
+    async def _close(self) -> None:
         if self._stopped is None:
             try:
                 await self._keeper.close()

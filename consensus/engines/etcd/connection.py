@@ -26,6 +26,8 @@ from quorate.consensus.errors import (
 )
 from quorate.consensus.seal import Sealed
 from quorate.core import Clock, ConfigError, TooLarge, sleep, timeout
+from quorate.core.runtime.background import own_task
+from quorate.core.runtime.untraced import untraced_context
 
 from .address import EtcdAddress
 
@@ -166,7 +168,7 @@ class Connection:
                     raise OutcomeUnknown(text) if sent or attempts else NoQuorum(text)
                 asked = self._current
                 if not large or asked not in attempts.values():
-                    started = asyncio.ensure_future(self._send(call, request, left_s))
+                    started = own_task(self._send(call, request, left_s), context=untraced_context())
                     attempts[started] = asked
                     self._attempts.add(started)
                 attempt = await self._first(attempts, min(left_s, self._attempt_s))
@@ -219,7 +221,7 @@ class Connection:
         loop = asyncio.get_running_loop()
         others: set[asyncio.Task[Any]] = set()
         loop.call_soon(lambda: others.update(asyncio.all_tasks()))
-        stream = call(self._channels[self._current])(metadata=self._metadata())
+        stream = untraced_context().run(call(self._channels[self._current]), metadata=self._metadata())
         loop.call_soon(lambda: self._stream_ends.update(asyncio.all_tasks() - others))
         return stream
 
@@ -267,7 +269,7 @@ class Connection:
         await asyncio.gather(*self._stream_ends, return_exceptions=True)
         async with grpc.aio.insecure_channel(_NOWHERE) as channel:
             with suppress(grpc.aio.AioRpcError):
-                await channel.unary_unary("/")(b"", timeout=0)
+                await untraced_context().run(channel.unary_unary("/quorate/Close"), b"", timeout=0)
 
     async def _send(self, call: Callable[[Any], Any], request: Request, timeout_s: float) -> Any:
         self.check()

@@ -40,6 +40,7 @@ from quorate.consensus.store import StoreStatus, Timing
 from quorate.consensus.transport import StoreChannel, Transport
 from quorate.core import Clock, DecodeError, Entropy
 from quorate.core.goals import reachable
+from quorate.core.runtime.background import own_task
 
 log = logging.getLogger("quorate.consensus")
 
@@ -218,7 +219,7 @@ class MemberStore(StoreClient):
             self._incoming = None
             if incoming.checksum == chunk.meta.checksum:
                 snapshot = Snapshot(chunk.meta, b"".join(incoming.parts))
-                self._installing = self._loop.create_task(self._install(snapshot))
+                self._installing = own_task(self._install(snapshot), loop=self._loop)
                 return
             log.error("%s: the snapshot from %s is damaged; asking again", self._name, self._source)
             self._follow()

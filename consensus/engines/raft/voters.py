@@ -19,7 +19,6 @@ configuration in the log says so. There are three ways into the configuration:
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping
-from contextvars import Context
 from dataclasses import replace
 from math import inf
 
@@ -39,6 +38,7 @@ from quorate.consensus.raft import Configuration, NodeId, ProposalRefused
 from quorate.consensus.storage import DataDir
 from quorate.consensus.storage.set_aside import was_set_aside
 from quorate.core.goals import reachable
+from quorate.core.runtime.background import own_task
 
 from .origin import founded_again, new_cluster_id
 from .replica import Replica
@@ -178,7 +178,7 @@ class VoterAdmission:
             joined()
 
         if self._joining is None:
-            self._joining = asyncio.get_running_loop().create_task(join(), context=Context())
+            self._joining = own_task(join())
 
     # Messages
 

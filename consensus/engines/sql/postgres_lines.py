@@ -19,7 +19,6 @@ import random
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
-from contextvars import Context
 from dataclasses import dataclass
 from time import monotonic
 from typing import Any, TypeVar
@@ -27,6 +26,8 @@ from typing import Any, TypeVar
 import asyncpg
 
 from quorate.core import RealClock
+from quorate.core.runtime.background import own_task
+from quorate.core.runtime.untraced import untraced_context
 
 from .patience import repeat
 from .port import DatabaseProblem, Password
@@ -139,7 +140,7 @@ class Lines:
 
     def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run a coroutine until `close`."""
-        task = asyncio.create_task(work, name="quorate postgres", context=Context())
+        task = own_task(work, name="quorate postgres", context=untraced_context())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task
