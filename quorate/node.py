@@ -163,7 +163,7 @@ class Node(ProcessNode):
     * `processes`: settings for processes, such as the limit of their mailboxes.
     * `snapshot_after_bytes`: the size of the log (default 16 MiB) at which a voter writes a snapshot and discards the
       entries before it.
-    * `tune_gc` (on by default): while the node is open, let Python's garbage collector examine old objects only when there are many more
+    * `tune_gc` (on by default): once the node is large, let Python's garbage collector examine old objects only when there are many more
       of them, because that blocks the event loop. Files and sockets in old reference cycles stay open until then.
     * `dev`: for development only. A breakpoint may stop the node, or a plain `def` job, for any time. The default is
       `QUORATE_DEV`. It needs a store in SQLite, PostgreSQL or memory, or a cluster of one voter. See `docs/debugging.md`.
@@ -759,7 +759,7 @@ class Node(ProcessNode):
             self._tuning = None
 
     def _census(self) -> tuple[int, int]:
-        processes = 0 if self._kernel is None else len(self._kernel.cells)
+        processes = 0 if self._kernel is None else len(self._kernel.cells) + len(self._kernel.deadlines)
         rows = 0 if self._registry is None else self._registry.row_count()
         return processes, rows if self._store is None else rows + self._store.status().keys
 

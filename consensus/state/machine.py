@@ -488,8 +488,8 @@ class StoreMachine:
         for _ in self.restoring(data):
             pass
 
-    def restoring(self, data: bytes) -> Iterator[None]:
-        """`restore` in steps of a few milliseconds. Nothing changes before the last step."""
+    def restoring(self, data: bytes) -> Iterator[int]:
+        """`restore` in steps of a few milliseconds, which yield the number of keys so far. Nothing changes before the last step."""
         content = read_snapshot(data)
         keys = KeySpace()
         sessions = {state.info.id: state for state in content.sessions}
@@ -498,7 +498,7 @@ class StoreMachine:
                 keys.put(item)
                 if item.session != NO_SESSION:
                     sessions[item.session].keys.add(item.key)
-            yield
+            yield len(keys)
         self._keys = keys
         self._sessions = {}
         self._by_nonce = {}

@@ -270,7 +270,7 @@ class Deadlines:
         self.on_next_call: Callable[[], object] | None = None  # called once, at the next such call
 
     def __len__(self) -> int:
-        return sum(len(waiting) for waiting in self._waiting.values())
+        return sum(map(len, list(self._waiting.values())))  # other threads ask too
 
     async def wait_for(
         self,

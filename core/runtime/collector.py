@@ -1,31 +1,31 @@
-"""Tunes Python's garbage collector, so that it does not block the event loop while nodes are running.
+"""Keeps Python's garbage collector from blocking the event loop of a large node.
 
-By default, Python examines all objects whenever their number has grown by a quarter. With 100,000 names or singletons,
-that blocks the event loop for a second or more, so elections time out and sessions are lost. Almost nothing of that is
-garbage, because reference counting has freed the rest.
+The collector belongs to the application, so nothing is changed until the nodes of the process have `MANY` processes and records.
+Python examines all objects whenever their number has grown by a quarter. With 100,000 names or singletons, that takes a second or
+more, so elections time out and sessions are lost. Almost nothing of that is garbage, because reference counting has freed the rest.
 
-While a node is open, automatic collections examine only recent objects, which takes some milliseconds. When more than
-`RECENT_LIMIT` of them are in use, these are set aside (`gc.freeze`). All objects are examined only when there are many more
-of them than the last time, or the process needs much more memory. Until then, a reference cycle that was set aside keeps its memory, files and sockets.
+So from then until the last node closes, collections examine only recent objects. When more than a limit of them are in use, they are set aside
+(`gc.freeze`). That includes the application's objects, and a reference cycle among them is no longer freed. Two rules bound this
+garbage. Both use the *excess*: the growth of the heap that new processes and records do not explain.
 
-Growth does not count as far as new processes and records explain it. Examining a million of them would take longer than
-a lease, and find nothing.
+1. The limit rises with the excess. Soon the objects of running requests fit under it, and are no longer set aside.
+2. All objects are examined when the excess has doubled the heap. While that finds mostly garbage, a quarter is enough.
 
-The settings apply to the whole process, so all its nodes share `COLLECTOR`. The first node to open sets them, and the
-last one to close restores the previous values.
-
-A free-threaded build keeps its own settings. Its collector has no generations, so these would make it examine all objects
-again and again.
+All nodes of a process share `COLLECTOR`. A free-threaded build keeps its own settings. Its collector has no generations, so these
+would make it examine all objects again and again.
 """
 
 import gc
 import os
 import sys
 import sysconfig
-from collections.abc import Callable
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+from itertools import chain
 from math import inf
 from typing import Any
 
+from .patches import Patches, ProcessLock
 from .ports import Clock
 
 if sys.platform != "win32":
@@ -33,18 +33,21 @@ if sys.platform != "win32":
 
 FREE_THREADED = bool(sysconfig.get_config_var("Py_GIL_DISABLED"))  # the build, also while its GIL is on
 THRESHOLDS = (2_000, 0, 0)
-RECENT_LIMIT = 5_000  # objects; examining them takes some milliseconds
+PROCESS_BLOCKS = 60  # the most allocated blocks that a process explains; a small entity takes about 25
+RECORD_BLOCKS = 10  # the same for a record of the store
+BLOCK_BYTES = 100  # that each of those blocks explains
+MANY = 30_000  # explained blocks, at which the settings are changed
+RECENT_LIMIT, HIGHEST_LIMIT = 5_000, 40_000  # objects; examining them takes some milliseconds
+EXCESS_PER_OBJECT = 8  # blocks, that raise the limit by one
 COLLECTOR_S, BUSY_S = 0.2, 0.02  # between two calls of `Collector.look`; the same while the process is busy
 COUNT_S = 5.0  # between two counts of the allocated blocks, which take longer the more there are
-GROWTH = 6_000_000  # allocated blocks; about half a gigabyte
-LEAST_GROWTH = 200_000  # the same, if they have turned out to be large, and mostly garbage
-GROWTH_BYTES = 1 << 30  # of the memory in use, because few blocks may be large
-PROCESS_BLOCKS = 60  # that a process explains; an entity with a small state takes about 25
-RECORD_BLOCKS = 10  # that a record of the store explains
-BLOCK_BYTES = 100  # that each of those blocks explains
+COUNT_OBJECTS = 20_000  # that were set aside, after which the blocks are counted earlier
+GROWTH, GROWTH_BYTES = 1_000_000, 100 << 20  # blocks and memory, by which even a small heap may grow
+LEAST_GROWTH = 10_000  # blocks, if they have turned out to be large, and mostly garbage
+FROZEN_BY_PYTHON = 1_000  # Python 3.12 freezes some hundred objects of its own
 
 Census = Callable[[], tuple[int, int]]
-"""Returns how many processes a node has, and how many records in its copies of the store and of the groups."""
+"""Returns how many processes and pending calls a node has, and how many records in its copies of the store and of the groups."""
 
 
 def peak_bytes() -> int:
@@ -68,92 +71,157 @@ def _count(generation: int) -> int:
     return sum(map(len, map(gc.get_objects, [generation])))
 
 
-def _nothing() -> tuple[int, int]:
-    return 0, 0
+def _is_frozen(one: object) -> bool:
+    """As in `_count`, no bytecode runs while the list of the objects exists."""
+    return id(one) not in map(id, chain.from_iterable(map(gc.get_objects, [None])))
+
+
+class Heap:
+    """Decides by the size of the heap how many recent objects are too many, and when to examine all objects."""
+
+    def __init__(self, blocks: int, peak_bytes: int, explained: int) -> None:
+        self._base = blocks  # in use at the last examination, without `_own`
+        self._own = 0  # blocks that came with processes and records, and should go with them
+        self._explained = self._most_explained = explained  # now, and since the last examination
+        self._other_bytes = peak_bytes - BLOCK_BYTES * explained
+        self._excess = 0
+        self._growth = inf  # the excess that is allowed because garbage was found
+        self.limit = RECENT_LIMIT
+
+    def count(self, blocks: int, peak_bytes: int, explained: int) -> bool:
+        """Returns whether to examine all objects."""
+        more = explained - self._explained
+        self._own += more if more >= 0 else self._own * more // self._explained
+        self._explained = explained
+        self._most_explained = max(self._most_explained, explained)
+        self._excess = self._excess_of(blocks)
+        self.limit = max(self.limit, min(RECENT_LIMIT + self._excess // EXCESS_PER_OBJECT, HIGHEST_LIMIT))
+        expected_bytes = self._other_bytes + BLOCK_BYTES * self._most_explained
+        too_large = peak_bytes - expected_bytes > max(expected_bytes, GROWTH_BYTES)
+        return too_large or self._excess > min(self._growth, max(blocks - self._excess, GROWTH))
+
+    def examined(self, blocks: int, peak_bytes: int) -> None:
+        """All objects were examined, and these blocks are left."""
+        if self._excess > 2 * self._excess_of(blocks):  # mostly garbage; let no more than that pile up again
+            self._growth = max(LEAST_GROWTH, min(self._growth, self._excess, blocks // 4))
+        else:
+            self._growth, self.limit = inf, RECENT_LIMIT
+        self._base = blocks - self._own
+        self._most_explained = self._explained
+        self._other_bytes = peak_bytes - BLOCK_BYTES * self._explained
+
+    def _excess_of(self, blocks: int) -> int:
+        """Blocks that are not in use now explain no later growth."""
+        self._base = min(self._base, blocks)
+        self._own = min(self._own, blocks - self._base)
+        return blocks - self._base - self._own
 
 
 class Collector:
-    """Changes how the process collects garbage while at least one node needs that."""
+    """Changes how the process collects garbage, from when its nodes are large until the last one closes."""
 
     def __init__(self) -> None:
+        self.applied = False
         self._nodes: list[Census] = []
-        self._before = gc.get_threshold()
-        self._blocks = 0  # after all objects were last examined
-        self._growth = 0  # in blocks, after which they are examined again
-        self._peak_bytes = 0
-        self._explained = 0  # blocks, after all objects were last examined
-        self._most_explained = 0  # since then
+        self._lock = ProcessLock()  # nodes may run in several threads
+        self._heap: Heap | None = None  # outlasts `_undo`, as garbage may
+        self._loads: list[Callable[[], int]] = []
+        self._patches = Patches()
+        self._program_froze = False
+        self._recent: list[None] = []  # if this is frozen, the program has done it
         self._count_at = -inf
+        self._uncounted = 0  # objects that were set aside since the last count
 
-    def tune(self, census: Census = _nothing) -> None:
-        """Change the settings. Each node calls this when it opens."""
-        self._nodes.append(census)
-        if len(self._nodes) == 1:
-            self._before = gc.get_threshold()
-            gc.set_threshold(*THRESHOLDS)
-            gc.callbacks.append(self._collected)
-            self._set_aside()
+    def add(self, census: Census) -> None:
+        with self._lock():
+            self._nodes.append(census)
 
-    def restore(self, census: Census = _nothing) -> None:
-        """Restore the settings. Each node that called `tune` calls this when it has closed."""
-        self._nodes.remove(census)
-        if not self._nodes:
-            gc.callbacks.remove(self._collected)
-            gc.unfreeze()
-            if gc.get_threshold() == THRESHOLDS:  # unless the program has changed them
-                gc.set_threshold(*self._before)
+    def remove(self, census: Census) -> None:
+        with self._lock():
+            self._nodes.remove(census)
+            if not self._nodes:
+                self._patches.undo()
+
+    @contextmanager
+    def loading(self, records: Callable[[], int]) -> Generator[None]:
+        """Also count these records, which are not yet in any node's copy of the store."""
+        self._loads.append(records)
+        try:
+            yield
+        finally:
+            self._loads.remove(records)
 
     def look(self, now: float) -> None:
-        """Examine the recent objects if there are many, and all if there are many more than the last time.
-
-        Nodes call this regularly. Python itself collects only when more objects were created than freed. While new objects
-        replace old ones, as when singletons move, it would let any number pile up for the next collection.
-        """
-        if gc.isenabled() and _count(0) > THRESHOLDS[0]:
-            gc.collect()
-        if now < self._count_at:
+        """Change the settings if the nodes have become large, and then collect what is due. Nodes call this regularly."""
+        if not gc.isenabled() or not gc.get_threshold()[0]:  # the program has turned collections off
             return
-        self._count_at = now + COUNT_S
-        explained = self._explain()
-        self._most_explained = max(self._most_explained, explained)
-        before = self._blocks + max(0, explained - self._explained)
-        before_bytes = self._peak_bytes + BLOCK_BYTES * (self._most_explained - self._explained)
-        grown = _blocks() - before
-        if grown > self._growth or peak_bytes() > before_bytes + max(self._peak_bytes, GROWTH_BYTES):
-            growth = max(LEAST_GROWTH, min(grown, self._growth))
+        with self._lock():
+            counts = [census() for census in self._nodes] + [(0, load()) for load in tuple(self._loads)]
+            explained = sum(PROCESS_BLOCKS * some + RECORD_BLOCKS * records for some, records in counts)
+            if not self.applied and explained >= MANY:
+                self._apply(explained)
+            if self.applied and self._heap is not None:
+                self._collect(self._heap, explained, now)
+
+    def _apply(self, explained: int) -> None:
+        if self._heap is None:
+            self._heap = Heap(_blocks(), peak_bytes(), explained)
+        else:
+            gc.collect()  # or the remains of earlier nodes would be set aside
+        self.applied = True
+        self._program_froze = gc.get_freeze_count() > FROZEN_BY_PYTHON
+        self._set_aside()
+        self._patches.on_undo(self._undo)
+        self._patches.set_thresholds(THRESHOLDS)
+        self._patches.on_collection(self._collected)
+
+    def _undo(self) -> None:
+        self.applied = False
+        if not self._has_program_frozen():  # Python can only unfreeze all objects together
+            gc.unfreeze()
+
+    def _collect(self, heap: Heap, explained: int, now: float) -> None:
+        # Python collects only when more objects were created than freed. While new objects replace old ones, as when
+        # singletons move, it would let any number pile up for the next collection.
+        if (young := _count(0)) > THRESHOLDS[0]:
+            gc.collect(2 if young + _count(1) + _count(2) > heap.limit else 1)
+        if now < self._count_at and self._uncounted < COUNT_OBJECTS:
+            return
+        self._count_at, self._uncounted = now + COUNT_S, 0
+        if heap.count(_blocks(), peak_bytes(), explained):
+            self._program_froze = self._has_program_frozen()
             gc.unfreeze()
             gc.collect()
             self._set_aside()
-            mostly_garbage = grown > 2 * max(0, self._blocks - before)
-            if mostly_garbage:  # let no more than that pile up again
-                self._growth = growth
+            heap.examined(_blocks(), peak_bytes())
 
-    def _explain(self) -> int:
-        """The number of blocks that the processes and records of all nodes explain."""
-        counts = [census() for census in self._nodes]
-        return sum(PROCESS_BLOCKS * processes + RECORD_BLOCKS * records for processes, records in counts)
+    def _has_program_frozen(self) -> bool:
+        return self._program_froze or _is_frozen(self._recent)
 
     def _set_aside(self) -> None:
         gc.freeze()
+        self._recent = []
         gc.collect()  # it finds none, so Python does not wait until there are a quarter more than before
-        self._blocks, self._peak_bytes = _blocks(), peak_bytes()
-        self._explained = self._most_explained = self._explain()
-        self._growth = max(self._blocks, GROWTH)
 
     def _collected(self, phase: str, info: dict[str, Any]) -> None:
         # The survivors of generation 1 move among objects that were not examined, and may be garbage.
-        if phase != "stop" or info["generation"] == 1:
+        if phase != "stop" or info["generation"] == 1 or self._heap is None:
             return
-        survivors = min(info["generation"] + 1, 2)  # the generation to which they move
-        if _count(survivors) > RECENT_LIMIT:
+        if self._uncounted > 3 * COUNT_OBJECTS:  # no node is counting: its loop is blocked, or this is a fork
+            return
+        survivors = _count(min(info["generation"] + 1, 2))  # in the generation to which they move
+        if survivors > self._heap.limit:
+            self._uncounted += survivors
+            self._program_froze = self._has_program_frozen()
             gc.freeze()
+            self._recent = []
 
 
 COLLECTOR = Collector()
 
 
 class Tuning:
-    """One node's use of `COLLECTOR`: from its creation until `stop`, the settings are changed, and `look` is called regularly.
+    """One node's use of `COLLECTOR`: from its creation until `stop`, the node is counted, and `look` is called regularly.
 
     On a free-threaded build, it does nothing.
     """
@@ -163,13 +231,13 @@ class Tuning:
         self._census = census
         self._used_s = -inf
         if not FREE_THREADED:
-            COLLECTOR.tune(census)
+            COLLECTOR.add(census)
             self._look()
 
     def stop(self) -> None:
         if not FREE_THREADED:
             self._timer.cancel()
-            COLLECTOR.restore(self._census)
+            COLLECTOR.remove(self._census)
 
     def _look(self) -> None:
         used_s = sum(os.times()[:2])
@@ -177,4 +245,6 @@ class Tuning:
         if used_s > self._used_s:  # it counts in steps of 10 ms, so an idle process is seldom examined
             self._used_s = used_s
             COLLECTOR.look(self._clock.monotonic())
-        self._timer = self._clock.call_later(BUSY_S if busy else COLLECTOR_S, self._look)
+        self._timer = self._clock.call_later(
+            BUSY_S if busy and COLLECTOR.applied else COLLECTOR_S, self._look
+        )

@@ -1,15 +1,32 @@
-"""The garbage collector is tuned while nodes are open, and restored afterwards."""
+"""The garbage collector is left alone while nodes are small, tuned when they are large, and restored afterwards."""
 
+import asyncio
 import gc
 import sys
 import weakref
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 import quorate
+from quorate.consensus import KeyValue
+from quorate.consensus.engines.client.applier import restore
+from quorate.consensus.state.keyspace import KeySpace
+from quorate.consensus.state.machine import StoreMachine
+from quorate.consensus.state.snapshot import StateSnapshot
 from quorate.core import LinkError
-from quorate.core.runtime.collector import COUNT_S, GROWTH_BYTES, RECENT_LIMIT, THRESHOLDS, Collector
+from quorate.core.runtime.collector import (
+    COLLECTOR,
+    COUNT_S,
+    GROWTH_BYTES,
+    MANY,
+    RECENT_LIMIT,
+    RECORD_BLOCKS,
+    THRESHOLDS,
+    Collector,
+    Heap,
+)
 from tests.support import run
 
 from .test_node import names
@@ -21,14 +38,38 @@ OWN = (701, 11, 9)
 def own_thresholds() -> Iterator[None]:
     before = gc.get_threshold()
     gc.set_threshold(*OWN)
+    gc.unfreeze()
     yield
+    gc.unfreeze()
     gc.set_threshold(*before)
+
+
+@pytest.fixture
+def all_nodes_are_large(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate.core.runtime.collector.MANY", 0)
+    monkeypatch.setattr("quorate.core.runtime.collector.COLLECTOR", Collector())
+
+
+def large() -> tuple[int, int]:
+    return 30_000, 0
+
+
+def tuned() -> Collector:
+    collector = Collector()
+    collector.add(large)
+    collector.look(-COUNT_S)
+    return collector
+
+
+def settings() -> object:
+    return gc.get_threshold(), gc.get_freeze_count() > 1000
 
 
 def node(name: str, *, tune_gc: bool = True) -> quorate.Node:
     return quorate.Node(name, cookie="a cookie for tests", preset="local", tune_gc=tune_gc)
 
 
+@pytest.mark.usefixtures("all_nodes_are_large")
 def test_the_collector_is_set_from_the_first_node_that_opens_to_the_last_that_closes() -> None:
     async def main() -> None:
         a, b = await names("a", "b")
@@ -41,6 +82,7 @@ def test_the_collector_is_set_from_the_first_node_that_opens_to_the_last_that_cl
     run(main())
 
 
+@pytest.mark.usefixtures("all_nodes_are_large")
 def test_a_node_that_does_not_open_leaves_the_collector_as_it_was() -> None:
     async def main() -> None:
         (a,) = await names("a")
@@ -52,6 +94,7 @@ def test_a_node_that_does_not_open_leaves_the_collector_as_it_was() -> None:
     run(main())
 
 
+@pytest.mark.usefixtures("all_nodes_are_large")
 def test_a_program_can_keep_its_own_setting() -> None:
     async def main() -> None:
         a, b = await names("a", "b")
@@ -65,18 +108,15 @@ def test_a_program_can_keep_its_own_setting() -> None:
 
 
 @pytest.mark.parametrize("pretended", [False, True])
+@pytest.mark.usefixtures("all_nodes_are_large")
 def test_the_collector_of_a_free_threaded_build_is_left_alone(
     monkeypatch: pytest.MonkeyPatch, pretended: bool
 ) -> None:
     if pretended:
         monkeypatch.setattr("quorate.core.runtime.collector.FREE_THREADED", True)
 
-    def settings() -> object:
-        return gc.get_threshold(), gc.get_freeze_count()
-
     async def main() -> None:
         (a,) = await names("a")
-        gc.unfreeze()  # or the count would fall whenever an object of an earlier test is freed
         before = settings()
         async with node(a):
             assert (settings() == before) == (pretended or "t" in sys.abiflags)
@@ -100,8 +140,7 @@ class Link:
 
 
 def test_a_cycle_that_has_survived_collections_is_freed_with_what_it_holds() -> None:
-    collector = Collector()
-    collector.tune()
+    collector = tuned()
     try:
         request = Link()
         gone = weakref.ref(request)
@@ -111,14 +150,14 @@ def test_a_cycle_that_has_survived_collections_is_freed_with_what_it_holds() -> 
         gc.collect()
         assert gone() is None
     finally:
-        collector.restore()
+        collector.remove(large)
 
 
 @pytest.mark.long
 def test_many_old_objects_are_examined_only_when_there_are_many_more(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.core.runtime.collector.RECENT_LIMIT", 0)
-    collector = Collector()
-    collector.tune()
+    monkeypatch.setattr("quorate.core.runtime.collector.HIGHEST_LIMIT", 0)
+    collector = tuned()
     try:
         old = Link()
         gone = weakref.ref(old)
@@ -137,32 +176,32 @@ def test_many_old_objects_are_examined_only_when_there_are_many_more(monkeypatch
         gc.collect(1)
         assert gone() is None
     finally:
-        collector.restore()
+        collector.remove(large)
     assert gc.get_freeze_count() == 0
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(("processes", "records"), [(300_000, 0), (0, 2_000_000)])
-def test_growth_that_processes_and_records_explain_is_no_reason_to_examine_everything(
-    monkeypatch: pytest.MonkeyPatch, processes: int, records: int
-) -> None:
-    counts, blocks = [(0, 0)], [0]
-    monkeypatch.setattr("sys.getallocatedblocks", lambda: 1 + blocks[0])
-    monkeypatch.setattr("quorate.core.runtime.collector.peak_bytes", lambda: 100 * blocks[0])
-    collector, census = Collector(), lambda: counts[0]
-    collector.tune(census)
-    try:
-        gone = weakref.ref(old := Link())
-        gc.freeze()
-        del old
-        counts[0], blocks[0] = (processes, records), 15_000_000
-        collector.look(0.0)
-        assert gone() is not None
-        blocks[0] *= 2
-        collector.look(COUNT_S)
-        assert gone() is None
-    finally:
-        collector.restore(census)
+def test_growth_that_processes_and_records_explain_is_no_reason_to_examine_everything() -> None:
+    heap = Heap(400_000, 0, MANY)
+    assert not heap.count(15_000_000, 1_500_000_000, 18_000_000)
+    assert not heap.count(7_700_000, 1_500_000_000, 9_000_000)
+    assert heap.limit < 2 * RECENT_LIMIT
+    assert heap.count(16_000_000, 1_500_000_000, 9_000_000)
+
+
+def test_processes_that_end_and_free_nothing_are_a_reason_to_examine_everything() -> None:
+    heap = Heap(400_000, 0, MANY)
+    assert not heap.count(3_000_000, 0, 6_000_000)
+    assert heap.count(3_000_000, 0, MANY)
+
+
+def test_once_garbage_was_found_it_stays_a_quarter_of_the_heap() -> None:
+    heap = Heap(2_000_000, 0, MANY)
+    assert heap.count(4_100_000, 0, MANY)
+    heap.examined(2_000_000, 0)
+    assert not heap.count(2_400_000, 0, MANY)
+    assert heap.count(2_600_000, 0, MANY)
+    heap.examined(2_600_000, 0)  # this time, it was all in use
+    assert not heap.count(5_000_000, 0, MANY)
 
 
 def replace_all(objects: list[list[int]]) -> None:
@@ -173,32 +212,29 @@ def replace_all(objects: list[list[int]]) -> None:
 
 def test_objects_that_replace_old_ones_do_not_pile_up_for_one_long_collection() -> None:
     objects = [[number] for number in range(3 * RECENT_LIMIT)]
-    collector = Collector()
-    collector.tune()
+    collector = tuned()
     try:
         replace_all(objects)
         collector.look(0.0)
         assert len(gc.get_objects()) < RECENT_LIMIT
     finally:
-        collector.restore()
+        collector.remove(large)
 
 
 def test_many_recent_objects_are_examined_only_once() -> None:
     objects = [[number] for number in range(3 * RECENT_LIMIT)]
-    collector = Collector()
-    collector.tune()
+    collector = tuned()
     try:
         replace_all(objects)
         gc.collect(0)
         assert len(gc.get_objects()) < RECENT_LIMIT
     finally:
-        collector.restore()
+        collector.remove(large)
 
 
 def test_no_other_thread_can_run_while_the_collector_holds_its_objects() -> None:
     """A tuple that another thread is still filling must have one reference only, or that thread gets a `SystemError`."""
-    collector, counts = Collector(), set()
-    collector.tune()
+    collector, counts = tuned(), set()
     young = [None]
     before = sys.getrefcount(young)
     sys.setprofile(lambda *_: counts.add(sys.getrefcount(young)))  # wherever threads may switch after a call
@@ -207,13 +243,12 @@ def test_no_other_thread_can_run_while_the_collector_holds_its_objects() -> None
         gc.collect(0)
     finally:
         sys.setprofile(None)
-        collector.restore()
+        collector.remove(large)
     assert counts == {before}
 
 
 def test_garbage_that_was_not_examined_is_not_set_aside() -> None:
-    collector = Collector()
-    collector.tune()
+    collector = tuned()
     try:
         gc.disable()
         old = [Link() for _ in range(RECENT_LIMIT // 3)]
@@ -226,25 +261,85 @@ def test_garbage_that_was_not_examined_is_not_set_aside() -> None:
         assert recent and gone() is None
     finally:
         gc.enable()
-        collector.restore()
+        collector.remove(large)
+
+
+def test_few_large_objects_are_collected_before_they_take_ever_more_memory() -> None:
+    heap, garbage, peak_bytes = Heap(400_000, 0, MANY), 0, 0
+    for _ in range(1000):
+        garbage += 1000
+        peak_bytes = max(peak_bytes, 10_000 * garbage)
+        if heap.count(400_000 + garbage, peak_bytes, MANY):
+            garbage = 0
+            heap.examined(400_000, peak_bytes)
+    assert peak_bytes < 2 * GROWTH_BYTES
 
 
 @pytest.mark.long
-def test_few_large_objects_are_collected_before_they_take_ever_more_memory(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    size_bytes, alive, peak = 10_000, list[weakref.ref[Link]](), [0]
-    monkeypatch.setattr("quorate.core.runtime.collector.peak_bytes", lambda: peak[0])
-    collector = Collector()
-    collector.tune()
+def test_requests_soon_leave_no_more_garbage_in_a_large_node() -> None:
+    collector, requests = tuned(), list[weakref.ref[Link]]()
     try:
-        for step in range(20):
-            garbage = [Link() for _ in range(30_000)]
-            alive.append(weakref.ref(garbage[0]))
-            gc.freeze()
-            del garbage
-            peak[0] = max(peak[0], sum(30_000 for one in alive if one()) * size_bytes)
-            collector.look(step * COUNT_S)
-        assert peak[0] < 2 * GROWTH_BYTES
+        for _ in range(60):
+            rows = [Link() for _ in range(2 * RECENT_LIMIT)]
+            requests.append(weakref.ref(rows[0]))
+            del rows
+            collector.look(0.0)
+        gc.collect()
+        assert not any(one() for one in requests[40:])
     finally:
-        collector.restore()
+        collector.remove(large)
+
+
+@pytest.mark.parametrize("early", [True, False])
+def test_what_the_program_has_frozen_stays_frozen(early: bool) -> None:
+    if early:
+        gc.freeze()
+    collector = tuned()
+    if not early:
+        gc.freeze()
+    more = [Link() for _ in range(3 * RECENT_LIMIT)]
+    collector.remove(large)
+    assert more and settings() == (OWN, True)
+
+
+def test_a_program_that_has_turned_collections_off_gets_none() -> None:
+    gc.set_threshold(0)
+    before, collector = settings(), tuned()
+    during = settings()
+    collector.remove(large)
+    assert during == before
+
+
+@pytest.mark.long
+def test_a_small_node_and_its_client_leave_the_collector_alone(tmp_path: Path) -> None:
+    async def main() -> None:
+        store = f"sqlite://{tmp_path}/db"
+        async with quorate.Node(store=store) as one, quorate.connect(store=store, join_only=False):
+            COLLECTOR.look(0.0)
+            assert settings() == (OWN, False)
+            for _ in range(500):
+                await one.start(Idle)
+            COLLECTOR.look(0.0)
+            assert settings() == (THRESHOLDS, True)
+        assert settings() == (OWN, False)
+
+    class Idle(quorate.GenServer):
+        pass
+
+    run(main())
+
+
+def test_a_node_is_large_before_it_has_loaded_all_of_a_large_snapshot() -> None:
+    keys = KeySpace(KeyValue(b"%d" % number, b"", 1, 1, 1, 0) for number in range(MANY // RECORD_BLOCKS))
+    data = b"".join(StateSnapshot.of(1, 1, (), keys.frozen()).chunks())
+
+    async def main() -> None:
+        (a,) = await names("a")
+        async with node(a):
+            loading = asyncio.create_task(restore(StoreMachine(), data))
+            while not loading.done():
+                COLLECTOR.look(0.0)
+                await asyncio.sleep(0)
+            assert gc.get_threshold() == THRESHOLDS
+
+    run(main())

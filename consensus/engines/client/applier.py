@@ -19,6 +19,7 @@ from quorate.consensus.raft import CONFIGURATION_MARK, Configuration, EntryBatch
 from quorate.consensus.state.machine import Outcome, StoreMachine
 from quorate.consensus.store import Event
 from quorate.core import SLICE_S, URGENT, Clock, fair_share, record
+from quorate.core.runtime.collector import COLLECTOR
 
 APPLY_SLICE = 500  # entries applied, or keys changed, in one turn of the loop, if its time allows
 JOINED_BYTES = 16 * 1024  # of a part of a snapshot, from which it has a turn of its own
@@ -165,11 +166,19 @@ async def _joined(parts: list[bytes]) -> bytes:
     return whole.getvalue()
 
 
+async def restore(machine: StoreMachine, data: bytes) -> None:
+    """`StoreMachine.restore`, without a long turn of the loop."""
+    loaded = 0
+    with COLLECTOR.loading(lambda: loaded):
+        for keys in machine.restoring(data):
+            loaded = keys
+            await asyncio.sleep(0)
+
+
 async def machine_of(snapshot: Snapshot) -> StoreMachine:
     """The state machine as of a snapshot. Raises `ValueError` if the snapshot is invalid."""
     machine = StoreMachine()
-    for _ in machine.restoring(snapshot.data):
-        await asyncio.sleep(0)
+    await restore(machine, snapshot.data)
     if machine.applied_index != snapshot.meta.index:
         raise ValueError(f"it holds the state at entry {machine.applied_index}")
     return machine

@@ -23,6 +23,7 @@ from quorate.consensus.state.keyspace import KeySpace, successor
 from quorate.consensus.store import Event, KeyRange, KeyValue
 from quorate.consensus.watches import differences
 from quorate.core import Clock, sleep, slices, timeout
+from quorate.core.runtime.collector import COLLECTOR
 
 from .address import KEYS, RECORDS
 from .connection import ORIGIN, PAUSE_S, Compacted, Connection
@@ -63,6 +64,7 @@ class Mirror:
         self.revision = 0  # everything up to it was reported
         # The first write of the last revision that wrote something, as etcd sent it.
         self._last_write: Any = None
+        self._listed = 0  # keys that were read since the last `_list` began
         self._waiting: dict[asyncio.Future[None], int] = {}
         self._counts: Counter[int] = Counter()  # the number of keys of each session
 
@@ -91,7 +93,9 @@ class Mirror:
             number = self._connection.number
             try:
                 if not listed:
-                    await self._list()
+                    self._listed = 0
+                    with COLLECTOR.loading(lambda: self._listed):
+                        await self._list()
                 listed = await self._follow()
             except (grpc.aio.AioRpcError, TimeoutError) as error:
                 listed = self.revision > 0
@@ -121,6 +125,7 @@ class Mirror:
                 return await self.range(start, deadline)  # from the beginning, as of a later revision
             at = at or page.header.revision
             items += [self.read(raw)[1] for raw in page.kvs]
+            self._listed += len(page.kvs)
             if not page.more:
                 return KeyRange(items, at + self._connection.origin)
             first = page.kvs[-1].key + b"\0"

@@ -1,9 +1,9 @@
 """Creates the parts of a replica from its data directory, and checks them against the settings."""
 
-import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from quorate.consensus.engines.client.applier import restore
 from quorate.consensus.engines.client.protocol import voter_id
 from quorate.consensus.errors import LogCorrupt
 from quorate.consensus.raft import NOBODY, Core, Raft, RaftConfig, Recovered
@@ -71,8 +71,7 @@ async def recover(
         machine = StoreMachine()
         try:
             if recovered.snapshot is not None:
-                for _ in machine.restoring(recovered.snapshot.data):
-                    await asyncio.sleep(0)
+                await restore(machine, recovered.snapshot.data)
             raft = config.core(settings, recovered, rng, now)
         except ValueError as error:
             raise LogCorrupt(

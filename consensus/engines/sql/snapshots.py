@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 import crc32c
 
+from quorate.consensus.engines.client.applier import restore
 from quorate.consensus.state.machine import StoreMachine
 from quorate.consensus.state.snapshot import StateSnapshot
 from quorate.consensus.transport import seal, unseal
@@ -74,8 +75,7 @@ async def load(database: LogDatabase, clock: Clock, snapshot: SnapshotId) -> Log
             found = crc32c.crc32c(parts[-1], found)
         if found != checksum:
             raise ValueError("it does not match its checksum")
-        for _ in machine.restoring(b"".join(parts)):
-            await asyncio.sleep(0)
+        await restore(machine, b"".join(parts))
     except (DecodeError, ValueError) as error:
         raise damaged(f"the snapshot at row {snapshot.n} cannot be read ({error})") from error
     return LogCopy(clock, machine, snapshot.n, era, mark)
