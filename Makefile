@@ -18,7 +18,7 @@ TESTS = $(BIN)/python -m pytest -q -p tests.durations -n $(WORKERS) --dist works
 # Tests start many processes. Without bytecode files, each of them would compile the library again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo test long nightly fast lint lowest pins docs bench large evidence sim explore jepsen jepsen-ci fuzz etcd restores planted mutants format clean
+.PHONY: help demo test long nightly fast lint lowest pins docs bench large evidence sim explore jepsen jepsen-ci fuzz etcd restores soak planted mutants format clean
 help:            ## what there is
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 12
 
@@ -118,6 +118,9 @@ etcd: $(READY)   ## a campaign on a real etcd: nodes are cut off, and its member
 
 restores: $(READY) ## a campaign on a real PostgreSQL: `bank` keeps its sum through restores and lossy failovers, with and without `states`
 	@$(BIN)/python -m tests.troubles.restores --seed $(or $(SEED),1)
+
+soak: $(READY)   ## an hour of new keys, clients and restarts on a real PostgreSQL: memory stays flat, or this fails; MINUTES=180 for more
+	@$(BIN)/python -m benchmarks.soak --rounds $(or $(MINUTES),60)
 
 planted: $(READY) ## bugs planted in the library, one by one: the simulation finds each, or this fails
 	@$(BIN)/python -m tests.planted --write

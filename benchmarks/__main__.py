@@ -30,6 +30,7 @@ from .rows import (
     scale,
     simulation,
     sql,
+    web,
     writes,
 )
 from .site import TINY, Size
@@ -53,6 +54,7 @@ GROUPS: dict[str, Callable[[], list[Row]]] = {
     "classes": classes.rows,
     "members": members.rows,
     "jobs": jobs.rows,
+    "web": web.rows,
 }
 LARGE = (
     "reminders",
@@ -60,6 +62,7 @@ LARGE = (
     "classes",
     "members",
     "jobs",
+    "web",
 )  # groups that take minutes, and run only if they are named
 COUNTS = "calls"  # not rows: they have neither a peer nor rounds
 

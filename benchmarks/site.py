@@ -154,11 +154,12 @@ class Site:
         self.stack.push_async_callback(child.end)
         return child
 
+    async def python(self, *arguments: object) -> Child:
+        return await self.start(sys.executable, "-P", *arguments, env=self._environment())
+
     async def worker(self) -> Worker:
-        environment = {**os.environ, "PYTHONPATH": f"{self._imports}{os.pathsep}{self._checkout}"}
-        environment.pop("PYTHONDONTWRITEBYTECODE", None)
         command = (sys.executable, "-P", "-c", f"import {worker.__name__} as worker; worker.main()")
-        child = Worker(*await self._spawn(command, {"env": environment}))
+        child = Worker(*await self._spawn(command, {"env": self._environment()}))
         self.stack.push_async_callback(child.end)
         self._workers.append(child)
         return child
@@ -181,6 +182,12 @@ class Site:
         while self._workers:
             await self.retire(self._workers[0])
         return max((turn_ms for turn_ms in self._turns_ms if turn_ms is not None), default=None)
+
+    def _environment(self) -> dict[str, str]:
+        environment = {**os.environ, "PYTHONPATH": f"{self._imports}{os.pathsep}{self._checkout}"}
+        for name in ("PYTHONDONTWRITEBYTECODE", "QUORATE_STORE"):
+            environment.pop(name, None)
+        return environment
 
     async def _spawn(self, command: Sequence[object], options: dict[str, Any]) -> tuple[Process, Path]:
         log = self.folder() / "log"
