@@ -8,7 +8,6 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager
-from contextvars import Context
 from math import inf
 from typing import Any
 
@@ -17,6 +16,7 @@ from redis.exceptions import AuthenticationError, BusyLoadingError, RedisError, 
 from redis.exceptions import ConnectionError as RedisConnectionError
 
 from quorate.consensus.engines.sql.port import REFUSED_S, DatabaseProblem
+from quorate.core.runtime.background import own_task
 from quorate.core.runtime.tcp_keepalive import TcpKeepalive
 
 from .redis_url import client_url
@@ -79,7 +79,7 @@ class RedisClients:
 
     def start(self, work: Coroutine[Any, Any, None]) -> None:
         """Run a coroutine until `close`."""
-        task = asyncio.create_task(work, name="quorate redis", context=Context())
+        task = own_task(work, name="quorate redis")
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
