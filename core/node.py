@@ -19,6 +19,7 @@ from types import TracebackType
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar, TypeVarTuple, cast, overload
 
 from .admin.server import AdminServer
+from .deadlocks.awaiters import check_internals
 from .distribution.remote import RemoteProcesses
 from .errors import (
     ApplicationFailed,
@@ -40,16 +41,18 @@ from .processes.process import Process, spawn
 from .processes.status import ProcessInfo
 from .processes.tasks.multicall import NodeResults
 from .processes.tasks.tasks import Tasks
-from .runtime.orm import watch_connections
+from .runtime.fork_guard import FORK_GUARD
+from .runtime.internals import CURE, lacking
+from .runtime.orm import can_watch
+from .runtime.patches import Patches
 from .runtime.ports import Runtime
-from .runtime.program import in_child
 from .runtime.slices import Overtime
 from .runtime.timers import MessageTimer, timeout
 from .scheduling.output_gate import OUTPUT_GATE
 from .scheduling.tracing import Tracer
 from .servers.dependents import release_loop
 from .servers.gen_server import GenServer
-from .servers.offshoots import current_work
+from .servers.offshoots import ORM_WATCH
 from .servers.ref import Ref
 from .servers.server_cell import ServerCell
 from .servers.start import start
@@ -103,8 +106,9 @@ class ProcessNode:
         self._remote = RemoteProcesses(runtime.entropy)
         self.lowlevel = LowLevel(self._remote, self.admin)
         self._tracer: Tracer | None = None
-        if runtime.monitor_loop is not None:  # a simulation has no real threads, and no connections
-            watch_connections(lambda: True if in_child() else current_work())
+        self._patches = Patches()
+        # A simulation has no real threads, and no connections.
+        self._watches_orm = runtime.monitor_loop is not None and can_watch()
 
     # -- start and stop ------------------------------------------------------------------------------------
 
@@ -125,6 +129,8 @@ class ProcessNode:
         """Start the node on the running event loop. Raises `LinkError` if it cannot listen on its address."""
         if self._kernel is not None:
             raise RuntimeError(f"node {self.name} is already open")
+        if why := lacking(asyncio.Future, "_asyncio_future_blocking"):
+            raise ConfigError(f"{why}, so {self.name} was not opened. {CURE}")
         links = self.lowlevel.links
         if links is not None:
             self.name = self.admin.name = await links.listen()
@@ -144,6 +150,11 @@ class ProcessNode:
             remote=self._remote,
             overtime=self._overtime,
         )
+        if self.runtime.monitor_loop is not None:
+            check_internals()
+            FORK_GUARD.install(self._patches)
+        if self._watches_orm:
+            self._patches.share(ORM_WATCH)
         if self.runtime.monitor_loop is not None and self._config.slow_s < math.inf:
             kernel.scheduler.monitor = self.runtime.monitor_loop(self._config.slow_s)
         codec.extend(Ref, Code.REF, lambda ref: ref.pid, lambda pid: _ref(kernel, pid))
@@ -159,7 +170,12 @@ class ProcessNode:
         if links is not None:
             self._remote.reach = links.reach
             self._remote.forbidden = links.forbidden
-            await links.start()
+            try:
+                await links.start()
+            except BaseException:
+                kernel.scheduler.monitor.stop()
+                self._patches.undo()
+                raise
 
     async def close(self) -> None:
         """Stop the applications, then all other processes with the reason "shutdown", then the links."""
@@ -171,6 +187,7 @@ class ProcessNode:
         if self._kernel is not None:
             await self._kernel.stop()
             release_loop(self._kernel)
+            self._patches.undo()
             await self.lowlevel.deadlocks.close()
 
     async def _close_links(self) -> None:

@@ -8,14 +8,14 @@ In Django's tests, it has a private one for each test instead.
 """
 
 import asyncio
-import concurrent.futures.thread  # noqa: F401 -- see `_before_exit`
+import concurrent.futures.thread  # noqa: F401 -- see `Patches.before_exit`
 import encodings.idna  # noqa: F401 -- if the node's thread imported it during a fork, the child would wait for ever
 import logging
 import os
 import signal
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import Context, ContextVar
 from typing import Self, Unpack
@@ -23,6 +23,8 @@ from typing import Self, Unpack
 from quorate.consensus import NoQuorum
 from quorate.core import ConfigError
 from quorate.core.runtime.fork_guard import FORK_GUARD
+from quorate.core.runtime.internals import CURE, lacking
+from quorate.core.runtime.patches import Patches, ProcessLock, free_sigterm, sigterm_is_free
 from quorate.core.runtime.program import may_start_node
 from quorate.core.values.exports import is_pool
 
@@ -129,16 +131,19 @@ class BackgroundNode(SyncClient):
         self._drain_s = drain_s
         # By process id. A child keeps those of its parent, because their finalizers would act on the parent's event loop.
         self._threads: dict[int, NodeThread] = {}
-        self._reset_lock()
+        self._lock = ProcessLock()
         self._waited = False
         self._stopped = False
         self._owns_when_serving = False
         self._isolates = False  # whether Django's tests get private nodes
         self._isolated = False  # whether they have begun
         self._had_test_environment = False
-        if hasattr(os, "register_at_fork"):
-            os.register_at_fork(after_in_child=self._reset_lock)
-        _before_exit(self._exit)
+        if why := lacking(threading, "_register_atexit"):
+            raise ConfigError(
+                f"{why}, so a node could not hand over at the exit, and none was started. {CURE}"
+            )
+        self._patches = Patches()
+        self._patches.before_exit(self._exit)
 
     @property
     def owns(self) -> bool:
@@ -182,15 +187,14 @@ class BackgroundNode(SyncClient):
 
     def stop(self) -> None:
         """Hand over what runs in this process, and close its node. This also happens at exit."""
-        with self._lock:
+        with self._lock():
             thread = self._threads.get(os.getpid())
             if thread is not None:
                 thread.loop.require_other_thread()
             self._stopped = True
         if thread is not None:
             thread.stop()
-        if isinstance(handler := signal.getsignal(signal.SIGTERM), _Termination):
-            handler.forget(self)
+        self._patches.undo()
 
     def __enter__(self) -> Self:
         return self
@@ -218,7 +222,7 @@ class BackgroundNode(SyncClient):
         if launchers.will_serve():
             launchers.require_real_threads()  # a hook could only log it
         self._owns_when_serving = True
-        launchers.when_serving(self._own)
+        launchers.when_serving(self._patches, self._own)
         what = launchers.why_no_owner()
         if what is None and only_in_servers and not launchers.is_server():
             what = "no server"
@@ -240,11 +244,11 @@ class BackgroundNode(SyncClient):
         self._isolated = True
         self._had_test_environment = launchers.has_test_environment()
         self._discard()
-        TESTS.include(self._discard)
+        TESTS.include(self._patches, self._discard)
 
     def _discard(self) -> bool:
         """Stop the node of this process, so that the next call opens another one. Returns whether there was one."""
-        with self._lock:
+        with self._lock():
             thread = self._threads.pop(os.getpid(), None)
         if thread is not None:
             thread.stop()
@@ -252,21 +256,22 @@ class BackgroundNode(SyncClient):
 
     def _own(self) -> None:
         """Start the node that owns, in place of one that has only called so far."""
-        with self._lock:
+        with self._lock():
             caller = self._threads.get(os.getpid())
             if self._stopped or self._is_isolated() or (caller is not None and caller.node.listed):
                 return
             launchers.require_real_threads()
             launchers.require_safe_threads()
             node = Node(**self._arguments())
-            _Termination.include(self)
+            _Termination.include(self._patches, self)
             self._run(node)
         if caller is not None:
             caller.stop()
 
     def _run(self, node: Node) -> None:
         self._threads[os.getpid()] = NodeThread(node, self._drain_s)
-        launchers.before_abrupt_exit(self.stop)  # only now, so that the application's own hooks come first
+        # Only now, so that the application's own hooks come first.
+        launchers.before_abrupt_exit(self._patches, self.stop)
 
     def _is_isolated(self) -> bool:
         """An unknown test runner is noticed only when it has set up Django's test environment."""
@@ -290,7 +295,7 @@ class BackgroundNode(SyncClient):
             )
 
     def _here(self) -> NodeThread:
-        with self._lock:
+        with self._lock():
             if self._is_isolated() and not self._stopped:
                 self._require_tests()
             if os.getpid() not in self._threads:
@@ -335,9 +340,6 @@ class BackgroundNode(SyncClient):
             raise RuntimeError("this node is stopped, so nothing was sent")
         return thread.node, thread.loop
 
-    def _reset_lock(self) -> None:
-        self._lock = threading.RLock()
-
     def _warn_if_brief(self) -> None:
         is_script = isinstance(
             signal.getsignal(signal.SIGTERM), _Termination
@@ -372,26 +374,29 @@ class _Termination:
 
     def __init__(self) -> None:
         self._nodes: list[BackgroundNode] = []
+        self._patches = Patches()
 
     @classmethod
-    def include(cls, node: BackgroundNode) -> None:
-        is_default = signal.getsignal(signal.SIGTERM) is signal.SIG_DFL and not launchers.under_uwsgi()
-        if _in_main_thread() and is_default:
-            FORK_GUARD.install()  # a forked child must not inherit the handler
-            signal.signal(signal.SIGTERM, cls())
+    def include(cls, patches: Patches, node: BackgroundNode) -> None:
+        """Stop a node at SIGTERM, until `patches` is undone."""
+        if sigterm_is_free() and not launchers.under_uwsgi():
+            new = cls()
+            new._patches.on_sigterm(new)
         if isinstance(handler := signal.getsignal(signal.SIGTERM), cls):
+            FORK_GUARD.install(handler._patches)  # a forked child must not inherit the handler
             handler._nodes.append(node)
+            patches.on_undo(lambda: handler._forget(node))
 
-    def forget(self, node: BackgroundNode) -> None:
+    def _forget(self, node: BackgroundNode) -> None:
         self._nodes = [other for other in self._nodes if other is not node]
-        if not self._nodes and _in_main_thread():
-            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        if not self._nodes and threading.current_thread() is threading.main_thread():
+            self._patches.undo()
 
     def __call__(self, *_: object) -> None:
         replaced = signal.getsignal(signal.SIGTERM) is not self
         if replaced:
             return  # a later handler of the program calls the one before it
-        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        free_sigterm(self)
         # The interrupted code may hold a lock that the nodes need, such as that of a log handler, so it has to continue.
         threading.Thread(target=self._end, name="quorate stop").start()
 
@@ -402,18 +407,6 @@ class _Termination:
         finally:
             signal.raise_signal(signal.SIGTERM)
             os._exit(128 + signal.SIGTERM)  # the first process of a container has no default actions
-
-
-def _in_main_thread() -> bool:
-    return threading.current_thread() is threading.main_thread()
-
-
-def _before_exit(hook: Callable[[], None]) -> None:
-    """Call `hook` when the main thread ends. `atexit` is too late, because thread pools refuse work by then.
-
-    They register in the same way when their module is imported, and the last hook runs first.
-    """
-    threading._register_atexit(hook)  # type: ignore[attr-defined]  # it has no public name
 
 
 def _caller(options: NodeOptions) -> Node:
@@ -472,5 +465,9 @@ def start(
     require_owns(owns)
     node = BackgroundNode(checked_options(options), drain_s)
     node._isolates = not launchers.is_test_code(sys._getframe(1))
-    node._begin(owns)
+    try:
+        node._begin(owns)
+    except BaseException:
+        node.stop()
+        raise
     return node

@@ -20,6 +20,7 @@ from typing import Any
 from quorate.core import ConfigError
 from quorate.core.runtime.green import green_threads
 from quorate.core.runtime.loop_monitor import frames_of
+from quorate.core.runtime.patches import Patches
 
 _LOADERS = ("django.apps.registry.populate", "flask.cli.load_app")  # they call `ready` and `create_app`
 _GUNICORN_FORK = "gunicorn.arbiter.spawn_worker"
@@ -142,17 +143,16 @@ def is_test_code(frame: FrameType) -> bool:
     return _TEST_MODULE.fullmatch(str(frame.f_globals.get("__name__")).rpartition(".")[2]) is not None
 
 
-def when_serving(callback: Callable[[], None]) -> None:
+def when_serving(patches: Patches, callback: Callable[[], None]) -> None:
     """Call back in each worker that gunicorn or uWSGI forks from this process, and when this process is a Celery worker."""
     if (uwsgi := _uwsgi()) and not uwsgi.worker_id():
-        _in_uwsgi_worker(uwsgi, callback)
-    if hasattr(os, "register_at_fork"):
-        os.register_at_fork(after_in_child=lambda: _in_gunicorn_worker(callback))
+        _in_uwsgi_worker(patches, uwsgi, callback)
+    patches.in_forked_child(lambda: _in_gunicorn_worker(callback))
     if signals := sys.modules.get("celery.signals"):
-        signals.worker_ready.connect(lambda **_: callback(), weak=False)
+        patches.connect(signals.worker_ready, lambda **_: callback())
 
 
-def before_abrupt_exit(callback: Callable[[], None]) -> None:
+def before_abrupt_exit(patches: Patches, callback: Callable[[], None]) -> None:
     """Call back when this process ends as a child of Celery's pool, or as a worker of uvicorn or uWSGI. They may run no exit hooks."""
     process = os.getpid()
 
@@ -161,24 +161,22 @@ def before_abrupt_exit(callback: Callable[[], None]) -> None:
             callback()
 
     if signals := sys.modules.get("celery.signals"):
-        signals.worker_process_shutdown.connect(ends, weak=False)
+        patches.connect(signals.worker_process_shutdown, ends)
     if uwsgi := _uwsgi():
-        _append_hook(uwsgi, "atexit", ends)
+        _append_hook(patches, uwsgi, "atexit", ends)
     for frame in _stack():
         if _name(frame) == "uvicorn.server.serve":
-            _after_uvicorn(frame.f_locals["self"], ends)
+            _after_uvicorn(patches, frame.f_locals["self"], ends)
 
 
-def _after_uvicorn(server: Any, callback: Callable[[], None]) -> None:
-    its_own = server.shutdown
-
-    async def shutdown(*args: object, **kwargs: object) -> None:
+def _after_uvicorn(patches: Patches, server: Any, callback: Callable[[], None]) -> None:
+    async def shutdown(its_own: Callable[..., Any], *args: object, **kwargs: object) -> None:
         try:
             await its_own(*args, **kwargs)
         finally:
             await asyncio.to_thread(callback)
 
-    server.shutdown = shutdown
+    patches.wrap(server, "shutdown", shutdown)
 
 
 def _uwsgi() -> Any:
@@ -187,7 +185,7 @@ def _uwsgi() -> Any:
     return module if hasattr(module, "worker_id") else None
 
 
-def _in_uwsgi_worker(uwsgi: Any, callback: Callable[[], None]) -> None:
+def _in_uwsgi_worker(patches: Patches, uwsgi: Any, callback: Callable[[], None]) -> None:
     """uWSGI has one hook, and calls none of Python's. Importing `uwsgidecorators` replaces the hook, so that comes first."""
     before = getattr(uwsgi, "post_fork_hook", None)
     if uwsgi.masterpid() and "uwsgidecorators" not in sys.modules and find_spec("uwsgidecorators"):
@@ -195,25 +193,23 @@ def _in_uwsgi_worker(uwsgi: Any, callback: Callable[[], None]) -> None:
         chain = import_module("uwsgidecorators").postfork_chain
         chain.extend(filter(None, [before]))
         uwsgi.spooler = spooler or uwsgi.spooler
-    _append_hook(uwsgi, "post_fork_hook", lambda: callback() if uwsgi.worker_id() else None)
+    _append_hook(patches, uwsgi, "post_fork_hook", lambda: callback() if uwsgi.worker_id() else None)
 
 
-def _append_hook(uwsgi: Any, name: str, callback: Callable[[], None]) -> None:
-    before = getattr(uwsgi, name, None)
-
-    def hook() -> None:
+def _append_hook(patches: Patches, uwsgi: Any, name: str, callback: Callable[[], None]) -> None:
+    def hook(before: Callable[[], None]) -> None:
         try:
-            if before is not None:
-                before()
+            before()
         finally:
             callback()
 
-    setattr(uwsgi, name, hook)
+    patches.wrap(uwsgi, name, hook)
 
 
 def _in_gunicorn_worker(callback: Callable[[], None]) -> None:
     """If gunicorn has made this fork, call back when the worker has its user and its signal handlers."""
-    forker = next((frame for frame in _stack() if frame.f_globals is not globals()), None)
+    own = (__name__, Patches.__module__)
+    forker = next((frame for frame in _stack() if frame.f_globals.get("__name__") not in own), None)
     if forker is None or _name(forker) != _GUNICORN_FORK:
         return
     settings = forker.f_locals["self"].cfg

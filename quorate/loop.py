@@ -1,12 +1,11 @@
 """Runs a coroutine on uvloop if that is installed, else on asyncio's own event loop."""
 
 import asyncio
-import signal
-import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 from quorate.core.runtime.fork_guard import FORK_GUARD
+from quorate.core.runtime.patches import Patches, free_sigterm, sigterm_is_free
 from quorate.core.runtime.real import occupy_standard_descriptors
 
 T = TypeVar("T")
@@ -34,10 +33,8 @@ def run(main: Coroutine[Any, Any, T]) -> T:
     if asyncio._get_running_loop() is not None:
         main.close()
         raise RuntimeError("run() cannot be called from a running event loop")
-    in_main_thread = threading.current_thread() is threading.main_thread()
-    if not in_main_thread or signal.getsignal(signal.SIGTERM) is not signal.SIG_DFL:
+    if not sigterm_is_free():
         return run_command(main)
-    FORK_GUARD.install()  # a forked child must not inherit the handler
     terminated = False
 
     async def cancelled_by_sigterm() -> T:
@@ -47,16 +44,14 @@ def run(main: Coroutine[Any, Any, T]) -> T:
         def terminate(*_: object) -> None:
             nonlocal terminated
             terminated = True
-            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            free_sigterm(terminate)
             task.cancel()
             loop.call_soon_threadsafe(lambda: None)  # wakes the loop
 
-        signal.signal(signal.SIGTERM, terminate)
-        try:
+        with Patches() as patches:
+            FORK_GUARD.install(patches)  # a forked child must not inherit the handler
+            patches.on_sigterm(terminate)
             return await main
-        finally:
-            if signal.getsignal(signal.SIGTERM) is terminate:
-                signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
     try:
         return run_command(cancelled_by_sigterm())

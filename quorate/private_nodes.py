@@ -11,12 +11,12 @@ import threading
 import unittest
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
-from functools import wraps
 from typing import Any, TypeVar, cast
 
 from quorate.configuration.options import NodeOptions
 from quorate.core import ConfigError, Exports
 from quorate.core.runtime.loop_monitor import frames_of
+from quorate.core.runtime.patches import Patches
 from quorate.core.values.exports import declared
 from quorate.node import Node
 from quorate.pools import Pool, PoolRef
@@ -36,11 +36,11 @@ class Tests:
         self._discards: list[Callable[[], bool]] = []
         self._warned = False
 
-    def include(self, discard: Callable[[], bool]) -> None:
-        """Call `discard` between tests. It returns whether there was a node."""
-        if not self._discards:
-            self._follow_unittest()
+    def include(self, patches: Patches, discard: Callable[[], bool]) -> None:
+        """Call `discard` between tests, until `patches` is undone. It returns whether there was a node."""
+        patches.share(self._follow_unittest)
         self._discards.append(discard)
+        patches.on_undo(lambda: self._discards.remove(discard))
 
     def begin(self) -> None:
         """Discards too, or the first test of a class would see more than the others."""
@@ -56,19 +56,18 @@ class Tests:
         had_nodes = [discard() for discard in self._discards]
         return any(had_nodes)
 
-    def _follow_unittest(self) -> None:
+    def _follow_unittest(self, patches: Patches) -> None:
         """Neither `unittest` nor Django has a hook for this."""
         run = unittest.TestCase.run
 
-        @wraps(run)
-        def isolated(test: unittest.TestCase, *args: Any, **kwargs: Any) -> Any:
+        def isolated(its_own: Callable[..., Any], test: unittest.TestCase, *args: Any, **kwargs: Any) -> Any:
             self.begin()
             try:
-                return run(test, *args, **kwargs)
+                return its_own(test, *args, **kwargs)
             finally:
                 self.end()
 
-        cast(Any, unittest.TestCase).run = isolated
+        patches.wrap(unittest.TestCase, "run", isolated)
         for frame in frames_of(threading.main_thread().ident or 0):
             if frame.f_code is run.__code__:  # a test has begun already
                 frame.f_locals["self"].addCleanup(self.end)

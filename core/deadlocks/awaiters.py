@@ -9,6 +9,16 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Any
 
+from quorate.core.runtime.internals import expect
+
+
+def check_internals() -> None:
+    """Warn if the tasks of the running loop do not show what they wait for."""
+    otherwise = "a cycle of calls that leads through tasks ends only at its timeout"
+    if (task := asyncio.current_task()) is not None:
+        expect(task, "_callbacks", "_fut_waiter", otherwise=otherwise)
+    expect(asyncio.Queue[None](), "_getters", otherwise=otherwise)
+
 
 def tasks_awaiting(future: "asyncio.Future[Any]") -> "Iterator[asyncio.Task[Any]]":
     """Directly, or through other tasks, `gather`, `shield`, `wait_for`, `wait`, `as_completed` and the end of a `TaskGroup`."""

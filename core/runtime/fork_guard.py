@@ -5,6 +5,8 @@ import signal
 import threading
 from collections.abc import Iterable
 
+from .patches import Patches, at_every_fork
+
 _LOOP_PACKAGES = ("asyncio", "uvloop", "quorate")  # their signal handlers act through the parent's event loop
 
 
@@ -16,44 +18,58 @@ class ForkGuard:
     noticing that it is down. A SIGTERM for the worker would not end it, and would reach the parent's loop through the
     shared wake-up descriptor. Handlers that the program has set with `signal.signal` are kept.
 
-    Python's fork hook is global and cannot be removed, so there is one guard per process.
+    Python's fork hook is global and cannot be removed, so there is one guard per process. It does nothing while it has
+    neither a user nor an open descriptor.
     """
 
     def __init__(self) -> None:
         self._held: dict[int, tuple[int, int]] = {}  # `_file_of` each descriptor, since numbers are reused
         self._masks: dict[int, Iterable[int]] = {}  # of the threads that are forking, from before the fork
         self._registered = False
+        self._users: set[Patches] = set()
 
-    def install(self) -> None:
-        """Guard all later forks of this process."""
-        if not self._registered and hasattr(os, "register_at_fork"):
-            self._registered = True
-            os.register_at_fork(
+    def install(self, patches: Patches) -> None:
+        """Guard the forks of this process until `patches` is undone."""
+        self._register()
+        self._users.add(patches)
+        patches.on_undo(lambda: self._users.discard(patches))
+
+    def add(self, fd: int) -> None:
+        """Keep a descriptor from forked children."""
+        self._register()
+        known = _file_of(fd) if self._registered else None
+        if known is not None:
+            self._held[fd] = known
+
+    def _register(self) -> None:
+        if not self._registered:
+            self._registered = True  # for other threads
+            self._registered = at_every_fork(
                 before=self._block_signals,
                 after_in_parent=self._unblock_signals,
                 after_in_child=self._separate,
             )
 
-    def add(self, fd: int) -> None:
-        """Keep a descriptor from forked children."""
-        self.install()
-        known = _file_of(fd) if self._registered else None
-        if known is not None:
-            self._held[fd] = known
+    def _is_needed(self) -> bool:
+        return bool(self._users) or any(_file_of(fd) == known for fd, known in self._held.copy().items())
 
     def _block_signals(self) -> None:
         """A signal may reach the child before its handlers are reset. It has to wait until then."""
-        self._masks[threading.get_ident()] = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+        if self._is_needed():
+            self._masks[threading.get_ident()] = signal.pthread_sigmask(
+                signal.SIG_BLOCK, signal.valid_signals()
+            )
 
     def _unblock_signals(self) -> None:
         mask = self._masks.pop(threading.get_ident(), None)
-        if mask is not None:  # None: another thread installed the guard during this fork
+        if mask is not None:  # None: the guard was not needed when this fork began
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
     def _separate(self) -> None:
         try:
-            _reset_signals()
-            self._let_go()
+            if self._is_needed():
+                _reset_signals()
+                self._let_go()
         finally:
             self._unblock_signals()
 

@@ -26,7 +26,8 @@ from typing import Any, Protocol
 from .child_frames import Parser, frames_of, read_message
 from .fork_guard import FORK_GUARD
 from .guarded_child import PASSED, Ending, GuardedChild, python
-from .orm import watch_connections
+from .orm import Watch, can_watch
+from .patches import Patches
 from .program import IN_CHILD, SCRIPT, Location
 
 LOG_S = 1.0  # for the handlers to write the last records of a child that has ended
@@ -250,7 +251,8 @@ class Parent:
         logging.disable(self._disabled)
         logging.root.addHandler(self._handler)
         signal.signal(signal.SIGTERM, self._terminate)
-        watch_connections(lambda: True)
+        if can_watch():
+            Patches().share(Watch(lambda: True))  # until the child ends
 
     def ignore_sigterm(self) -> bool:
         """Returns whether one has arrived before."""

@@ -21,6 +21,8 @@ from types import CodeType, FrameType
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
+from .internals import expect
+from .patches import Patches, at_every_fork
 from .ports import Clock
 from .safe_logger import LimitedLogger
 
@@ -55,8 +57,7 @@ class _Forks:
 
     def __init__(self) -> None:
         self._told()
-        if hasattr(os, "register_at_fork"):
-            os.register_at_fork(after_in_child=self._told)
+        at_every_fork(after_in_child=self._told)
 
     def _told(self) -> None:
         self._process = os.getpid()
@@ -73,7 +74,7 @@ def frames_of(thread: int) -> list[FrameType]:
 
     Python 3.11 may collect garbage while it makes a frame's object. The thread then runs on, and freed memory is read.
     """
-    if _FORKS.untold():
+    if _FORKS.untold() or not hasattr(sys, "_current_frames"):
         own = thread == threading.get_ident()
         return [frame for frame, _ in traceback.walk_stack(sys._getframe())] if own else []
     pause = sys.version_info < (3, 12) and gc.isenabled()
@@ -120,7 +121,9 @@ class RealLoopMonitor:
         self._collection_began = 0.0
         self._collections: tuple[tuple[float, float], ...] = ()  # start and end of the latest ones
         self._blocks = BlockReporter(clock, slow_s, self._tick_s, self.gc_time_s)
-        gc.callbacks.append(self._collecting)
+        expect(sys, "_current_frames", otherwise="the log cannot say which code blocks the event loop")
+        self._patches = Patches()
+        self._patches.on_collection(self._collecting)
         threading.Thread(target=self._watch, name="quorate-loop-watch", daemon=True).start()
 
     def blocked_since(self, tick: float) -> float:
@@ -139,8 +142,7 @@ class RealLoopMonitor:
         self._stopped = True
         with suppress(RuntimeError):  # it was stopped before
             self._running.release()
-        if self._collecting in gc.callbacks:
-            gc.callbacks.remove(self._collecting)
+        self._patches.undo()
 
     def _collecting(self, phase: str, info: dict[str, int]) -> None:
         if info["generation"] < 2:  # younger generations take little time

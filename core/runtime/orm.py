@@ -1,7 +1,7 @@
-"""Replaces the connections of Django's ORM that their database has dropped.
+"""Replaces the connections of Django's ORM that their database has dropped, and returns those of its pool.
 
-Django does that between requests. Loops, jobs and objects run outside of requests, in threads that keep their connections for ever.
-So the check is attached to the connection itself, and runs in its thread before a statement or a transaction:
+Django does both between requests. Loops, jobs and objects run outside of requests, in threads that keep their connections for ever.
+So a check runs in the connection's thread before a statement or a transaction:
 
 * after an error;
 * after `IDLE_S` without a statement, if a new piece of work begins: a run or a message. In its middle, code may count on its session,
@@ -16,9 +16,15 @@ import re
 import sys
 import time
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from functools import partial
 from importlib import import_module
+from math import inf
 from typing import Any
+from weakref import WeakKeyDictionary, WeakSet, ref
+
+from .internals import expect
+from .patches import Patches
 
 log = logging.getLogger("quorate.node")
 
@@ -28,45 +34,110 @@ _ENDING = re.compile(
     r"\s*((?P<commit>COMMIT|END)|(?P<begin>BEGIN|START)|ABORT|ROLLBACK(?!.*\bTO\b))\b",
     re.IGNORECASE | re.DOTALL,
 )
+_CHECKS: WeakKeyDictionary[Any, "_Check"] = WeakKeyDictionary()  # of the connections that nodes have used
 
 
-def watch_connections(work: Callable[[], object]) -> None:
-    """If the program has imported Django, watch its connections from now on. The first `work` stays.
+def can_watch() -> bool:
+    """Whether the program has imported a Django that `Watch` fits. It imports parts of Django, so call it in the program's thread."""
+    if getattr(sys.modules.get("django"), "VERSION", ()) < (4, 1):  # which has added the health check
+        return False
+    connection, cursor = _classes()
+    has = partial(
+        expect,
+        of="Django",
+        otherwise="the ORM's connections are neither replaced when dropped, nor returned to their pool",
+    )
+    return has(connection, "_cursor", "close_if_health_check_failed") and has(
+        cursor, "_execute_with_wrappers"
+    )
+
+
+def _classes() -> tuple[type, type]:
+    base, utils = import_module("django.db.backends.base.base"), import_module("django.db.backends.utils")
+    return base.BaseDatabaseWrapper, utils.CursorWrapper
+
+
+def return_connections() -> None:
+    """Return the connections that a node's code has used in this thread to Django's pool."""
+    if _CHECKS:
+        for connection in sys.modules["django.db"].connections.all(initialized_only=True):
+            if (check := _CHECKS.get(connection)) is not None:
+                check.give_back()
+
+
+@dataclass(frozen=True)
+class Watch:
+    """The patches of Django, for `Patches.share`. All instances are equal, so the first `work` stays.
 
     `work()` identifies the piece of work that the calling code belongs to. It is None if no node runs that code.
     """
-    if getattr(sys.modules.get("django"), "VERSION", ()) < (4, 1):  # which has added the health check
-        return
 
-    def created(connection: Any, **_: object) -> None:
-        if not isinstance(check := connection.close_if_health_check_failed, _Check):
-            connection.close_if_health_check_failed = _Check(connection, check, work)
+    work: Callable[[], object] = field(compare=False)
 
-    signal = import_module("django.db.backends.signals").connection_created
-    signal.connect(created, weak=False, dispatch_uid=__name__)
-    if "django.db.backends.base.base" in sys.modules and sys.modules["django.conf"].settings.configured:
-        for connection in sys.modules["django.db"].connections.all(initialized_only=True):
-            created(connection)
+    def __call__(self, patches: Patches) -> None:
+        connection, cursor = _classes()
+        patches.on_undo(_CHECKS.clear)
+        patches.wrap(connection, "_cursor", self._cursor)
+        patches.wrap(connection, "set_autocommit", self._set_autocommit)
+        patches.wrap(connection, "commit", partial(_end, commits=True))
+        patches.wrap(connection, "rollback", partial(_end, commits=False))
+        patches.wrap(cursor, "_execute_with_wrappers", _execute)
+
+    def _check_of(self, connection: Any) -> "_Check | None":
+        check = _CHECKS.get(connection)
+        if check is None and self.work() is not None:
+            check = _CHECKS[connection] = _Check(connection, self.work)
+        return check
+
+    def _cursor(self, make: Callable[..., Any], connection: Any, *args: Any, **kwargs: Any) -> Any:
+        if (check := self._check_of(connection)) is None:
+            return make(connection, *args, **kwargs)
+        check()
+        check.cursors.add(cursor := make(connection, *args, **kwargs))
+        return cursor
+
+    def _set_autocommit(
+        self, change: Callable[..., Any], connection: Any, autocommit: bool, *args: Any, **kwargs: Any
+    ) -> Any:
+        if (check := self._check_of(connection)) is not None:
+            check(sets_default=autocommit == connection.settings_dict["AUTOCOMMIT"])
+        return change(connection, autocommit, *args, **kwargs)
+
+
+def _execute(execute: Callable[..., object], cursor: Any, sql: object, *args: Any, **kwargs: Any) -> object:
+    run, check = partial(execute, cursor, sql, *args, **kwargs), _CHECKS.get(cursor.db)
+    return run() if check is None else check.execute(run, sql)
+
+
+def _end(end: Callable[..., object], connection: Any, *, commits: bool) -> object:
+    check = None if connection.in_atomic_block else _CHECKS.get(connection)  # there, Django refuses
+    return end(connection) if check is None else check.end(partial(end, connection), commits=commits)
 
 
 class _Check:
-    """Extends the health check of one connection, which Django calls before it makes a cursor or begins a transaction."""
+    """Extends the health check of one connection, which Django makes before it creates a cursor or begins a transaction."""
 
-    def __init__(self, connection: Any, own: Callable[[], None], work: Callable[[], object]) -> None:
-        self._connection = connection
-        self._own = own
+    def __init__(self, connection: Any, work: Callable[[], object]) -> None:
+        self._reference = ref(connection)  # it has to close when its thread ends
         self._work = work
-        self._last_work = work()
+        self._last_work: object = None
+        self._driver: object = None  # the driver's connection at the last check
         self._in_transaction = False  # when that could last be seen
         self._aborted = False  # a transaction has lost its connection, and the code has not ended it
         self._manual = False  # the next connection must not commit each statement
-        self._used_at = time.monotonic()
-        connection.execute_wrappers.insert(0, self._execute)  # Django pops those of users from the end
-        connection._commit = partial(self._end, connection._commit, commits=True)
-        connection._rollback = partial(self._end, connection._rollback, commits=False)
+        self._used_at = -inf
+        self.cursors = WeakSet[Any]()
 
-    def __call__(self) -> None:
-        self._own()
+    @property
+    def _connection(self) -> Any:
+        return self._reference()
+
+    def __call__(self, *, sets_default: bool = False) -> None:
+        """Django sets the default mode of a connection that it has just opened. A probe would begin a transaction there."""
+        self._connection.close_if_health_check_failed()
+        known, self._driver = self._driver, self._connection.connection
+        if sets_default and known is not self._driver:
+            self._used_at = time.monotonic()
         connection, before, self._used_at = self._connection, self._used_at, time.monotonic()
         last_work, self._last_work = self._last_work, self._work()
         begins = self._last_work is not last_work
@@ -111,25 +182,47 @@ class _Check:
         finally:
             self._aborted, self._manual = aborted, manual
 
-    def _execute(self, execute: Callable[..., object], statement: object, *others: object) -> object:
+    def execute(self, execute: Callable[[], object], statement: object) -> object:
         if self._aborted:
             ending = _ENDING.match(str(statement))
             self._aborted = ending is None
             if ending is None or ending["commit"]:
                 raise self._refusal()
         try:
-            return execute(statement, *others)
+            return execute()
         finally:
             if (status := self._status()) != _LOST:
                 self._in_transaction = status in _IN_TRANSACTION or not self._connection.autocommit
             elif (ending := _ENDING.match(str(statement))) and not ending["begin"]:
                 self._in_transaction = False
 
-    def _end(self, end: Callable[[], object], *, commits: bool) -> object:
+    def end(self, end: Callable[[], object], *, commits: bool) -> object:
         aborted, self._aborted, self._in_transaction = self._aborted, False, False
         if aborted and commits:
             raise self._refusal()
         return end()
+
+    def give_back(self) -> None:
+        """Return a connection to its pool, unless a transaction, a cursor or another thread may still use it."""
+        connection = self._connection
+        if connection.connection is None or not getattr(connection, "pool", None):
+            return
+        if (
+            connection.allow_thread_sharing
+            or connection.in_atomic_block
+            or connection.autocommit != connection.settings_dict["AUTOCOMMIT"]
+            or self._aborted
+            or self._in_transaction
+            or self._status() in _IN_TRANSACTION
+            or not all(getattr(cursor, "closed", False) for cursor in self.cursors)
+        ):
+            return
+        try:
+            connection.close()
+        except Exception:  # it must not replace the result of the thread's function
+            log.exception(
+                "Django's connection to the database %r was not returned to its pool", connection.alias
+            )
 
     def _refusal(self) -> Exception:
         error: Exception = sys.modules["django.db"].OperationalError(

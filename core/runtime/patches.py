@@ -41,6 +41,7 @@ class Patches:
 
     def __init__(self) -> None:
         self._undos: list[Hook] = []
+        self._wrapped: dict[_Wrapping, Callable[..., Any]] = {}
 
     def __enter__(self) -> Self:
         return self
@@ -53,6 +54,7 @@ class Patches:
         with _lock():
             while self._undos:
                 self._undos.pop()()
+            self._wrapped.clear()
 
     def on_undo(self, hook: Hook) -> None:
         self._undos.append(hook)
@@ -69,13 +71,17 @@ class Patches:
                 except BaseException:
                     shared.undo()
                     raise
+            elif not if_applied:
+                shared._wrap_again()
             _SHARED[apply] = shared, users + 1
             self.on_undo(partial(_leave, apply))
 
     def wrap(self, owner: object, name: str, around: Callable[..., Any]) -> None:
         """Call `around(original, *args, **kwargs)` in place of a function. If there is none yet, `original` does nothing."""
         with _lock():
-            self.on_undo(_Wrapping(owner, name, around).end)
+            wrapping = _Wrapping(owner, name, around)
+            self._wrapped[wrapping] = around
+            self.on_undo(wrapping.end)
 
     def attach(self, owner: object, name: str, value: object) -> None:
         """Give an object a new attribute."""
@@ -113,6 +119,11 @@ class Patches:
         """
         cast(Any, threading)._register_atexit(self._until_undone(hook))
 
+    def _wrap_again(self) -> None:
+        """The end of an earlier patch, such as a mock, takes our wrapper away with its own."""
+        for wrapping in [one for one in self._wrapped if one.is_displaced()]:
+            self.wrap(wrapping.owner, wrapping.name, self._wrapped.pop(wrapping))
+
     def _until_undone(self, hook: Hook) -> Hook:
         hooks = [hook]
         self.on_undo(hooks.clear)
@@ -137,7 +148,7 @@ class _Wrapping:
     """One wrapper around a function of a class, an instance or a module."""
 
     def __init__(self, owner: object, name: str, around: Callable[..., Any]) -> None:
-        self._owner, self._name = owner, name
+        self.owner, self.name = owner, name
         self._around: Callable[..., Any] | None = around
         self._before = vars(owner).get(name, _ABSENT)
         original: Callable[..., Any] = getattr(owner, name, None) or (lambda: None)
@@ -151,17 +162,21 @@ class _Wrapping:
         vars(wrapper)["_quorate_wrapping"] = self
         setattr(owner, name, wrapper)
 
+    def is_displaced(self) -> bool:
+        found = getattr(getattr(self.owner, self.name, None), "_quorate_wrapping", None)
+        return not isinstance(found, _Wrapping) or found._around is not self._around
+
     def end(self) -> None:
         """Also removes earlier wrappers that were covered when they ended."""
         self._around = None
         while (top := self._outermost()) is not None and top._around is None:
             if top._before is _ABSENT:
-                delattr(self._owner, self._name)
+                delattr(self.owner, self.name)
             else:
-                setattr(self._owner, self._name, top._before)
+                setattr(self.owner, self.name, top._before)
 
     def _outermost(self) -> "_Wrapping | None":
-        function = vars(self._owner).get(self._name)
+        function = vars(self.owner).get(self.name)
         found = getattr(function, "_quorate_wrapping", None)  # `wraps` copies it to the wrappers of others
         return found if isinstance(found, _Wrapping) and found._wrapper is function else None
 

@@ -33,6 +33,7 @@ from . import guard
 from .debugging import DebuggedChild
 from .fork_guard import FORK_GUARD
 from .guarded_child import PASSED, Ending, Launch, Leased, Starter, unleased
+from .internals import lacking
 from .interpreter import Parent
 from .libraries import is_library
 from .ports import Clock
@@ -67,6 +68,8 @@ class Templates:
         """Why a function cannot be forked, or ""."""
         if sys.platform != "linux":
             return "only Linux can fork it safely"
+        if why := (lacking(atexit, "_clear", "_run_exitfuncs") or lacking(threading, "_shutdown")):
+            return why
         if why := self._unfit.get((location.module, location.name)):
             return why
         if len(self._refused) >= REFUSALS and location.module not in self._accepted:

@@ -30,6 +30,7 @@ from typing import Any, cast
 
 from quorate.core.processes.cell import DEPENDENTS, Cell, Gate, subject_of
 from quorate.core.processes.kernel import Kernel
+from quorate.core.runtime.patches import Patches
 from quorate.core.runtime.ports import Timer
 from quorate.core.runtime.safe_logger import SafeLogger, SubjectLogger
 from quorate.core.scheduling.cleanup import PROGRAM, RELEASE_S, Cleanup, Program, Purpose, Waits
@@ -465,7 +466,8 @@ class TaskFactory:
             constructor = self.inner.__closure__[0].cell_contents
             self.installed = make_eager(lambda steps, **options: self._create(constructor, steps, options))
             self.installed._quorate_factory = self
-        loop.set_task_factory(self.installed)
+        self.patches = Patches()
+        self.patches.set_task_factory(loop, self.installed)
         Hooks.install(loop)
 
     @staticmethod
@@ -525,6 +527,6 @@ def release_loop(kernel: Kernel) -> None:
         factory.kernels.pop(kernel, None)
         if not factory.kernels:
             if installed is not None:
-                kernel.loop.set_task_factory(installed.inner)
+                installed.patches.undo()
             if (hooks := Hooks.of(kernel.loop)) is not None:
                 hooks.remove()

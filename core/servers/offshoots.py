@@ -7,8 +7,8 @@ that is made on the loop or in such a thread. It is ended with its descendants (
 `Dependents` has the `Offshoots` of a whole process. A *part* has those of one job's run, or of one work of a pool. What is
 started in a part belongs to the process too, so a part that nobody ends needs no cleanup.
 
-`Hooks` finds them. It is on the loop for as long as the task factory is. The hook in `Popen` is global, and stays. Neither
-changes a call from code that belongs to no gated process.
+`Hooks` finds them. It is on the loop for as long as the task factory is. The hook in `Popen` stays while a loop or a
+thread needs it. Neither changes a call from code that belongs to no gated process.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import Context, ContextVar
-from functools import partial, wraps
+from functools import partial
 from inspect import iscoroutinefunction
 from subprocess import Popen
 from typing import Any, Protocol, cast
@@ -26,7 +26,10 @@ from typing import Any, Protocol, cast
 from quorate.core.processes.cell import DEPENDENTS
 from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.commands import Commands, Reaper, marked
-from quorate.core.runtime.safe_logger import SubjectLogger
+from quorate.core.runtime.orm import Watch, return_connections
+from quorate.core.runtime.patches import Patches
+from quorate.core.runtime.program import in_child
+from quorate.core.runtime.safe_logger import SafeLogger, SubjectLogger
 from quorate.core.scheduling.call_context import CALL_CONTEXT, CURRENT_PID
 
 _LOOKUPS = ("getaddrinfo", "getnameinfo")  # asyncio makes them in threads, and they change nothing
@@ -182,24 +185,46 @@ class ThreadCall:
     Its future tells of that, unless it is cancelled. Then each side sets its own flag before it reads the other's, so one notices.
     """
 
-    __slots__ = ("_begun", "_cancelled", "_finished", "_function", "_loop", "abandoned", "homes", "pid")
+    __slots__ = (
+        "_begun",
+        "_cancelled",
+        "_finished",
+        "_function",
+        "_loop",
+        "_pooled",
+        "abandoned",
+        "homes",
+        "pid",
+    )
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, function: Callable[..., Any], homes: list[Offshoots]
+        self,
+        loop: asyncio.AbstractEventLoop,
+        function: Callable[..., Any],
+        homes: list[Offshoots],
+        *,
+        pooled: bool,
     ) -> None:
+        self._pooled = pooled  # any of several threads may run it, so no code counts on a thread's connection
         self._loop, self._function, self.homes, self.pid = loop, function, homes, os.getpid()
         self._begun = self._finished = self._cancelled = self.abandoned = False
 
     def __call__(self, *args: Any) -> Any:
         self._begun = True
         outer, _THREAD.call = _THREAD.call, self
+        patches = Patches()
         try:
+            for needed in (_hook_popen, ORM_WATCH):  # the thread may outlive its node
+                patches.share(needed, if_applied=True)
             if self.abandoned:
                 raise RuntimeError(
                     "the function was not called, because the code that has queued it has stopped"
                 )
             return None if self._cancelled else self._function(*args)
         finally:
+            if self._pooled and outer is None:
+                return_connections()
+            patches.undo()
             _THREAD.call, self._finished = outer, True
             if self._cancelled:
                 with suppress(RuntimeError):  # the loop is closed
@@ -260,19 +285,29 @@ def current_work() -> object:
     return next((one for one in found if one is not None), None)
 
 
+ORM_WATCH = Watch(lambda: True if in_child() else current_work())
+
+
 class Hooks:
     """Takes the place of the methods by which an event loop starts threads and commands."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._reaper: Reaper | None = None
-        self._inner = loop.run_in_executor
-        self._hooks: dict[str, object] = {"run_in_executor": self.run_in_executor}
-        if not isinstance(loop, asyncio.BaseEventLoop):  # uvloop does not use `Popen`
-            self._hooks["subprocess_exec"] = partial(_start_command, loop.subprocess_exec)
-            self._hooks["subprocess_shell"] = partial(_start_command, loop.subprocess_shell)
-        own = vars(loop)
-        self._before = {name: own[name] for name in self._hooks if name in own}
+        self._patches = patches = Patches()
+        patches.share(_hook_popen)
+        if hasattr(loop, "__dict__"):
+            patches.attach(loop, "_quorate_hooks", self)
+            patches.wrap(loop, "run_in_executor", self._run_in_executor)
+            if not isinstance(loop, asyncio.BaseEventLoop):  # uvloop does not use `Popen`
+                patches.wrap(loop, "subprocess_exec", _start_command)
+                patches.wrap(loop, "subprocess_shell", _start_command)
+        else:
+            SafeLogger("quorate.process").warning(
+                "the methods of %s cannot be wrapped, so a stopping object does not wait for its threads. Use the event loop of "
+                "asyncio or uvloop",
+                type(loop).__name__,
+            )
 
     @staticmethod
     def of(loop: asyncio.AbstractEventLoop) -> "Hooks | None":
@@ -288,25 +323,20 @@ class Hooks:
 
     @staticmethod
     def install(loop: asyncio.AbstractEventLoop) -> None:
-        if not getattr(Popen.__init__, "_quorate_hook", False):
-            cast("Any", Popen).__init__ = _hooked(Popen.__init__)
-        if Hooks.of(loop) is None and hasattr(loop, "__dict__"):
-            hooks = Hooks(loop)
-            vars(loop).update(hooks._hooks, _quorate_hooks=hooks)
+        if Hooks.of(loop) is None:
+            Hooks(loop)
 
     def remove(self) -> None:
-        """A hook that the program has wrapped meanwhile has to stay."""
-        own = vars(self._loop)
-        if all(own.get(name) is hook for name, hook in self._hooks.items()):
-            for name in (*self._hooks, "_quorate_hooks"):
-                del own[name]
-            own.update(self._before)
+        self._patches.undo()
 
-    def run_in_executor(self, executor: Any, func: Callable[..., Any], *args: Any) -> "asyncio.Future[Any]":
+    def _run_in_executor(
+        self, run: Callable[..., "asyncio.Future[Any]"], executor: Any, func: Callable[..., Any], *args: Any
+    ) -> "asyncio.Future[Any]":
         if DEPENDENTS.get() is None or not _is_threaded(executor, func):
-            return self._inner(executor, func, *args)
-        call = ThreadCall(self._loop, func, _homes())
-        future = self._inner(executor, call, *args)
+            return run(executor, func, *args)
+        threads = executor or getattr(self._loop, "_default_executor", None)
+        call = ThreadCall(self._loop, func, _homes(), pooled=getattr(threads, "_max_workers", None) != 1)
+        future = run(executor, call, *args)
         call.follow(future)
         return future
 
@@ -350,16 +380,15 @@ async def _start_command(start: Callable[..., Any], *args: Any, **options: Any) 
     return transport, protocol
 
 
-def _hooked(init: Callable[..., None]) -> Callable[..., None]:
-    @wraps(init)
-    def __init__(self: "Popen[Any]", *args: Any, **options: Any) -> None:
-        if (sets := _sets_of_command()) and len(args) <= _ENV_POSITION:
-            options["env"] = marked(options.get("env"), sets)
-        init(self, *args, **options)
-        for one in sets:
-            one.add(self.pid, _interruption())
-        if (call := _THREAD.own_call()) is not None and call.abandoned:  # during the start
-            self.kill()
+def _hook_popen(patches: Patches) -> None:
+    patches.wrap(Popen, "__init__", _open_command)
 
-    cast("Any", __init__)._quorate_hook = True
-    return __init__
+
+def _open_command(init: Callable[..., None], command: "Popen[Any]", /, *args: Any, **options: Any) -> None:
+    if (sets := _sets_of_command()) and len(args) <= _ENV_POSITION:
+        options["env"] = marked(options.get("env"), sets)
+    init(command, *args, **options)
+    for one in sets:
+        one.add(command.pid, _interruption())
+    if (call := _THREAD.own_call()) is not None and call.abandoned:  # during the start
+        command.kill()

@@ -1,10 +1,12 @@
 """The configuration that Django finds for `"quorate.django"`."""
 
+from collections.abc import Callable
 from types import ModuleType
 
 from django.apps import AppConfig, apps
 from django.conf import settings
 
+from quorate.core.runtime.patches import Patches
 from quorate.registry.objects.jobs import DEFAULT_ZONE
 
 from .project import PROJECT
@@ -24,11 +26,11 @@ class QuorateConfig(AppConfig):  # type: ignore[misc]  # Django ships no types
         if last is self:
             PROJECT.begin()
             return
-        its_own = last.ready
+        patches = Patches()
 
-        def ready() -> None:
-            del last.ready
+        def ready(its_own: Callable[[], None]) -> None:
+            patches.undo()
             its_own()
             PROJECT.begin()
 
-        last.ready = ready
+        patches.wrap(last, "ready", ready)

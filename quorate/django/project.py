@@ -35,7 +35,7 @@ class ProjectNode(BackgroundNode):
         if not self._in_job:
             self._without_store()  # so that `manage.py check` shows an error in a module, and the reloader watches it
             if owns is None and not self.owns:
-                request_started.connect(self._serves)
+                self._patches.connect(request_started, self._serves)
 
     def store(self) -> object:
         """The `store` of the node, or None. Raises `ConfigError`."""

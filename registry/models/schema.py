@@ -1,10 +1,12 @@
 """`Schema`: what all states of one model share. It refuses a model that cannot be stored."""
 
+import sys
 from collections import defaultdict
 from functools import partial
 from typing import Any, get_origin
 
 from quorate.core import Codec, EncodeError
+from quorate.core.runtime.internals import CURE, lacking
 
 from .declared import Types
 from .flattener import checked_fields, flatten
@@ -20,6 +22,8 @@ class Schema:
     """Raises `TypeError` with the path of what cannot be stored, and the cure. It creates one instance from the defaults."""
 
     def __init__(self, model: Any) -> None:
+        if why := lacking(sys, "getrefcount"):
+            raise TypeError(f"{why}, so the changes of a model cannot be followed. {CURE}")
         self.model: type = get_origin(model) or model
         self.shape = _shape(self.model)
         self.types = types = Types(model)

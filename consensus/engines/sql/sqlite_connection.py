@@ -23,6 +23,7 @@ from typing import Any, TypeVar
 from weakref import WeakSet
 
 from quorate.core.runtime.debugging import unseen_by_debuggers
+from quorate.core.runtime.patches import at_every_fork
 
 from .port import DatabaseProblem
 from .sqlite_hold import FileHold, close_spares
@@ -311,10 +312,7 @@ class _Forks:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._all = WeakSet[SqliteConnection]()
-        if hasattr(os, "register_at_fork"):
-            os.register_at_fork(
-                before=self._before, after_in_parent=self._after, after_in_child=self._in_child
-            )
+        at_every_fork(before=self._before, after_in_parent=self._after, after_in_child=self._in_child)
 
     def add(self, connection: SqliteConnection) -> None:
         with self._lock:

@@ -83,3 +83,17 @@ def test_a_setting_that_the_program_has_changed_meanwhile_stays():
         assert gc.get_threshold()[0] == 4321
     finally:
         gc.set_threshold(*before)
+
+
+def test_the_next_user_gets_a_wrapper_that_the_end_of_a_mock_has_taken_away():
+    module = SimpleNamespace(call=lambda: ["mock"])
+
+    def apply(patches):
+        patches.wrap(module, "call", ours)
+
+    with Patches() as first, Patches() as second:
+        first.share(apply)
+        module.call = nothing
+        second.share(apply)
+        assert module.call() == ["ours"]
+    assert module.call is nothing

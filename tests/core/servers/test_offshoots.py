@@ -295,6 +295,24 @@ def test_a_thread_is_waited_for_and_then_reported(real, caplog, way, ends):
     assert ("Reader.consume still runs in a thread" in caplog.text) != ends
 
 
+def test_a_thread_that_outlives_its_node_starts_no_command(real):
+    async def main(node, world):
+        control, reader = held(node), Reader()
+        await control.run(lambda _: begin(asyncio.to_thread(reader.consume)))
+        await asyncio.to_thread(reader.begun.wait)
+        ending = asyncio.create_task(control.dependents.ended())
+        try:
+            await turns(40)
+            await world.clock.pass_time(DEADLINE_S)
+            await ending
+            await node.close()
+        finally:
+            reader.stop.set()
+        assert await asyncio.to_thread(reader.refused.wait, 60)
+
+    real.one(main)
+
+
 def test_queued_calls_that_are_dropped_are_counted(real, caplog):
     async def main(node, world):
         control, begun, free, calls = held(node), threading.Event(), threading.Event(), []

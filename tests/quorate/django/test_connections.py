@@ -220,3 +220,67 @@ class Tests(SimpleTestCase):
 """
     write(tmp_path, {"shop/tests.py": tests}, "")
     assert "Ran 1 test" in output_of("python manage.py test", tmp_path)
+
+
+POOLED = """
+import asyncio, threading
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+import quorate
+from asgiref.sync import sync_to_async
+from django.db import connection
+
+together = threading.Barrier(4)
+
+def do(statement):
+    with connection.cursor() as cursor:
+        cursor.execute(statement)
+        return cursor.description and cursor.fetchone()[0]
+
+def query(): return do("SELECT 1")
+def error(): return do("nonsense")
+def begin(): return do("BEGIN")
+def commit(): return do("COMMIT")
+def stream():
+    connection.rows = connection.chunked_cursor()
+    connection.rows.execute("SELECT 1")
+def finish():
+    with connection.rows as rows:
+        return rows.fetchone()[0]
+
+class Report(quorate.Singleton[None]):
+    async def make(self, name, threads=ThreadPoolExecutor(4)):
+        def work():
+            together.wait(60)
+            return globals()[name]()
+        run = asyncio.to_thread if name == "query" else partial(asyncio.get_running_loop().run_in_executor, threads)
+        results = await asyncio.gather(*(run(work) for _ in range(4)), return_exceptions=True)
+        return [sum(isinstance(one, Exception) for one in results), connection.pool.get_stats()["pool_available"]]
+
+    async def lock(self):
+        await sync_to_async(do)("SELECT pg_advisory_lock(1)")
+        return [await sync_to_async(do)("SELECT pg_advisory_unlock(1)")]
+
+connection.pool.open(wait=True, timeout=60)
+with quorate.start(exports=[Report], store="memory", preset="wan") as cluster:
+    report = cluster.entity(Report, 1).within(60)
+    assert report.call(Report.make, "query") == [0, 4]
+    for name in ("error", "begin", "commit", "stream", "finish"):
+        print(name, report.call(Report.make, name))
+    print("lock", report.call(Report.lock))
+connection.close_pool()
+"""
+
+
+def test_a_thread_returns_its_connection_to_the_pool_unless_code_counts_on_it(tmp_path, server):
+    pytest.importorskip("psycopg_pool")
+    settings = settings_for(server, OPTIONS={"pool": True}) + "INSTALLED_APPS = []"
+    write(tmp_path, {"script.py": SET_UP + POOLED}, settings)
+    assert [line for line in output_of("python script.py", tmp_path).splitlines() if line.endswith("]")] == [
+        "error [4, 4]",
+        "begin [0, 0]",
+        "commit [0, 4]",
+        "stream [0, 0]",
+        "finish [0, 4]",
+        "lock [True]",
+    ]
