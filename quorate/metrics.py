@@ -17,6 +17,7 @@ import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
+from itertools import groupby
 from types import MappingProxyType
 from typing import NamedTuple, Self, TypeVar
 
@@ -32,6 +33,7 @@ from quorate.registry.records.statuses import PAUSED
 
 from .monitoring.checks import ANSWER_S, call_on_loop
 from .monitoring.job_census import JobCensus, JobCounts
+from .monitoring.peer_traffic import PeerTraffic, lasting_name
 from .monitoring.troubles import list_troubles
 from .node import Node
 from .operations.pools import STAGES, boots_fail, is_runner
@@ -141,7 +143,7 @@ class NodeCollector(Collector):
 
     Metrics of individual jobs cover 100 late or failed jobs, and 100 others. With many jobs, the counts of jobs are those
     of the previous scrape. The counters of a link or a pool start from 0 with each link or manager. Links to runners are
-    left out.
+    left out. Peers with random names share a label, such as `client-*`, and their counters are summed.
     """
 
     def __init__(
@@ -150,6 +152,7 @@ class NodeCollector(Collector):
         self._per_singleton = per_singleton
         self._warned = False
         self._census: JobCensus | None = None
+        self._traffic = PeerTraffic()
         self._node = node
         self._registry = registry
         self._loop = asyncio.get_running_loop()
@@ -209,6 +212,7 @@ class NodeCollector(Collector):
         counts = self._census.read()
         return [
             *_samples(node),
+            *_link_samples(node, self._traffic),
             *(() if counts is None else _job_samples(counts)),
             *_trouble_samples(node, counts),
         ]
@@ -283,7 +287,6 @@ def _samples(node: Node) -> Iterator[_Sample]:
     yield from (_Sample("job_runs", tally.job_runs[result], {"result": result}) for result in RESULTS)
     for pool in node.managed_pools():
         yield from _pool_samples(pool)
-    yield from _link_samples(node)
 
 
 def _job_samples(counts: JobCounts) -> Iterator[_Sample]:
@@ -325,25 +328,20 @@ def _pool_samples(pool: PoolStatus) -> Iterator[_Sample]:
     yield _Sample("pool_failed_boots", pool.failed_boots, labels)
 
 
-def _link_samples(node: Node) -> Iterator[_Sample]:
+def _link_samples(node: Node, traffic: PeerTraffic) -> Iterator[_Sample]:
+    """Of peers that share a label, a gauge shows the worst."""
     members = node.singletons.survey.directory.members
-    for peer in node.cut_links():
-        if not is_runner(members.get(peer)):
-            yield _Sample("link_cut", 1, {"peer": peer})
-    for peer, link in node.link_stats().items():
-        if is_runner(members.get(peer)):  # each has a new name, so their series would pile up
-            continue
-        yield _Sample("clock_skew_seconds", link.skew_s, {"peer": peer})
-        yield _Sample("link_relayed", bool(link.via), {"peer": peer})
-        for lane, stats in (("control", link.control), ("signals", link.signals)):
-            labels = {"peer": peer, "lane": lane}
-            yield _Sample("lane_queued_bytes", stats.queued_bytes, labels)
-            yield _Sample("lane_bytes_sent", stats.bytes_sent, labels)
-            yield _Sample("lane_bytes_received", stats.bytes_received, labels)
-            yield _Sample("lane_messages_sent", stats.messages_sent, labels)
-            yield _Sample("lane_suspended", stats.suspended, labels)
-            yield _Sample("lane_refused", stats.refused, labels)
-            yield _Sample("lane_throttled_seconds", stats.throttled_s, labels)
+    for peer in sorted({lasting_name(one) for one in node.cut_links() if not is_runner(members.get(one))}):
+        yield _Sample("link_cut", 1, {"peer": peer})
+    links = {peer: link for peer, link in node.link_stats().items() if not is_runner(members.get(peer))}
+    for peer, names in groupby(sorted(links, key=lasting_name), lasting_name):
+        some = [links[name] for name in names]
+        skews = [link.skew_s for link in some if link.skew_s is not None]
+        yield _Sample("clock_skew_seconds", max(skews, key=abs, default=None), {"peer": peer})
+        yield _Sample("link_relayed", any(link.via for link in some), {"peer": peer})
+    for (peer, lane, name), value in traffic.read(links).items():
+        metric = "lane_throttled_seconds" if name == "throttled_s" else f"lane_{name}"
+        yield _Sample(metric, value, {"peer": peer, "lane": lane})
 
 
 def _reported_names(node: Node) -> list[bytes]:

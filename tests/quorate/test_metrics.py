@@ -14,7 +14,7 @@ from prometheus_client import CollectorRegistry
 import quorate
 from quorate import cli, metrics
 from quorate.cli.failures import DONE, FAILED, USAGE
-from quorate.consensus import Put
+from quorate.consensus import Put, Timing
 from quorate.jepsen_like import Simulation, simulate
 from quorate.metrics import COUNTERS, GAUGES, NodeCollector
 from tests.support import run
@@ -261,3 +261,27 @@ def test_the_command_serves_metrics_and_says_when_their_port_is_in_use(tmp_path:
             assert second.end()[0] == FAILED
             assert f"cannot serve metrics at {at}" in second.told[-1]["error"]["message"]
         assert first.end(signal.SIGTERM)[0] == DONE
+
+
+@pytest.mark.long
+def test_clients_that_come_and_go_share_series_whose_counters_never_fall(tmp_path):
+    store, timing = f"sqlite://{tmp_path}/quorate.db", Timing(session_ttl_s=30.0, request_s=30.0)
+
+    async def main():
+        async with quorate.Node(store=store, exports=[Fragile], timing=timing) as own:
+            collector, peers, received = NodeCollector(own), set(), []
+
+            def scrape():
+                samples = [one for family in collector.collect() for one in family.samples]
+                peers.update(one.labels["peer"] for one in samples if "peer" in one.labels)
+                received.append(sum(one.value for one in samples if "bytes_received" in one.name))
+
+            for _ in range(3):
+                async with quorate.connect(store=store) as client:
+                    await client.entity(Fragile, 1).within(60).call(Fragile.ping)
+                    scrape()
+                scrape()
+            assert peers == {"client-*"}
+            assert received == sorted(received) and received[0] < received[-1]
+
+    run(main())
