@@ -12,9 +12,11 @@ spec:
       labels: {app: quorate-web}
     spec:
       terminationGracePeriodSeconds: 60
+      securityContext: {runAsUser: 1000, runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: web
           image: quorate:0.4.0
+          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           # The brackets suit both IPv4 and IPv6.
           args:
             - node

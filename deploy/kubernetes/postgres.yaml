@@ -27,7 +27,7 @@ spec:
       labels: {app: quorate-app}
     spec:
       terminationGracePeriodSeconds: 60
-      securityContext: {runAsUser: 1000, runAsNonRoot: true}
+      securityContext: {runAsUser: 1000, runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
       # These nodes need no majority, so they may share a machine if there is no other.
       affinity:
         podAntiAffinity:
@@ -40,6 +40,7 @@ spec:
       containers:
         - name: quorate
           image: quorate:0.4.0
+          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           # The brackets suit both IPv4 and IPv6.
           args:
             - node

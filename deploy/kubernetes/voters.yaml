@@ -40,7 +40,7 @@ spec:
       labels: {app: quorate}
     spec:
       terminationGracePeriodSeconds: 60
-      securityContext: {runAsUser: 1000, runAsNonRoot: true, fsGroup: 1000}
+      securityContext: {runAsUser: 1000, runAsNonRoot: true, fsGroup: 1000, seccompProfile: {type: RuntimeDefault}}
       # One voter per machine, so that the loss of a machine leaves a majority. To try this on a single machine, remove it.
       affinity:
         podAntiAffinity:
@@ -51,6 +51,7 @@ spec:
       containers:
         - name: quorate
           image: quorate:0.4.0
+          securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           # The brackets suit both IPv4 and IPv6.
           args:
             - node

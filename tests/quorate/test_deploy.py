@@ -191,3 +191,15 @@ def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
     )
     complaints = [line for line in ran.stderr.splitlines() if unit.name in line]
     assert (ran.returncode, complaints) == (0, [])
+
+
+@pytest.mark.parametrize("manifest", MANIFESTS)
+def test_each_pod_meets_the_restricted_security_level(manifest):
+    pod = pod_of(manifest)["spec"]
+    assert pod["securityContext"]["runAsNonRoot"]
+    assert pod["securityContext"]["seccompProfile"] == {"type": "RuntimeDefault"}
+    for container in pod["containers"]:
+        assert container["securityContext"] == {
+            "allowPrivilegeEscalation": False,
+            "capabilities": {"drop": ["ALL"]},
+        }
