@@ -2,6 +2,7 @@
 // Strings always become text nodes: names come from the cluster, and must never be read as HTML.
 
 const SVG = new Set(["svg", "circle", "text", "title"]);
+const UNPRINTABLE = /(?![\n\t])[\p{Cc}\p{Bidi_Control}\p{Zl}\p{Zp}]/gu;
 
 /** h("td.num", {title: "…"}, children…). The attributes are optional. */
 export function h(selector, ...children) {
@@ -40,9 +41,15 @@ function merge(old, next) {
 
 function set(element, name, value) {
   if (name === "style") element.style.cssText = value; // the content security policy forbids the attribute
-  else element.setAttribute(name, value);
+  else element.setAttribute(name, name === "title" ? printable(value) : value);
 }
 
 function present(children) {
-  return children.flat(Infinity).filter((child) => child != null && child !== false && child !== "");
+  return children.flat(Infinity).filter((child) => child != null && child !== false && child !== "").map(printable);
+}
+
+/** Escapes the characters of a text that are invisible, or that would reverse the text after them. */
+function printable(value) {
+  if (typeof value !== "string") return value;
+  return value.replace(UNPRINTABLE, (one) => `\\u${one.charCodeAt(0).toString(16).padStart(4, "0")}`);
 }

@@ -11,6 +11,7 @@ import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
+from importlib.resources import files
 from pathlib import Path
 
 import pytest
@@ -419,5 +420,17 @@ def test_who_hears_whom_fits_with_eight_nodes_that_have_long_names(tmp_path: Pat
             await expect(page.locator(".grid tbody .node")).to_have_text([re.compile(r"^[a-z-]+:\d+$")] * 8)
             await expect(page.locator(".badge")).to_have_text(["up"] * 8)
             await one.fits("eight-nodes")
+
+    asyncio.run(main())
+
+
+def test_the_page_escapes_control_characters_and_changes_of_direction() -> None:
+    source = files("quorate.dashboard").joinpath("static/dom.js").read_text().replace("export ", "")
+
+    async def main() -> None:
+        async with async_playwright() as playwright:
+            page = await (await playwright.chromium.launch(executable_path=BROWSER)).new_page()
+            script = f"text => {{ {source}; const p = h('p', {{title: text}}, text); return [p.title, p.textContent] }}"
+            assert await page.evaluate(script, "é\x1b\u202e\n") == ["é\\u001b\\u202e\n"] * 2
 
     asyncio.run(main())
