@@ -19,8 +19,8 @@ _CACHES_AND_QUEUES = """
     aetcd aio_pika aiocache aiokafka aiomcache aiomqtt aioredis aiormq confluent_kafka coredis nats redis valkey zmq
 """
 _NETWORK = """
-    aioboto3 aiobotocore aioftp aiohttp aioimaplib aioquic aiosmtplib asyncssh curl_cffi grpc grpclib httpcore httpx niquests
-    playwright urllib3 websockets
+    aioboto3 aiobotocore aioftp aiohttp aioimaplib aioquic aiosmtplib asyncssh curl_cffi grpc grpclib httpcore httpcore2
+    httpx httpx2 niquests playwright urllib3 websockets
 """
 _PLUMBING = "aiofiles aiosignal anyio asgiref async_timeout greenlet uvloop wrapt"
 _INSTRUMENTS = "ddtrace elasticapm logfire newrelic opentelemetry sentry_sdk"
