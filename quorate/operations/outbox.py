@@ -8,23 +8,26 @@ Arguments and the texts of errors may hold private data, so they leave their nod
 import asyncio
 import heapq
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from itertools import islice
 from typing import Any, TypeVar
 
 from quorate.core import NotCallable, ProcessNode, QuorateError, Ref, Request, node_itself
 from quorate.registry import NotASingleton, SingletonError, Singletons
-from quorate.registry.entities.contents import plain_value
 from quorate.registry.entities.coverage import ATTEMPT_S, why_no_answer
 from quorate.registry.entities.literals import text_of_key, text_of_name
+from quorate.registry.entities.mask import Mask
 from quorate.registry.outbox import control
-from quorate.registry.outbox.post import SHOWN_BYTES, Post
+from quorate.registry.outbox.post import SHOWN_BYTES
 from quorate.registry.outbox.rows import Address, Unsent, describe, is_entity
 from quorate.registry.records.keys import decode_name, partition_named
+from quorate.registry.shards.site import Site
 
 from .objects import address_of, target_meant
 from .pools import is_runner
 
 SERVICE = "quorate.outbox"
+ARGUMENTS = "quorate.outbox.arguments"
 LIMIT = 200  # messages in one answer
 PER_SENDER = 10  # of them, in a list of all senders
 CALL_S = 30.0
@@ -44,12 +47,14 @@ class OutboxOperations:
         self._site = singletons.catalog.site
         self._identity = identity
         node.kernel.services[SERVICE] = self._serve
+        node.kernel.services[ARGUMENTS] = self._serve_arguments
         node.admin.add("failing_messages", self._failing)
         node.admin.add("outbox", self._unsent)
         node.admin.add("change_outbox", self._change)
 
     def close(self) -> None:
         self._node.kernel.services.pop(SERVICE, None)
+        self._node.kernel.services.pop(ARGUMENTS, None)
 
     async def _failing(self, args: Any) -> object:
         """The messages that fail or were refused, of all objects or of one entity. This starts nothing."""
@@ -76,7 +81,7 @@ class OutboxOperations:
 
         async def ask(node: str) -> Any:
             if node == self._node.name:
-                return failing_here(self._site.post, address, values)
+                return failing_here(self._site, address, values)
             try:
                 return await self._node.kernel.call(
                     node_itself(node), SERVICE, (address, values), {}, ATTEMPT_S
@@ -97,13 +102,27 @@ class OutboxOperations:
         }
 
     def _serve(self, request: Request) -> None:
-        request.reply(failing_here(self._site.post, *request.args[:2]))
+        request.reply(failing_here(self._site, *request.args[:2]))
+
+    def _serve_arguments(self, request: Request) -> None:
+        request.reply([_shown(self._site, one) for one in request.args[:LIMIT]])
+
+    async def _arguments(self, address: Address, encoded: tuple[bytes, ...]) -> Any:
+        """The sender's node knows their types, and so has to hide only the secrets."""
+        owner = self._site.directory.owners.get(address[0])
+        if encoded and owner is not None and owner.node != self._node.name:
+            with suppress(QuorateError):
+                return await self._node.kernel.call(
+                    node_itself(owner.node), ARGUMENTS, encoded, {}, ATTEMPT_S
+                )
+        return [_shown(self._site, one) for one in encoded]
 
     async def _unsent(self, args: Any) -> object:
         """All messages of one object, those that have failed first."""
         address = await self._address(*args)
         found = sorted(await self._call(address, control.unsent), key=lambda one: not one.attempts)
-        messages = [_described(address, one, values=True) for one in found[:LIMIT]]
+        shown = await self._arguments(address, tuple(one.arguments for one in found[:LIMIT]))
+        messages = [_described(address, *pair, values=True) for pair in zip(found, shown, strict=False)]
         return {
             "senders": min(1, len(found)),
             "messages": messages,
@@ -133,9 +152,9 @@ class OutboxOperations:
         return address_of(self._site.directory, (kind, name))
 
 
-def failing_here(post: Post, address: Address | None, values: bool) -> Plain:
+def failing_here(site: Site, address: Address | None, values: bool) -> Plain:
     """The first failed messages of one sender of this node, or of all."""
-    senders = post.failing
+    senders = site.post.failing
     if address is not None:
         senders = {address: senders[address]} if address in senders else {}
     messages: list[Plain] = []
@@ -143,14 +162,20 @@ def failing_here(post: Post, address: Address | None, values: bool) -> Plain:
     for of, sender in islice(senders.items(), LIMIT + 1):
         count += len(sender.failed)
         room = min(LIMIT if address else PER_SENDER, LIMIT - len(messages))
-        first = heapq.nsmallest(room, sender.failed)
-        messages += [_described(of, sender.rows[number].described(), values=values) for number in first]
+        for number in heapq.nsmallest(room, sender.failed):
+            one = sender.rows[number].described()
+            messages.append(
+                _described(of, one, _shown(site, one.arguments) if values else None, values=values)
+            )
     return {"senders": len(senders), "messages": messages, "more": count > len(messages)}
 
 
-def _described(address: Address, one: Unsent, *, values: bool) -> Plain:
+def _shown(site: Site, arguments: bytes) -> Any:
+    return Mask(site.node.exports).decode(arguments) if 0 < len(arguments) <= SHOWN_BYTES else None
+
+
+def _described(address: Address, one: Unsent, shown: Any, *, values: bool) -> Plain:
     (shard, key), entity = address, is_entity(address)
-    shown: Any = plain_value(one.arguments) if values and 0 < len(one.arguments) <= SHOWN_BYTES else None
     args, kwargs = shown if isinstance(shown, list) else (None, None)
     return {
         "class": partition_named(shard).kind if entity else None,

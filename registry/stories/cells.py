@@ -32,7 +32,7 @@ class NarratedCell(InlineServerCell):
     def call_inline(self, name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
         if self.scheduled or (narrator := self._narrator) is None:
             return super().call_inline(name, args, kwargs)
-        turn = narrator.expect(name, partial(of_message, "call ", name, args, kwargs), 0.0)
+        turn = narrator.expect(name, partial(of_message, narrator.mask, "call ", name, args, kwargs), 0.0)
         self.context.run(TURN.set, turn)
         answer = super().call_inline(name, args, kwargs)
         if answer is NOT_INLINE:

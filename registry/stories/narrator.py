@@ -12,7 +12,10 @@ from typing import Any
 
 from quorate.core import Clock, Request
 from quorate.core.scheduling.tracing import CALL
+from quorate.core.values.message_types import MessageTypes
 from quorate.registry.due.waker import WAKE
+from quorate.registry.entities.mask import Mask
+from quorate.registry.models.mentions import secret_names
 from quorate.registry.outbox.protocol import CONFIRM, TICKET
 from quorate.registry.outbox.rows import Address, describe
 from quorate.registry.routing.direct import DirectCaller
@@ -60,8 +63,10 @@ TURN: ContextVar[Turn | None] = ContextVar("quorate_turn", default=None)
 class Narrator:
     """`current` is the message in progress. Those `aside` are reentrant, or have run ahead of a commit."""
 
-    def __init__(self, story: Story, clock: Clock, node: str, kind: type) -> None:
+    def __init__(self, story: Story, clock: Clock, node: str, kind: type, types: MessageTypes) -> None:
+        schema = getattr(kind, "_quorate_schema", None)
         self.story = story
+        self.mask = Mask(types, frozenset() if schema is None else secret_names(schema.types))
         self.current: Turn | None = None
         self.aside: dict[Request, Turn | None] = {}
         self._clock = clock
@@ -129,14 +134,16 @@ class Narrator:
                 wait_s = None if caller.arrived_at is None else self._clock.monotonic() - caller.arrived_at
             elif type(caller) is DirectCaller:
                 wait_s = 0.0
-            words = partial(of_message, "cast " if is_cast else "call ", item.method, item.args, item.kwargs)
+            words = partial(
+                of_message, self.mask, "cast " if is_cast else "call ", item.method, item.args, item.kwargs
+            )
             turn = self.expect(item.method, lambda: words().within(before), wait_s)
         self.confirm()
         return turn
 
     def returned(self, turn: Turn | None, value: object) -> None:
         if turn is not None and turn.told and not turn.over:
-            failed, words = of_result(turn.method, value)
+            failed, words = of_result(self.mask, turn.method, value)
             kind = kinds.ERROR if failed else kinds.RESULT
             if turn.is_repeat:
                 kind, words = (
@@ -178,12 +185,14 @@ class Narrator:
         turn, began_at = self._turn(), self._clock.monotonic()
 
         def words() -> Words:
-            call = of_message("", method, args, kwargs)._replace(other=other)
+            call = of_message(self.mask, "", method, args, kwargs)._replace(other=other)
             return call.within("calls ", " of") if how == CALL else call.within("casts ", " to")
 
         def ended(value: object, error: BaseException | None) -> None:
             if not isinstance(error, GeneratorExit):  # as when its node is gone
-                failed, outcome = of_result(method, value) if error is None else (True, of_error(None, error))
+                failed, outcome = (
+                    of_result(self.mask, method, value) if error is None else (True, of_error(None, error))
+                )
                 outcome = outcome.within(f"its call of {method.partition(' ')[0]} ")
                 took_s = self._clock.monotonic() - began_at
                 self._add(kinds.FAILED_CALL if failed else kinds.ANSWER, outcome, turn, took_s=took_s)
@@ -193,10 +202,14 @@ class Narrator:
     # See `ObjectListener`
 
     def loaded(self, parts: Parts) -> None:
-        self.tell(kinds.LOAD, lambda: (of_state(parts) or Words("an empty state")).within("loads "))
+        self.tell(
+            kinds.LOAD, lambda: (of_state(self.mask, parts) or Words("an empty state")).within("loads ")
+        )
 
     def saves(self, changes: Changes) -> Callable[[BaseException | None], None]:
-        return self._saving(lambda: (words := of_changes(changes.items())) and words.within("saves "))
+        return self._saving(
+            lambda: (words := of_changes(self.mask, changes.items())) and words.within("saves ")
+        )
 
     def checkpoints(self, state: object) -> Callable[[BaseException | None], None]:
         return self._saving(partial(of_value, "saves a checkpoint", state))
@@ -231,7 +244,7 @@ class Narrator:
     def sets_reminder(self, method: str, arguments: bytes, when: str) -> None:
         self.tell(
             kinds.REMINDER,
-            lambda: of_stored_call(method, arguments).within("sets the reminder ", f" {when}"),
+            lambda: of_stored_call(self.mask, method, arguments).within("sets the reminder ", f" {when}"),
             self._turn(),
         )
 
@@ -240,14 +253,14 @@ class Narrator:
 
     def posts(self, key: str, method: str, arguments: bytes, to: Address) -> None:
         def words() -> Words:
-            call = of_stored_call(method, arguments)._replace(other=describe(to))
+            call = of_stored_call(self.mask, method, arguments)._replace(other=describe(to))
             return call.within(f"adds the message {short_key(key)}: ", " to its outbox, for")
 
         self.tell(kinds.POST, words, self._turn())
 
     def answered(self, key: str, method: str, to: Address, kind: int, body: bytes) -> None:
         if kind != TICKET:
-            failed, words = of_answer(kind, body)
+            failed, words = of_answer(self.mask, kind, body)
             self._of_outbox(kinds.UNDELIVERED if failed else kinds.DELIVERED, key, method, to, words)
 
     def undelivered(self, key: str, method: str, to: Address, error_type: str, error: str) -> None:

@@ -94,8 +94,10 @@ class Stories:
         return None if shard is None else shard.active.get(address[1])
 
     def _narrator_for(self, one: Activation) -> Narrator | None:
-        story = self._story_of((one.shard.lease.name, one.key))
-        return None if story is None else Narrator(story, self._clock, self._site.node.name, one.shard.kind)
+        story, node = self._story_of((one.shard.lease.name, one.key)), self._site.node
+        return (
+            None if story is None else Narrator(story, self._clock, node.name, one.shard.kind, node.exports)
+        )
 
     def _join(self, one: Activation, words: Callable[[], Words] | None = None) -> None:
         if one.control is not None and one.server is not None and (narrator := self._narrator_for(one)):

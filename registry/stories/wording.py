@@ -14,8 +14,8 @@ from quorate.core.servers.late_calls import UNTIL
 from quorate.core.servers.optional_state import Continue, IdleTimeout
 from quorate.core.servers.replies import LATER
 from quorate.core.values.text import replace_surrogates
-from quorate.registry.entities.contents import plain_value
 from quorate.registry.entities.literals import text_of_key
+from quorate.registry.entities.mask import STARS, Mask
 from quorate.registry.outbox import protocol
 from quorate.registry.outbox.rows import describe, key_of
 from quorate.registry.records.troubles import failure_in
@@ -69,17 +69,17 @@ def of_value(before: str, value: object) -> Words:
     return Words(before, f"{before} {safe_repr(value, VALUE_CHARS)}")
 
 
-def of_message(how: str, method: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Words:
+def of_message(mask: Mask, how: str, method: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Words:
     """A message as its sender has written it. `how` is put before an ordinary one."""
     try:
-        return _of_variant(how, method, args, kwargs)
+        return _of_variant(mask, how, method, args, kwargs)
     except Exception:  # noqa: BLE001 -- a peer chooses the method and its arguments
         return _of_call(method, args, kwargs).within(how)
 
 
-def _of_variant(how: str, method: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Words:
+def _of_variant(mask: Mask, how: str, method: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Words:
     if method.endswith(UNTIL):
-        return _of_variant(how, method.removesuffix(UNTIL), args[1:], kwargs)
+        return _of_variant(mask, how, method.removesuffix(UNTIL), args[1:], kwargs)
     name = method.partition(" ")[0]
     if method.endswith(STREAM):
         return _of_call(name, args[1:], kwargs).within(how, " as a stream")
@@ -88,7 +88,7 @@ def _of_variant(how: str, method: str, args: Sequence[Any], kwargs: Mapping[str,
         return _of_call(name, args[2:], kwargs).within(how, key)
     if method.endswith(protocol.DELIVER):
         attempt = protocol.Attempt(*args)
-        words = of_stored_call(name, attempt.arguments)
+        words = of_stored_call(mask, name, attempt.arguments)
         words = words.within(
             f"message {short_key(key_of(attempt.stream, attempt.number))}: ", " from the outbox of"
         )
@@ -96,7 +96,7 @@ def _of_variant(how: str, method: str, args: Sequence[Any], kwargs: Mapping[str,
     if method == REMINDER:
         reminder = args[0].reminder
         again = f", attempt {reminder.tries + 1}" * bool(reminder.tries)
-        return of_stored_call(reminder.method, reminder.arguments).within("reminder ", again)
+        return of_stored_call(mask, reminder.method, reminder.arguments).within("reminder ", again)
     if method in (MESSAGE, RECONCILE):
         return _of_call("handle_info" if method == MESSAGE else "reconcile", args[:1], {}).within(how)
     return Words(_OWN[method]) if method in _OWN else _of_call(method, args, kwargs).within(how)
@@ -107,8 +107,8 @@ def of_plain_message(item: object) -> Words:
     return _of_call(_HOOKS.get(type(item), "handle_info"), [item], {})
 
 
-def of_stored_call(method: str, arguments: bytes) -> Words:
-    match _decoded(arguments):
+def of_stored_call(mask: Mask, method: str, arguments: bytes) -> Words:
+    match _decoded(mask, arguments):
         case [list(args), dict(kwargs), *_]:
             return _of_call(method, args, kwargs)
         case other:
@@ -127,7 +127,7 @@ def short_key(key: str) -> str:
     return key[20:]
 
 
-def of_result(method: str, value: Any) -> tuple[bool, Words]:
+def of_result(mask: Mask, method: str, value: Any) -> tuple[bool, Words]:
     """What a method has returned, and whether that is an error. Some variants return an encoded reply."""
     method = method.removesuffix(UNTIL)
     if value is LATER:
@@ -136,17 +136,17 @@ def of_result(method: str, value: Any) -> tuple[bool, Words]:
         case (int(kind), bytes(body)) if method.endswith((once.ONCE, protocol.DELIVER)):
             if kind < 0 and method.endswith(once.ONCE):
                 return True, Words(f"is refused: it {body[:VALUE_CHARS].decode(errors='replace')}")
-            return of_answer(kind, body)
+            return of_answer(mask, kind, body)
     return False, Words("returns") if value is None else of_value("returns", value)
 
 
-def of_answer(kind: int, body: bytes) -> tuple[bool, Words]:
+def of_answer(mask: Mask, kind: int, body: bytes) -> tuple[bool, Words]:
     """An encoded reply, or an answer to a message of an outbox."""
     if kind < 0:
         return kind == protocol.BEGUN, Words(_ANSWERS.get(kind, "is answered"))
-    value = _decoded(body)
+    value = _decoded(mask, body)
     if kind == VALUE:
-        return of_result("", value)
+        return of_result(mask, "", value)
     name, details = "an error", value
     match value:
         case [str(name), details, *_] if kind in (EXCEPTION, RAISED):
@@ -171,7 +171,7 @@ def of_error(kind: type | None, error: BaseException) -> Words:
     return Words(failure.brief, failure.text).within("raises ", f" at {failure.where}" * bool(failure.where))
 
 
-def of_changes(changes: Iterable[tuple[bytes, bytes | None]]) -> Words | None:
+def of_changes(mask: Mask, changes: Iterable[tuple[bytes, bytes | None]]) -> Words | None:
     """The user's parts among these, or None if there are none."""
     parts = [(part, data) for part, data in islice(changes, LOOKED_AT) if part[0]]
     if not parts:
@@ -180,21 +180,27 @@ def of_changes(changes: Iterable[tuple[bytes, bytes | None]]) -> Words | None:
     for part, data in parts[:VALUES]:
         field, is_row, key = part.partition(b"\0")
         names[name := field[:VALUE_CHARS].decode(errors="replace")] = None
-        name += f"[{text_of_key(key)[:VALUE_CHARS]}]" if is_row else ""
-        values.append(f"{name} as deleted" if data is None else f"{name} = {_saved(data)}")
+        hidden = name in mask.names
+        if is_row:  # of a table or a dict, whose keys may be the secrets; or a field of a record
+            row = HIDDEN if hidden else text_of_key(key)[:VALUE_CHARS]
+            name, hidden = f"{name}[{row}]", hidden or row in mask.names
+        if data is None:
+            values.append(f"{name} as deleted")
+        else:
+            values.append(f"{name} = {repr(STARS) if hidden else _saved(mask, data)}")
     return Words(", ".join(names), ", ".join(values)).within("", ", and more" * (len(parts) > VALUES))
 
 
-def of_state(parts: Parts) -> Words | None:
+def of_state(mask: Mask, parts: Parts) -> Words | None:
     rows = (
         (b"%s\0%s" % (name, key), data) for name, table in parts.tables.items() for key, data in table.items()
     )
-    return of_changes(chain(parts.values.items(), rows))
+    return of_changes(mask, chain(parts.values.items(), rows))
 
 
-def _saved(data: bytes) -> str:
+def _saved(mask: Mask, data: bytes) -> str:
     """A list usually changes at its end, so that is the part to show of a long one."""
-    text = safe_repr(value := _decoded(data), VALUE_CHARS)
+    text = safe_repr(value := _decoded(mask, data), VALUE_CHARS)
     if isinstance(value, list) and len(value) > LAST_ITEMS and text.endswith(HIDDEN):
         return f"[<{len(value) - LAST_ITEMS:,} more>, {safe_repr(value[-LAST_ITEMS:], VALUE_CHARS)[1:]}"
     return text
@@ -205,5 +211,5 @@ class _Large(int):
         return f"<{self:,} bytes>"
 
 
-def _decoded(data: bytes) -> Any:
-    return plain_value(data) if len(data) <= DECODED_BYTES else _Large(len(data))
+def _decoded(mask: Mask, data: bytes) -> Any:
+    return mask.decode(data) if len(data) <= DECODED_BYTES else _Large(len(data))

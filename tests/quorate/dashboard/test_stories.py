@@ -14,7 +14,9 @@ import quorate
 from quorate.cli import main as command
 from quorate.cli.failures import FAILED, UNREACHABLE
 from quorate.core import pack
+from quorate.core.values.message_types import NoMessages
 from quorate.dashboard.names import Names
+from quorate.registry.entities.mask import Mask
 from quorate.registry.stories.follower import Follower
 from quorate.registry.stories.stories import LINES_PER_S, WATCH_S, WATCHED_LIMIT
 from quorate.registry.stories.story import Line
@@ -344,10 +346,13 @@ async def test_a_busy_object_is_told_in_part_and_a_watcher_that_vanishes_is_forg
 
 
 def test_large_values_are_cut_and_a_long_list_shows_its_end():
-    words = of_changes([(b"ids", pack(list(range(100)))), (b"photo", pack(b"x" * 10**6)), (b"\0due", b"")])
+    mask = Mask(NoMessages())
+    words = of_changes(
+        mask, [(b"ids", pack(list(range(100)))), (b"photo", pack(b"x" * 10**6)), (b"\0due", b"")]
+    )
     assert words == ("ids, photo", "ids = [<97 more>, 97, 98, 99], photo = <1,000,005 bytes>", "")
-    assert len(of_message("call ", "put", ["x" * 10**6] * 100, {}).with_values) < 3000
-    assert of_message("call ", "put (with a key)", [], {}).text == "call put (with a key)()"
+    assert len(of_message(mask, "call ", "put", ["x" * 10**6] * 100, {}).with_values) < 3000
+    assert of_message(mask, "call ", "put (with a key)", [], {}).text == "call put (with a key)()"
 
 
 def test_a_follower_takes_each_line_once_and_says_how_many_it_has_missed():

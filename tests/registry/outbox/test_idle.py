@@ -21,8 +21,8 @@ def runs(pair, key):
 
 
 def listed(pair):
-    post = pair.sim.node(pair.stage.owner(pair.a)).singletons.catalog.site.post
-    return [(one["state"], one["args"]) for one in failing_here(post, None, True)["messages"]]
+    site = pair.sim.node(pair.stage.owner(pair.a)).singletons.catalog.site
+    return [(one["state"], one["args"]) for one in failing_here(site, None, True)["messages"]]
 
 
 async def stored(pair, one):
