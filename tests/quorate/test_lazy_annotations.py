@@ -1,0 +1,51 @@
+"""From Python 3.14 on, a name under `TYPE_CHECKING` needs no quotes. `tests/test_installs.py` runs these on the newest Python."""
+
+import sys
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+import quorate
+
+if TYPE_CHECKING or sys.version_info < (3, 14):
+    from collections.abc import Sequence
+    from datetime import datetime
+
+
+@dataclass
+class Total:
+    n: int = 0
+
+
+@dataclass
+class Batch:
+    numbers: Sequence[int]
+
+
+class Sum(quorate.Durable[Total], name="sum"):
+    def add(self, numbers: Sequence[int]) -> int:
+        self.state.n += sum(numbers)
+        return self.state.n
+
+    def spread(self, batch: Batch) -> None:
+        self.set_reminder(self.add, batch.numbers, after_s=1)
+        self.node.entity(Sum, "b").after_save(Sum.add, batch.numbers)
+
+
+def test_messages_may_have_names_that_only_a_type_checker_knows():
+    with quorate.Sandbox(Sum) as box:
+        box.entity(Sum, "a").call(Sum.spread, Batch([1, 2]))
+        box.advance(5)
+        assert [box.entity(Sum, key).once("k").call(Sum.add, [1]) for key in "ab"] == [4, 4]
+
+
+def test_declarations_may_have_names_that_only_a_type_checker_knows():
+    class Made(quorate.Singleton[None]):
+        def __init__(self, hosts: Sequence[str]) -> None: ...
+
+    async def report(at: datetime) -> None: ...
+
+    async def scenario(hosts: Sequence[str]) -> None: ...
+
+    quorate.cron("* * * * *")(report)
+    quorate.factory(Made, [])
+    quorate.sim_test(scenario)
