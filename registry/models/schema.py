@@ -1,5 +1,6 @@
 """`Schema`: what all states of one model share. It refuses a model that cannot be stored."""
 
+import logging
 import sys
 from collections import defaultdict
 from functools import partial
@@ -10,12 +11,15 @@ from quorate.core.runtime.internals import CURE, lacking
 
 from .declared import Types
 from .flattener import checked_fields, flatten
+from .mentions import fields_with
 from .records import Shape, shape_of
 from .round_trip import RoundTrip, same_default
 from .table import Table
 from .unknown import UnknownFields
 from .unstorable import Unstorable
 from .validator import Validator
+
+log = logging.getLogger("quorate.registry")
 
 
 class Schema:
@@ -47,6 +51,7 @@ class Schema:
         }
         """The validators of the attributes that need no look at anything around them."""
         self._require_defaults()
+        _warn_of_base64(types)
         try:
             self.defaults = self._checked_defaults()
         except (Unstorable, EncodeError) as error:
@@ -104,6 +109,18 @@ class Schema:
         for name, validator in self.values.items():
             if validator.finish is not None:
                 validator.finish(getattr(loaded, name, None))
+
+
+def _warn_of_base64(types: Types) -> None:
+    """It is no error, because a program that leaves such a field empty works."""
+    from pydantic import EncodedBytes, EncodedStr  # only programs with a model load pydantic
+
+    for kind, name in fields_with(types, lambda part: isinstance(part, EncodedBytes | EncodedStr)):
+        log.warning(
+            "%s.%s can store only an empty value, because each load would decode it again. Instead of a type such as Base64Str "
+            "or Base64Bytes, declare str or bytes, which is stored as it is",
+            *(kind.__qualname__, name),
+        )
 
 
 def _set_factory(factory: Any, loaded: object) -> None:

@@ -20,6 +20,8 @@ import pydantic
 import pytest
 from pydantic import (
     AfterValidator,
+    Base64Bytes,
+    Base64Str,
     BaseModel,
     Field,
     HttpUrl,
@@ -444,3 +446,9 @@ class Early:
 def test_a_model_that_cannot_be_stored_is_refused_with_the_cure(model, text):
     with pytest.raises(TypeError, match=text):
         Schema(model)
+
+
+@pytest.mark.parametrize("hint", [Base64Str, list[Base64Bytes]])
+def test_a_field_that_each_load_would_decode_again_is_reported_with_its_model(hint, caplog):
+    Stored(holding(hint))
+    assert ".x can store only an empty value" in caplog.text
