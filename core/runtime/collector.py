@@ -23,6 +23,7 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from itertools import chain
 from math import inf
+from operator import countOf
 from typing import Any
 
 from .patches import Patches, ProcessLock
@@ -72,8 +73,11 @@ def _count(generation: int) -> int:
 
 
 def _is_frozen(one: object) -> bool:
-    """As in `_count`, no bytecode runs while the list of the objects exists."""
-    return id(one) not in map(id, chain.from_iterable(map(gc.get_objects, [None])))
+    """As in `_count`, no bytecode runs while the list of the objects exists.
+
+    The list contains these iterators. Unless they are exhausted, that cycle keeps all the objects alive.
+    """
+    return not countOf(map(id, chain.from_iterable(map(gc.get_objects, [None]))), id(one))
 
 
 class Heap:

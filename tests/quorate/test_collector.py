@@ -343,3 +343,15 @@ def test_a_node_is_large_before_it_has_loaded_all_of_a_large_snapshot() -> None:
             assert gc.get_threshold() == THRESHOLDS
 
     run(main())
+
+
+def test_what_was_set_aside_is_freed_with_its_last_reference() -> None:
+    collector = tuned()
+    try:
+        objects = [{number} for number in range(3 * RECENT_LIMIT)]
+        gone = weakref.ref(objects[0])
+        gc.collect()
+        del objects
+        assert gone() is None
+    finally:
+        collector.remove(large)
