@@ -5,7 +5,8 @@ write to new entities. In each round, one of the two is paused until it loses it
 and replaced. Each write is checked at the end of its round, and again at the end of the run.
 
 The keys fall into few partitions, so that all of those are in use early. Memory is read after each round, and after a garbage collection.
-The first third of the rounds is a warm-up. Memory is flat if the median of the last third is hardly above that of the second.
+The first third of the rounds is a warm-up. Memory is flat if the median of the last third is at most 2 MB, and 1 % of the blocks, above
+that of the second. A node remembers a client for up to 20 minutes, so a run of less than an hour may still be warming up.
 """
 
 import asyncio
@@ -37,7 +38,7 @@ PATIENCE_S, AGAIN_S = 600.0, 0.5
 READERS = 10
 GROWTH_MB, GROWTH_BLOCKS = 2.0, 0.01  # that count as flat; the second is a share
 LEAST_ROUNDS = 9  # for a verdict
-SHOWN = 30  # of the types that have grown most
+SHOWN = 12  # of the types that have grown most
 
 
 @dataclass

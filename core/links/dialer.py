@@ -310,9 +310,15 @@ class Dialer:
             self._peers.forget(target.name)
 
     def _set_aside(self, target: Target) -> None:
-        """Drop a target that may soon be dialled again, so its problem is remembered."""
+        """Drop a target that may soon be dialled again, so its problem is remembered for a while."""
         self._drop(target)
+        for old in list(self._dropped.values()):  # generated names never return
+            if self._absent_s(old) > (self._endpoint.config.forget_s if old.last_logged else _FAILING_S):
+                del self._dropped[old.address]
         if target.problem is not None:
+            # The frames of the dial refer to its connections.
+            target.problem.__traceback__ = target.problem.__cause__ = target.problem.__context__ = None
+            target.task = None
             self._dropped[target.address] = target
             if len(self._dropped) > _DROPPED_LIMIT:
                 del self._dropped[next(iter(self._dropped))]

@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import gc
+import weakref
 from collections.abc import AsyncIterator
 from dataclasses import replace
 
@@ -186,5 +188,24 @@ def test_signals_that_cross_the_question_whether_a_link_is_needed_keep_it() -> N
             await left.recorder.until_received(b, Channel.SIGNALS, 1)
             await right.recorder.until_received(a, Channel.SIGNALS, 1)
             assert left.recorder.downs(b) == []
+
+    run_on("asyncio", main())
+
+
+def test_failed_dials_of_nodes_that_never_return_do_not_pile_up() -> None:
+    async def main() -> None:
+        a, *gone = names_of("abc")
+        node, errors = on_demand(a, clock := ManualClock()), []
+        async with running(node):
+            for name in gone:
+                node.links.reach(name)
+                await node.recorder.until(lambda: bool(node.links.problems()))
+                errors += map(weakref.ref, node.links.problems().values())
+                clock.advance(60.0)
+                await node.recorder.until(lambda: not node.links.problems())
+            gc.collect()
+            first, last = (error() for error in errors)
+            assert first is None
+            assert last is not None and last.__traceback__ is None
 
     run_on("asyncio", main())
