@@ -1,14 +1,12 @@
 """A replicated coordination store: keys, transactions, sessions and watches, and the engines that provide it."""
 
 import sys as _sys
+from typing import TYPE_CHECKING
 
 from quorate import aliases as _aliases
+from quorate import lazy as _lazy
 
 from .engines.client.protocol import MESSAGE_LIMIT_BYTES
-from .engines.member.store import MemberStore
-from .engines.memory.store import MemoryBackend, MemoryStore
-from .engines.raft.recovery import SNAPSHOT_AFTER_BYTES, RaftStoreConfig
-from .engines.raft.store import RaftStore
 from .engines.raft.voter_policy import VoterPlan
 from .errors import (
     DataDirInUse,
@@ -24,11 +22,11 @@ from .errors import (
     StoreStopped,
     WrongDataDir,
 )
-from .storage import DataDir, open_data_dir
 from .store import (
     KEY_LIMIT_BYTES,
     NO_SESSION,
     OPS_LIMIT,
+    SNAPSHOT_AFTER_BYTES,
     VALUE_LIMIT_BYTES,
     Cached,
     Compare,
@@ -53,6 +51,24 @@ from .store import (
     unchanged,
 )
 from .transport import StoreChannel, Transport
+
+if TYPE_CHECKING:
+    from .engines.member.store import MemberStore
+    from .engines.memory.store import MemoryBackend, MemoryStore
+    from .engines.raft.recovery import RaftStoreConfig
+    from .engines.raft.store import RaftStore
+    from .storage import DataDir, open_data_dir
+else:
+    __getattr__, __dir__ = _lazy.exports(
+        __name__,
+        {
+            ".engines.member.store": "MemberStore",
+            ".engines.memory.store": "MemoryBackend MemoryStore",
+            ".engines.raft.recovery": "RaftStoreConfig",
+            ".engines.raft.store": "RaftStore",
+            ".storage": "DataDir open_data_dir",
+        },
+    )
 
 __all__ = [
     "KEY_LIMIT_BYTES",

@@ -17,6 +17,7 @@ from quorate.core import record
 T = TypeVar("T")
 
 NO_SESSION = 0
+SNAPSHOT_AFTER_BYTES = 16 * 1024 * 1024
 KEY_LIMIT_BYTES = 4 * 1024
 VALUE_LIMIT_BYTES = 1024 * 1024
 OPS_LIMIT = 120  # operations in one branch of a transaction. etcd allows 128, and an engine may add some

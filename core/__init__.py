@@ -5,22 +5,14 @@ except for its old names.
 """
 
 import sys as _sys
+from typing import TYPE_CHECKING
 
 from quorate import aliases as _aliases
+from quorate import lazy as _lazy
 
-from .admin.client import AdminClient
 from .authentication.cookie import read_cookie, resolve_cookie
 from .authentication.tls import TLS
-from .behaviours.event_handler import EventHandler
-from .behaviours.event_refs import Events, HandlerRef
-from .behaviours.gen_event import GenEvent
-from .behaviours.gen_statem import EVENT_TIMEOUT, STATE_TIMEOUT, GenStatem
 from .discovery.discovery import Discovery
-from .discovery.dns import Dns, DnsService
-from .discovery.file import SharedFile
-from .discovery.kubernetes import Kubernetes
-from .discovery.multicast import Multicast
-from .discovery.static import Static
 from .distribution.call_results import decode_result, encode_error, encode_value
 from .errors import (
     ApplicationFailed,
@@ -80,7 +72,6 @@ from .processes.local_names import node_itself
 from .processes.process import Process
 from .processes.proxy import start_proxy
 from .processes.status import ProcessInfo, ServerStatus
-from .processes.tasks.multicall import NodeResults, Results, call_all
 from .processes.tasks.task import Task
 from .processes.tasks.tasks import Tasks
 from .runtime.background import BackgroundTasks
@@ -117,8 +108,6 @@ from .servers.streams import ReplyStream
 from .servers.sys import Statistics, Sys, TraceEvent
 from .supervision.application import Application
 from .supervision.child_spec import ChildSpec, child
-from .supervision.dynamic_supervisor import DynamicSupervisor
-from .supervision.partition_supervisor import Partitions, PartitionSupervisor
 from .supervision.supervisor import ChildCounts, ChildInfo, Supervisor
 from .values.address import Address, NodeName, parse_seed
 from .values.canonical import canonical
@@ -141,6 +130,40 @@ from .values.pid import (
 )
 from .values.record import record
 from .values.text import exception_parts, safe_repr
+
+if TYPE_CHECKING:
+    from .admin.client import AdminClient
+    from .behaviours.event_handler import EventHandler
+    from .behaviours.event_refs import Events, HandlerRef
+    from .behaviours.gen_event import GenEvent
+    from .behaviours.gen_statem import EVENT_TIMEOUT, STATE_TIMEOUT, GenStatem
+    from .discovery.dns import Dns, DnsService
+    from .discovery.file import SharedFile
+    from .discovery.kubernetes import Kubernetes
+    from .discovery.multicast import Multicast
+    from .discovery.static import Static
+    from .processes.tasks.multicall import NodeResults, Results, call_all
+    from .supervision.dynamic_supervisor import DynamicSupervisor
+    from .supervision.partition_supervisor import Partitions, PartitionSupervisor
+else:
+    __getattr__, __dir__ = _lazy.exports(
+        __name__,
+        {
+            ".admin.client": "AdminClient",
+            ".behaviours.event_handler": "EventHandler",
+            ".behaviours.event_refs": "Events HandlerRef",
+            ".behaviours.gen_event": "GenEvent",
+            ".behaviours.gen_statem": "EVENT_TIMEOUT STATE_TIMEOUT GenStatem",
+            ".discovery.dns": "Dns DnsService",
+            ".discovery.file": "SharedFile",
+            ".discovery.kubernetes": "Kubernetes",
+            ".discovery.multicast": "Multicast",
+            ".discovery.static": "Static",
+            ".processes.tasks.multicall": "NodeResults Results call_all",
+            ".supervision.dynamic_supervisor": "DynamicSupervisor",
+            ".supervision.partition_supervisor": "Partitions PartitionSupervisor",
+        },
+    )
 
 __all__ = [
     "EVENT_TIMEOUT",

@@ -2,8 +2,8 @@
 
 import contextvars
 from collections.abc import Callable, Mapping
-from functools import partial
-from typing import Protocol
+from functools import cached_property, partial
+from typing import TYPE_CHECKING, Protocol
 
 from .admin.server import AdminServer
 from .deadlocks.detector import Detector
@@ -19,12 +19,14 @@ from .links.endpoint import Endpoint
 from .links.link import Handler, Peer
 from .processes.kernel import Kernel
 from .runtime.safe_logger import SafeLogger
-from .runtime.template import Templates
 from .servers.control import ProcessControl
 from .servers.server_cell import ServerCell
 from .values.address import NodeName
 from .values.frames import Channel
 from .values.pid import NodeLost, NodeUp, Pid, RemoteName
+
+if TYPE_CHECKING:
+    from .runtime.template import Templates
 
 log = SafeLogger("quorate.node")
 
@@ -81,12 +83,17 @@ class LowLevel:
         self.handlers: dict[Channel, Handler] = {Channel.SIGNALS: remote.received}
         self.if_not_open = "use `async with node:`"  # the advice in the error of `not_open`
         self.deadlocks: Detector  # once the node is open
-        self.templates = Templates()
         self._remote = remote
         self._admin = admin
         self._kernel: Kernel | None = None
         self._on_nodes: list[Callable[[NodeEvent], object]] = []
         self._on_link: list[Callable[[Peer], object]] = []
+
+    @cached_property
+    def templates(self) -> "Templates":
+        from .runtime.template import Templates
+
+        return Templates()
 
     def attach(self, links: LinkLayer) -> None:
         """For the node, before it opens."""

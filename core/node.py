@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar, TypeVarTuple, cast, overload
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, TypeVarTuple, cast, overload
 
 from .admin.server import AdminServer
 from .deadlocks.awaiters import check_internals
@@ -39,7 +39,6 @@ from .processes.kernel import Kernel
 from .processes.orphans import Orphans
 from .processes.process import Process, spawn
 from .processes.status import ProcessInfo
-from .processes.tasks.multicall import NodeResults
 from .processes.tasks.tasks import Tasks
 from .runtime.fork_guard import FORK_GUARD
 from .runtime.internals import CURE, lacking
@@ -63,6 +62,9 @@ from .values.address import NodeName
 from .values.codec import Code, Codec
 from .values.exports import Exports
 from .values.pid import Alias, Down, MonitorRef, NodeUp, Pid, RemoteName
+
+if TYPE_CHECKING:
+    from .processes.tasks.multicall import NodeResults
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -339,7 +341,7 @@ class ProcessNode:
         /,
         *args: *Ts,
         timeout_s: float | None = 5.0,
-    ) -> NodeResults[R]:
+    ) -> "NodeResults[R]":
         """Run an exported function on several nodes concurrently, and return the result of each. See `Tasks.multicall`."""
         return await self.tasks.multicall(nodes, fn, *args, timeout_s=timeout_s)
 

@@ -3,13 +3,24 @@
 All placements have the same methods (`Placement`). The docstring of each states its balance, its moves and its costs.
 """
 
-from .bounded import BoundedLoad
+from typing import TYPE_CHECKING
+
+from quorate import lazy as _lazy
+
 from .encoding import Key, encode, hash64
-from .jump import Jump
-from .maglev import Maglev
 from .placement import Move, Placement
-from .rendezvous import Rendezvous
 from .ring import WEIGHT_LIMIT, Ring
+
+if TYPE_CHECKING:
+    from .bounded import BoundedLoad
+    from .jump import Jump
+    from .maglev import Maglev
+    from .rendezvous import Rendezvous
+else:
+    __getattr__, __dir__ = _lazy.exports(
+        __name__,
+        {".bounded": "BoundedLoad", ".jump": "Jump", ".maglev": "Maglev", ".rendezvous": "Rendezvous"},
+    )
 
 __all__ = [
     "WEIGHT_LIMIT",

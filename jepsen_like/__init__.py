@@ -16,6 +16,7 @@ operations of clients and their results, in Jepsen's format.
 import sys
 
 import quorate
+from quorate import lazy as _lazy
 from quorate.aliases import install_in_harness
 
 from .checkers import (
@@ -127,6 +128,7 @@ __all__ = [
 ]
 
 install_in_harness(sys.modules[__name__])
+_lazy.load_all()
 
 # `goals.declared` finds `quorate.sometimes(...)` in a source without running any code, so the name has to be loaded.
 _ = quorate.always, quorate.reachable, quorate.sometimes

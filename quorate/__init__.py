@@ -426,10 +426,10 @@ _HOMES = (
     "topology",
     "members",
     "monitoring.health",
-    "monitoring.vitals",
     "node",
-    "monitoring.checks",
     "loop",
+    "monitoring.vitals",
+    "monitoring.checks",
     "client",
     "background",
 )
@@ -484,7 +484,7 @@ def _load(name: str) -> object:
         module = _importlib.import_module(f"quorate.{home}")
         if home == name:
             return module
-        if name not in _SUBMODULES and name in vars(module):
+        if name not in _SUBMODULES and name in dir(module):
             return getattr(module, name)
     return _importlib.import_module(f"quorate.{name}")
 

@@ -4,7 +4,8 @@ Each one warns with a `DeprecationWarning` that names its replacement and points
 Only modules that have moved, and the members that have moved to `node.lowlevel`, are silent.
 
 The rest of the library knows only today's names, and a test runs it without this module. The last line of a package's `__init__.py` calls its `install_in_...`,
-which adds the old ones from outside. So they are there however a name is reached. Type checkers and the reference do not
+which adds the old ones from outside. A module that is loaded later than its package calls `install_in_module`.
+So they are there however a name is reached. Type checkers and the reference do not
 see them. To rename something public, add a line to the function of its package, and a use to
 `tests/quorate/test_aliases.py`.
 
@@ -67,7 +68,10 @@ def install_in_core(package: Any) -> None:
 def install_in_consensus(package: Any) -> None:
     """Add the old names to `quorate.consensus`."""
     globals()["consensus"] = package
-    _install_stores()
+    _exported("quorate.consensus", "Lane", consensus.StoreChannel, "StoreChannel")
+    _keywords(consensus.Transport, "send", lane="channel")
+    for engine in ("memory", "raft"):
+        install_in_module(importlib.import_module(f"quorate.consensus.engines.{engine}.store").__name__)
 
 
 def install_in_registry(registry: Any) -> None:
@@ -79,7 +83,20 @@ def install_in_registry(registry: Any) -> None:
     events = "want_changed partitioned_changed place_changed owner_changed failure_changed members_changed"
     parts = registry.singletons.parts.Parts
     _behind(registry.Singletons, "_parts", parts, f"message_arrived host_down not_sent node_up {events}")
-    _install_states(registry)
+
+
+def install_in_module(name: str) -> None:
+    """Add the old names to a module that its package does not load."""
+    install = {
+        "quorate.consensus.engines.memory.store": _install_memory_store,
+        "quorate.consensus.engines.raft.recovery": _install_raft_config,
+        "quorate.consensus.engines.raft.store": _install_raft_store,
+        "quorate.consensus.storage": _install_storage,
+        "quorate.core.admin.client": _install_admin_client,
+        "quorate.registry.models.table": _install_table,
+        "quorate.registry.objects.stored_state": _install_stored_state,
+    }[name]
+    install(sys.modules[name])
 
 
 def install_in_harness(harness: Any) -> None:
@@ -172,12 +189,15 @@ def _install_nodes() -> None:
     _added(node, "drained", "send_patiently", _drained)
     _added(node, "evict", "Links.evict", _evict)
     _fields(core.Peer, incarnation="link_number")
-    _keywords(core.AdminClient, "__init__", client_ssl=("tls", lambda one: one and (one, one)))
     _wrap(core.Links, "__init__", _contexts, ["server_ssl", "client_ssl"])
     _added(core.Links, "drained", "Node.send_patiently", _link_drained)
     _added(core.Links, "known", "connected()", lambda self: self._peers.known())
     for kind in (core.Network, core.RealNetwork):
         _keywords(kind, "create_server", ssl_context=("tls", _server_tls))
+
+
+def _install_admin_client(module: Any) -> None:
+    _keywords(module.AdminClient, "__init__", client_ssl=("tls", lambda one: one and (one, one)))
 
 
 def _install_helpers() -> None:
@@ -197,16 +217,22 @@ def _install_helpers() -> None:
     _takes_node("start_proxy", lambda proxy: proxy.pid)
 
 
-def _install_states(registry: Any) -> None:
-    """`Table(state, name)` and `StoredState(owned, key, ...)`. Outside a `Durable`, such a state is only in memory."""
-    table, module = registry.Table, registry.objects.stored_state
-    journal_kind, init = registry.transactions.journal.Journal, registry.StoredState.__init__
+def _install_table(module: Any) -> None:
+    """`Table(state, name)`."""
+    table = module.Table
 
     def new_table(kind: type, /, *args: Any, **kwargs: Any) -> Any:
         if kind is table and len(args) + len(kwargs) == 2:
             _warn("Table(state, name)", "state[name]")
-            kind = module.TableView
+            kind = importlib.import_module("quorate.registry.objects.stored_state").TableView
         return object.__new__(kind)
+
+    _set(table, "__new__", staticmethod(new_table))
+
+
+def _install_stored_state(module: Any) -> None:
+    """`StoredState(owned, key, ...)`. Outside a `Durable`, such a state is only in memory."""
+    journal_kind, init = module.Journal, module.StoredState.__init__
 
     def parts_of_state(
         owned: Any,
@@ -228,24 +254,27 @@ def _install_states(registry: Any) -> None:
             args, kwargs = parts_of_state(*args, **kwargs), {}
         init(self, *args, **kwargs)
 
-    _set(table, "__new__", staticmethod(new_table))
-    _set(registry.StoredState, "__init__", init_state)
+    _set(module.StoredState, "__init__", init_state)
 
 
-def _install_stores() -> None:
-    _exported("quorate.consensus", "Lane", consensus.StoreChannel, "StoreChannel")
-    _fields(
-        consensus.RaftStoreConfig, voters=("plan", consensus.VoterPlan.listed, lambda plan: plan.founders)
-    )
-    _port(consensus.RaftStoreConfig, "__init__", "plan", _plan)
-    _wrap(consensus.RaftStore, "open", _transport, [])
-    _keywords(consensus.RaftStore, "receive", lane="channel")
-    _keywords(consensus.Transport, "send", lane="channel")
-    _added(consensus.MemoryBackend, "token", "Entropy.token(16)", lambda self: self._entropy.token(16))
-    for module in (consensus, consensus.storage):
-        _takes_label(module)
-        _port(module, "open_data_dir", "disk", _disk)
-    _set(consensus.DataDir, "cluster", property(_cluster, doc="Deprecated: use cluster_id."))
+def _install_raft_config(module: Any) -> None:
+    _fields(module.RaftStoreConfig, voters=("plan", module.VoterPlan.listed, lambda plan: plan.founders))
+    _port(module.RaftStoreConfig, "__init__", "plan", _plan)
+
+
+def _install_raft_store(module: Any) -> None:
+    _wrap(module.RaftStore, "open", _transport, [])
+    _keywords(module.RaftStore, "receive", lane="channel")
+
+
+def _install_memory_store(module: Any) -> None:
+    _added(module.MemoryBackend, "token", "Entropy.token(16)", lambda self: self._entropy.token(16))
+
+
+def _install_storage(module: Any) -> None:
+    _takes_label(module)
+    _port(module, "open_data_dir", "disk", _disk)
+    _set(module.DataDir, "cluster", property(_cluster, doc="Deprecated: use cluster_id."))
 
 
 # -- kinds of aliases --------------------------------------------------------------------------------------

@@ -34,8 +34,8 @@ from quorate.core.authentication.cookie import Cookie
 from quorate.core.authentication.tls import TLSArgument, resolve_tls
 from quorate.core.values.exports import declared, is_pool
 from quorate.registry import Name, Singleton, Topic
-from quorate.registry.entities.coverage import PATIENCE_S
-from quorate.registry.entities.entities import CONCURRENCY, Entities, EntityInfo, EntityResult
+from quorate.registry.entities.coverage import CONCURRENCY, PATIENCE_S
+from quorate.registry.entities.entities import Entities, EntityInfo, EntityResult
 from quorate.registry.groups.topic import GroupName
 
 from .configuration.config import STORE_VARIABLE

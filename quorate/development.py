@@ -29,7 +29,8 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Self
 
-from quorate.consensus import MemoryStore, RaftStore, Store, Timing
+from quorate.consensus import Store, Timing
+from quorate.consensus.engines.kinds import is_replica
 from quorate.consensus.engines.sql.address import database_at
 from quorate.consensus.engines.sql.limits import within
 from quorate.consensus.engines.sql.port import DatabaseProblem, LogDatabase, Password
@@ -159,7 +160,7 @@ class StandIn:
             limit_s = development.timing.session_ttl_s / 2
             with suppress(DatabaseProblem):  # the node's own connections report it
                 return await within(development.clock.real, limit_s, store.sign_aside(development.database))
-        if isinstance(store, RaftStore):
+        if is_replica(store):
             if (alone := store.is_only_voter()) is False and not self._warned:
                 self._warned = True
                 log.warning(
@@ -167,4 +168,6 @@ class StandIn:
                     self._name,
                 )
             return bool(alone) and store.leads()
+        from quorate.consensus import MemoryStore
+
         return isinstance(store, MemoryStore)

@@ -15,24 +15,15 @@ import logging
 from collections.abc import Callable, Mapping
 from dataclasses import asdict, replace
 from functools import cached_property, partial
-from typing import Any, ClassVar, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, Unpack
 
-from quorate.consensus import (
-    DataDir,
-    LogCorrupt,
-    MemberStore,
-    NoQuorum,
-    RaftStore,
-    Store,
-    Watch,
-    open_data_dir,
-)
+from quorate import lazy
+from quorate.consensus import LogCorrupt, NoQuorum, Store, Watch
 from quorate.consensus.engines.client.store_client import StoreClient
+from quorate.consensus.engines.kinds import is_member, is_replica
 from quorate.consensus.engines.sql.port import Identity
 from quorate.consensus.engines.sql.store import SqlStore
-from quorate.consensus.storage.set_aside import cluster_left, set_aside_if_decided
 from quorate.core import (
-    AdminClient,
     ApplicationFailed,
     Channel,
     ConfigError,
@@ -60,47 +51,39 @@ from quorate.core.runtime.collector import Tuning
 from quorate.core.runtime.real import real_runtime
 from quorate.core.runtime.real_disk import RealDisk
 from quorate.core.values.exports import is_pool
-from quorate.registry import (
-    DrainReport,
-    Entities,
-    Groups,
-    Jobs,
-    Name,
-    NameRef,
-    Namespace,
-    Registry,
-    Singleton,
-    Singletons,
-)
+from quorate.registry import DrainReport, Groups, Jobs, Name, NameRef, Registry, Singleton, Singletons
 from quorate.registry.records.eras import SeenEras
-from quorate.registry.states import replica
-from quorate.registry.states.replica import Database
-from quorate.registry.states.voters import VoterStates
 
 from .cluster_store import AnyStore, open_store, replicas_of, sql_store, warn_of_peer
 from .configuration.config import NodeConfig
 from .configuration.move import finish_move, move_directory
 from .configuration.name import own_name
 from .configuration.options import Keywords, NodeOptions, node_signature
-from .configuration.rejoining import SecondCluster, heal
-from .configuration.runner import runner_options
 from .development import StandIn
 from .members import Member, Members, warn_of_clear_text, warn_of_loopback
 from .monitoring.health import Health, health_of
-from .monitoring.vitals import Vitals, vitals_of
-from .operations import inspection
 from .operations.jobs import add_job_operations
 from .operations.operations import Operations
 from .outage import Outage, credentials_refused, lasting_problem, until_available, what_is_missing
-from .pools import Orders, Pool, PoolRef, PoolStatus
+from .pools import Orders, PoolStatus
 from .pools.orders import ROLE as RUNNER
-from .pools.runner import RUNNER_NODE
 from .pools.service import STATUS_S, Pools
 from .release import VERSION
 from .state_stores import StateStores
 from .topology.keeper import TopologyKeeper
 from .topology.policy import NodeInfo
-from .watchdog.keeper import WatchdogKeeper, watchdog_of
+
+if TYPE_CHECKING:
+    from quorate.consensus import DataDir
+    from quorate.core import AdminClient
+    from quorate.registry import Entities, Namespace
+    from quorate.registry.states.replica import Database
+    from quorate.registry.states.voters import VoterStates
+
+    from .configuration.rejoining import SecondCluster
+    from .monitoring.vitals import Vitals
+    from .pools import Pool, PoolRef
+    from .watchdog.keeper import WatchdogKeeper
 
 log = logging.getLogger("quorate.node")
 
@@ -179,12 +162,15 @@ class Node(ProcessNode):
 
     # The parts that `open` makes, in this order. It may fail at any of them.
     _tuning: Tuning | None = None
-    _data_dir: DataDir | None = None
     _layer: Links | None = None
-    _store: AnyStore | None = None
     _stand_in: StandIn | None = None
-    _second_cluster: SecondCluster | None = None
-    _watchdog: WatchdogKeeper | None = None
+    if TYPE_CHECKING:  # `get_type_hints` of a subclass must not need what may not be loaded
+        _data_dir: DataDir | None = None
+        _store: AnyStore | None = None
+        _second_cluster: SecondCluster | None = None
+        _watchdog: WatchdogKeeper | None = None
+    else:
+        _data_dir = _store = _second_cluster = _watchdog = None
     _outage: Outage | None = None
     _registry: Registry | None = None
     _singletons: Singletons | None = None
@@ -193,6 +179,10 @@ class Node(ProcessNode):
 
     def __init__(self, name: str | None = None, **options: Unpack[Keywords]) -> None:
         self._settings = settings = NodeConfig.checked(name, options, listed=self.listed)
+        if settings.has_directory or settings.setup.database is None:
+            lazy.load(lazy.OWN_STORE)
+        if any(map(is_pool, settings.exports)):
+            lazy.load(lazy.POOLS)
         self._cookie = settings.cookie
         runtime = settings.runtime or real_runtime(settings.data_dir)
         if settings.development is not None:
@@ -244,8 +234,10 @@ class Node(ProcessNode):
         """Return a reference that follows the owner of a registered name. See `Registry.named`."""
         return self.registry.named(name)
 
-    def namespace(self, name: str) -> Namespace:
+    def namespace(self, name: str) -> "Namespace":
         """The names, groups and singletons of one application, which other namespaces do not see."""
+        from quorate.registry import Namespace
+
         return Namespace(name, self.registry, self.singletons)
 
     @property
@@ -276,7 +268,7 @@ class Node(ProcessNode):
         """The members that this node has failed to link with, directly and through others."""
         return self._part(self._layer).cut()
 
-    def admin_client(self, address: str) -> AdminClient:
+    def admin_client(self, address: str) -> "AdminClient":
         """A client with this node's credentials, which asks the node at `address` as the command line does.
 
         Raises `LinkError` while the node has no cookie.
@@ -285,6 +277,8 @@ class Node(ProcessNode):
             raise LinkError(
                 f"{self.name} has got no cookie from its store, so it cannot connect to {address}"
             )
+        from quorate.core import AdminClient
+
         return AdminClient(self.runtime, address, self._cookie, tls=self._settings.tls)
 
     def hybrid_time(self) -> int:
@@ -325,14 +319,14 @@ class Node(ProcessNode):
         """
         return self.singletons.entity(kind, key)
 
-    def entities(self, kind: type[S], *, concurrency: int = 32, timeout_s: float = 10.0) -> Entities[S]:
+    def entities(self, kind: type[S], *, concurrency: int = 32, timeout_s: float = 10.0) -> "Entities[S]":
         """Return all entities of a class, to list, count, show, delete or call them. See `Entities`.
 
         `concurrency` limits the calls of `each`. `timeout_s` is for each partition, call and deletion. Raises `NotASingleton`, `ConfigError`.
         """
         return self.singletons.entities(kind, concurrency=concurrency, timeout_s=timeout_s)
 
-    def pool(self, pool: Pool) -> PoolRef:
+    def pool(self, pool: "Pool") -> "PoolRef":
         """Return a reference to an exported pool, immediately: `await node.pool(video).run(make_thumbnail, path)`.
 
         Raises `ConfigError` if this node does not export the pool, or if no runner could join its cluster.
@@ -446,12 +440,16 @@ class Node(ProcessNode):
             return replace(health, ready=False, why=why)
         return health
 
-    def vitals(self) -> Vitals:
+    def vitals(self) -> "Vitals":
         """Return the delay of the event loop, the speed and size of the log, and more. Cheap enough for every scrape."""
+        from .monitoring.vitals import vitals_of
+
         return vitals_of(self.runtime, self._store, self._singletons)
 
     def status(self, *, limit: int | None = None) -> dict[str, Any]:
         """Describe the node, its store and at most `limit` singletons as plain values, as in `quorate status`."""
+        from .operations import inspection
+
         store = self._store.status() if self._store is not None else None
         links = self._layer.stats() if self._layer is not None else {}
         shown = self._singletons.status(limit) if self._singletons is not None else []
@@ -494,12 +492,10 @@ class Node(ProcessNode):
         await store.transfer_leadership()
         until = clock.monotonic() + deadline_s
         # A node that was started alone has to be able to start alone again.
-        if isinstance(store, RaftStore) and (
-            self._settings.counts_voters or store.status().voters != (self.name,)
-        ):
+        if is_replica(store) and (self._settings.counts_voters or store.status().voters != (self.name,)):
             store.leave()
         report = await self.singletons.drain(deadline_s)
-        if isinstance(store, RaftStore):
+        if is_replica(store):
             await store.wait_for_successor(until - clock.monotonic())
         self._warn_of_lost_majority()
         if self._on_voters is not None:
@@ -565,7 +561,7 @@ class Node(ProcessNode):
             singletons.begin()
         self._started = True
 
-    async def _finish_move(self, data_dir: DataDir) -> None:
+    async def _finish_move(self, data_dir: "DataDir") -> None:
         try:
             await finish_move(
                 data_dir, self._settings.moved, self.store, self.kernel.codec, self.runtime.clock
@@ -581,6 +577,9 @@ class Node(ProcessNode):
         disk, token = self.runtime.disk, self.runtime.entropy.token
         self.creation = max(1, int(self.runtime.clock.wall() * 1000))
         if self._settings.has_directory and disk is not None:
+            from quorate.consensus import open_data_dir
+            from quorate.consensus.storage.set_aside import set_aside_if_decided
+
             self._data_dir = await open_data_dir(
                 disk, self.name, token=token, now_ms=self.creation, moved=self._settings.moved
             )
@@ -610,6 +609,8 @@ class Node(ProcessNode):
             overtime=self._overtime,
         )
         if self._data_dir is not None:
+            from quorate.consensus.storage.set_aside import cluster_left
+
             links.set_left(cluster_left(self._data_dir))
         self.attach(links)
         await super().open()
@@ -634,6 +635,8 @@ class Node(ProcessNode):
                 self, links, self._data_dir, setup, timing, self._settings.snapshot_after_bytes
             )
         except LogCorrupt as damage:
+            from .configuration.rejoining import heal
+
             self._data_dir = await heal(damage, self, links, self._part(self._data_dir), setup, timing)
         return await open_store(
             self, links, self._data_dir, setup, timing, self._settings.snapshot_after_bytes
@@ -651,7 +654,7 @@ class Node(ProcessNode):
     def _follow_store(self, store: AnyStore, links: Links) -> None:
         """Start the parts that react to the store's members, session and failure."""
         settings, clock = self._settings, self.runtime.clock
-        replicas = store.replicas if isinstance(store, MemberStore | RaftStore) else tuple
+        replicas = store.replicas if is_member(store) or is_replica(store) else tuple
         self._topology.start(links, Members(store, self.kernel.codec), replicas)
         self._seen_eras = SeenEras(store)
         if isinstance(store, SqlStore):
@@ -661,9 +664,13 @@ class Node(ProcessNode):
         if settings.development is not None:
             self._stand_in = StandIn(self.name, store, settings.development)
         if isinstance(store, StoreClient) and not isinstance(store, SqlStore):
+            from .configuration.rejoining import SecondCluster
+
             self._second_cluster = SecondCluster(self.name, store, self._data_dir)
             links.on_other_cluster = self._second_cluster.met
         if isinstance(store, StoreClient) and settings.watchdog:
+            from .watchdog.keeper import watchdog_of
+
             self._watchdog = watchdog_of(self.name, store, settings.cookie, settings.tls, clock)
         why = partial(self._why_not_ready, briefly=True)  # the links log their problems themselves
         self._outage = Outage(self.name, clock, store.session, why)
@@ -678,8 +685,10 @@ class Node(ProcessNode):
         ring = settings.links if passes_on else None
         self._registry = Registry(self, store, listed=listed, contacts=settings.setup.contacts, ring=ring)
 
-        def on_voters() -> VoterStates:
+        def on_voters() -> "VoterStates":
             if self._on_voters is None:
+                from quorate.registry.states.voters import VoterStates
+
                 database = None if disk is None else self._database_on(disk)
                 self._on_voters = VoterStates(replicas_of(self, store), database)
             return self._on_voters
@@ -703,8 +712,10 @@ class Node(ProcessNode):
         )
         return self._singletons
 
-    def _database_on(self, disk: Disk) -> Database:
+    def _database_on(self, disk: Disk) -> "Database":
         """The database for this node's replica of `states="voters"`. SQLite cannot use the port, so a simulation replaces this."""
+        from quorate.registry.states import replica
+
         return replica.open_file(disk.describe(replica.FILE))
 
     def application_failed(self, error: ApplicationFailed) -> None:
@@ -791,6 +802,8 @@ async def runner_node(application: Node, orders: Orders, host: str | None = None
 
     Raises `ConfigError`, and `LinkError` if there is no such route.
     """
+    from .configuration.runner import runner_options
+
     return Node(**await runner_options(application._settings, application.exports, orders, host))
 
 
@@ -799,6 +812,8 @@ def current_runner() -> Node:
 
     The application's own node is never opened there. Raises `RuntimeError` anywhere else.
     """
+    from .pools.runner import RUNNER_NODE
+
     node: Node | None = RUNNER_NODE.get()
     if node is None:
         raise RuntimeError(

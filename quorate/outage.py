@@ -9,7 +9,8 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Protocol, runtime_checkable
 
-from quorate.consensus import MemberStore, RaftStore, Session, Store
+from quorate.consensus import Session, Store
+from quorate.consensus.engines.kinds import is_member, is_replica
 from quorate.consensus.engines.sql.port import DatabaseProblem
 from quorate.consensus.engines.sql.store import SqlStore
 from quorate.core import Clock, CookieMismatch, LinkError, NameInUse, Timer, TLSMismatch, timeout
@@ -49,7 +50,7 @@ def what_is_missing(
     missing = [name for name in voters if name != node and name not in linked]
     leader = store.status().leader
     unconfirmed = f"the leader, {leader}, has not confirmed this node's session yet"
-    if isinstance(store, MemberStore) and (found := [name for name in voters if name in linked]):
+    if is_member(store) and (found := [name for name in voters if name in linked]):
         unled = f"no leader is known to the voters that this node is linked to: {', '.join(found)}"
         return why or (unled if leader is None else unconfirmed)  # one link is enough
     if why is None:
@@ -72,7 +73,7 @@ def what_is_missing(
 
 def _advice(store: Store) -> str:
     """What to do if a store that is linked with all voters remains without a majority. A continuation of the reason."""
-    if isinstance(store, RaftStore) and not store.members():  # the cluster was never founded
+    if is_replica(store) and not store.members():  # the cluster was never founded
         return ". If this lasts, compare their lists of voters"
     return MAJORITY_LOST
 

@@ -10,6 +10,7 @@ import re
 from collections.abc import Callable
 from contextlib import suppress
 from importlib import import_module
+from typing import TYPE_CHECKING
 from urllib.parse import unquote
 
 from quorate.cluster_store import REPLICATED
@@ -20,11 +21,13 @@ from quorate.consensus.engines.sql.sqlite_url import sqlite_path
 from quorate.core import Clock, ConfigError, RealClock
 from quorate.core.values.passwords import without_password
 from quorate.core.values.saved_text import setting
-from quorate.registry import StateStore, state_store
+from quorate.registry import StateStore
 from quorate.registry.states.layout import COORDINATION, NEEDS_PASSWORD, TABLES, VOTERS
 from quorate.registry.states.redis_url import is_redis_url
 from quorate.registry.states.tables import begins_with_tables
-from quorate.registry.states.voters import VoterStates
+
+if TYPE_CHECKING:
+    from quorate.registry.states.voters import VoterStates
 
 URLS_VARIABLE = "QUORATE_STATES_URLS"
 
@@ -32,7 +35,7 @@ URLS_VARIABLE = "QUORATE_STATES_URLS"
 class StateStores:
     """The `Opener` of a node. `on_voters()` returns its only `VoterStates`."""
 
-    def __init__(self, settings: NodeConfig, store: Store, on_voters: Callable[[], VoterStates]) -> None:
+    def __init__(self, settings: NodeConfig, store: Store, on_voters: "Callable[[], VoterStates]") -> None:
         self._settings, self._store, self._on_voters = settings, store, on_voters
 
     def address(self) -> str:
@@ -66,6 +69,8 @@ class StateStores:
             return self._on_voters()
         if address == TABLES:
             return self._settings.tables()
+        from quorate.registry import state_store
+
         url = self._own_url(address) if address.endswith(NEEDS_PASSWORD) else _absolute(address)
         # It gets connections of its own, so that a target that hangs cannot hold up the log or the source.
         return state_store(url, password=self._settings.database_password)
@@ -101,4 +106,6 @@ def _may_have_password(address: str) -> bool:
 
 def _name_of(url: str) -> str:
     """It does not connect."""
+    from quorate.registry import state_store
+
     return f"{getattr(state_store(url), 'where', '')}{NEEDS_PASSWORD}"

@@ -1,10 +1,11 @@
 """Global names and groups for processes, and singletons that the cluster keeps running on one node at a time."""
 
 import sys as _sys
+from typing import TYPE_CHECKING
 
 from quorate import aliases as _aliases
+from quorate import lazy as _lazy
 
-from .entities.entities import Entities, EntityInfo, EntityResult
 from .errors import (
     ClaimLost,
     ConflictLost,
@@ -33,21 +34,14 @@ from .groups.groups import GroupMember, Groups
 from .groups.topic import Subscriber, Topic
 from .models.table import Table
 from .names.claim import Claim, ClaimRegained
-from .names.listing import Listed, names_page
 from .names.name_ref import NameRef
 from .names.registration import Entry, Name
 from .names.registry import Page, Registered, Registry
-from .namespace import Namespace
-from .objects.blocking import Own
-from .objects.durable import Durable, yields_unsaved
 from .objects.jobs import cron, every
 from .objects.only_one import only_one
 from .objects.singleton import Parked, Singleton, factory
-from .objects.stored_state import StoredState
 from .objects.versions import Versioned
 from .outbox.delivery import delivery_key
-from .outbox.refusals import Refused, on_refused
-from .records.job_statuses import JobStatus
 from .records.keys import MEMBERS, encode_name
 from .records.members import Labels, Where, decode_member
 from .records.statuses import DrainReport, SingletonStatus
@@ -55,9 +49,35 @@ from .routing.router import idempotent
 from .shards.site import HostConfig
 from .singletons.jobs import Jobs
 from .singletons.service import Singletons
-from .states.address import state_store
 from .states.port import Fence, StateStore, StateWrite
-from .transactions.blocks import commit, transaction
+
+if TYPE_CHECKING:
+    from .entities.entities import Entities, EntityInfo, EntityResult
+    from .names.listing import Listed, names_page
+    from .namespace import Namespace
+    from .objects.blocking import Own
+    from .objects.durable import Durable, yields_unsaved
+    from .objects.stored_state import StoredState
+    from .outbox.refusals import Refused, on_refused
+    from .records.job_statuses import JobStatus
+    from .states.address import state_store
+    from .transactions.blocks import commit, transaction
+else:
+    __getattr__, __dir__ = _lazy.exports(
+        __name__,
+        {
+            ".entities.entities": "Entities EntityInfo EntityResult",
+            ".names.listing": "Listed names_page",
+            ".namespace": "Namespace",
+            ".objects.blocking": "Own",
+            ".objects.durable": "Durable yields_unsaved",
+            ".objects.stored_state": "StoredState",
+            ".outbox.refusals": "Refused on_refused",
+            ".records.job_statuses": "JobStatus",
+            ".states.address": "state_store",
+            ".transactions.blocks": "commit transaction",
+        },
+    )
 
 __all__ = [
     "MEMBERS",

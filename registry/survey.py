@@ -16,7 +16,6 @@ from quorate.hashing import Ring
 
 from .objects.singleton import Singleton
 from .placement.controller import Controller
-from .placement.forecast import forecast
 from .records.keys import PartitionName, decode_name, holds_singletons, is_partition
 from .records.statuses import FAILING, MOVING, PAUSED, RUNNING, WAITING, condition, status_of
 from .records.timeline import Change, Reason
@@ -169,6 +168,8 @@ class Survey:
 
     async def forecast(self, leaving: str | None) -> dict[str, Any]:
         """Say what would move if a node were drained or, with None, if another one like the heaviest joined."""
+        from .placement.forecast import forecast
+
         members = dict(self.directory.members)
         if leaving is not None:
             members.pop(leaving, None)

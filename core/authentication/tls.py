@@ -23,8 +23,6 @@ from quorate.core.errors import ConfigError
 from quorate.core.runtime.real import file_stamp, tls_context
 from quorate.core.values.saved_text import setting
 
-from .pem import Pem
-
 log = logging.getLogger("quorate.links")
 
 SCHEME = "quorate://"
@@ -97,6 +95,8 @@ class TLS:
         for what, path in (("certificate", cert), ("key", key), ("CA", ca)):
             if not file_stamp(path):
                 raise ConfigError(f"cannot find the {what} {path}: correct the path")
+        from .pem import Pem
+
         own = Pem.read(cert, "certificate", "CERTIFICATE")
         secret = Pem.read(key, "key", "PRIVATE KEY")
         trusted = Pem.read(ca, "CA", "CERTIFICATE")

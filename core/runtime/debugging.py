@@ -1,4 +1,4 @@
-"""What lets a breakpoint stop a node without harm: a clock that stands still meanwhile, and children that follow that clock.
+"""What lets a breakpoint stop a node without harm: a clock that stands still meanwhile.
 
 `quorate/development.py` decides when the clock may stand still, and has the proof that this is safe.
 """
@@ -6,12 +6,10 @@
 import threading
 from collections.abc import Callable
 from math import inf
-from typing import Any
+from typing import Any, Protocol
 from weakref import WeakSet
 
-from .guarded_child import Launch, Starter
-from .interpreter import Interpreter
-from .ports import Clock, Timer
+from .ports import Timer
 from .real import RealClock
 from .timers import check_delay
 
@@ -29,6 +27,12 @@ def unseen_by_debuggers(thread: threading.Thread) -> threading.Thread:
     return thread
 
 
+class Follower(Protocol):
+    """A child process whose deadline moves while the clock stands."""
+
+    def postpone(self) -> None: ...
+
+
 class DebugClock(RealClock):
     """Stands still while its loop is stopped, as far as `may_stand` has allowed that. Any thread may read it.
 
@@ -37,7 +41,7 @@ class DebugClock(RealClock):
 
     def __init__(self) -> None:
         self.real = RealClock()
-        self._children = WeakSet[DebuggedChild]()
+        self._children = WeakSet[Follower]()
         self._lock = threading.RLock()  # the garbage collector's callback reads the clock too
         now = self.real.monotonic()
         self._read = now, now  # the real time of the last reading, and its result
@@ -82,7 +86,7 @@ class DebugClock(RealClock):
         for child in children:
             child.postpone()
 
-    def follow(self, child: "DebuggedChild") -> None:
+    def follow(self, child: Follower) -> None:
         with self._lock:
             self._children.add(child)
 
@@ -111,41 +115,3 @@ class _Timer:
             self._timer = self._clock.real.call_later(left_s, self._fire, callback, args)
         else:
             callback(*args)
-
-
-class DebuggedChild(Interpreter):
-    """An `Interpreter` of a node with this `clock`.
-
-    If that is a `DebugClock`, the child shares the node's stdin, for its debugger, and its deadline moves while the clock stands.
-    """
-
-    def __init__(self, *args: Any, clock: Clock, **options: Any) -> None:
-        self._clock = clock if isinstance(clock, DebugClock) else None
-        self._ordering = threading.Lock()
-        self._last: tuple[float, bool] | None = None  # order, with a deadline that is less `stood_s`
-        super().__init__(*args, **options)
-        if self._clock is not None:
-            self._clock.follow(self)
-
-    def postpone(self) -> None:
-        """From any thread: repeat the last order, later by the time for which the clock has stood since."""
-        if self._clock is not None and self._ordering.acquire(blocking=False):
-            try:
-                if self._last is not None:
-                    super()._order(self._last[0] + self._clock.stood_s(), self._last[1])
-            finally:
-                self._ordering.release()
-
-    def _order(self, deadline: float, stops: bool) -> None:
-        with self._ordering:
-            if self._clock is not None:
-                self._last = deadline - self._clock.stood_s(), stops
-            super()._order(deadline, stops)
-
-    def _starter(self, launch: Launch) -> Starter:
-        return super()._starter(launch._replace(stdin=self._clock is not None))
-
-    def _close_own(self) -> None:
-        with self._ordering:
-            self._last = None
-            super()._close_own()

@@ -81,11 +81,6 @@ Starter = Callable[[], Callable[[], object]]
 """Starts a guard, and returns a function that waits for the exit of its backstop. Both may block."""
 
 
-def can_guard() -> bool:
-    """Whether this system has process groups, and an interpreter to start."""
-    return os.name == "posix" and bool(sys.executable) and not getattr(sys, "frozen", False)
-
-
 def python() -> str:
     """The interpreter of this program. In a server that embeds Python, `sys.executable` may be the server."""
     beside = os.path.join(sys.exec_prefix, "bin", f"python3.{sys.version_info.minor}")

@@ -9,9 +9,10 @@ import asyncio
 import ssl
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
-from .guarded_child import Ending
+if TYPE_CHECKING:
+    from .guarded_child import Ending
 
 SYNC_LIMIT_S = 30.0
 """A disk that has not completed any sync for this long has failed."""
@@ -235,7 +236,7 @@ class LoopMonitor(Protocol):
 class Child(Protocol):
     """The process of a blocking function. `Interpreter` is the real one, and describes the methods."""
 
-    ending: Ending | None
+    ending: "Ending | None"
 
     @property
     def running(self) -> bool: ...
@@ -246,7 +247,7 @@ class Child(Protocol):
 
     def lease(self, lasts_s: Callable[[], float]) -> None: ...
 
-    async def ended(self) -> Ending: ...
+    async def ended(self) -> "Ending": ...
 
     async def exchange(self, message: Sequence[object]) -> Any: ...
 

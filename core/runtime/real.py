@@ -30,9 +30,9 @@ from zoneinfo import ZoneInfo
 from .background import own_task
 from .fork_guard import FORK_GUARD
 from .green import green_threads
-from .guarded_child import can_guard
 from .loop_monitor import RealLoopMonitor
 from .ports import Clock, Disk, Entropy, Network, Runtime, Server, ServerTLS, Timer
+from .program import can_guard
 from .real_disk import RealDisk, sync_fd
 
 SOCKET_BUFFER_BYTES = 128 * 1024

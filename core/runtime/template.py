@@ -30,7 +30,7 @@ from inspect import isbuiltin
 from typing import Any, NoReturn, cast
 
 from . import guard
-from .debugging import DebuggedChild
+from .debugged_child import DebuggedChild
 from .fork_guard import FORK_GUARD
 from .guarded_child import PASSED, Ending, Launch, Leased, Starter, unleased
 from .internals import lacking

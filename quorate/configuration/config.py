@@ -33,12 +33,11 @@ from quorate.development import Development, is_wanted
 from quorate.hashing import WEIGHT_LIMIT
 from quorate.members import checked_labels
 from quorate.presets import preset_named, times_of
-from quorate.registry import Labels, StateStore, state_store
+from quorate.registry import Labels, StateStore
 from quorate.registry.states.checked import CheckedStore
 from quorate.registry.states.layout import TABLES
 from quorate.registry.states.tables import tables_of
 from quorate.topology.policy import Topology
-from quorate.watchdog.keeper import require_watchable
 
 from .move import checked_names
 from .options import Keywords, NodeOptions, with_defaults
@@ -107,6 +106,8 @@ class NodeConfig:
             return None
         if setting(self.states) == TABLES:
             return self.tables()
+        from quorate.registry import state_store
+
         return state_store(self.states, password=self.database_password, beside=self.setup.database)
 
     def tables(self) -> StateStore:
@@ -133,6 +134,8 @@ class NodeConfig:
         setup = _setup(given, name, store, has_directory=has_directory, listens=policy.listens)
         times = times_of(preset_named(given["preset"]))
         if given["watchdog"]:
+            from quorate.watchdog.keeper import require_watchable
+
             require_watchable(setup, runtime, tls)
         timing = given["timing"] or times.timing
         development = None

@@ -10,9 +10,9 @@ import logging
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
+from typing import TYPE_CHECKING
 
-from quorate.consensus import DataDir, DiskFailed, KeyValue, Put, Store, StoreError, StoreStopped, unchanged
-from quorate.consensus.engines.raft.renaming import rename_replicas
+from quorate.consensus import DiskFailed, KeyValue, Put, Store, StoreError, StoreStopped, unchanged
 from quorate.core import Clock, Codec, ConfigError, DecodeError, NodeName, sleep
 from quorate.registry.records.keys import HISTORIES, WANTS
 from quorate.registry.records.singleton_records import (
@@ -21,6 +21,9 @@ from quorate.registry.records.singleton_records import (
     encode_history,
     encode_spec,
 )
+
+if TYPE_CHECKING:
+    from quorate.consensus import DataDir
 
 log = logging.getLogger("quorate.node")
 
@@ -48,9 +51,11 @@ def checked_names(moved: object) -> dict[str, str]:
     return names
 
 
-async def move_directory(data_dir: DataDir, name: str, moved: Mapping[str, str]) -> None:
+async def move_directory(data_dir: "DataDir", name: str, moved: Mapping[str, str]) -> None:
     """Step 1, if the directory has another name. Raises `DataDirError` and its subclasses."""
     if (old := data_dir.node) != name:
+        from quorate.consensus.engines.raft.renaming import rename_replicas
+
         await rename_replicas(data_dir, moved)
         log.warning(
             "%s has taken over the data directory of %s. Never start a copy of it as %s", name, old, old
@@ -58,7 +63,7 @@ async def move_directory(data_dir: DataDir, name: str, moved: Mapping[str, str])
 
 
 async def finish_move(
-    data_dir: DataDir, moved: Mapping[str, str], store: Store, codec: Codec, clock: Clock
+    data_dir: "DataDir", moved: Mapping[str, str], store: Store, codec: Codec, clock: Clock
 ) -> None:
     """Steps 2 and 3. Waits for a majority. Raises `DiskFailed`, `StoreStopped`, `DecodeError`, `OSError`."""
     for prefix, rename in ((HISTORIES, _renamed_history), (WANTS, _renamed_pin)):

@@ -2,13 +2,17 @@
 
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
-from quorate.consensus import RaftStore, Store, Timing
+from quorate.consensus import Store, Timing
+from quorate.consensus.engines.kinds import is_replica
 from quorate.consensus.engines.sql.store import SqlStore
-from quorate.registry import Singletons, StateStore
+from quorate.registry import Singletons
 from quorate.registry.states.layout import Layout
 from quorate.registry.states.records import LAYOUT
-from quorate.registry.states.voters import VoterStates
+
+if TYPE_CHECKING:
+    from quorate.registry.states.voters import VoterStates
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +36,7 @@ def health_of(
     failure: Exception | None,
     store: Store | None,
     singletons: Singletons | None,
-    states: StateStore | None,
+    states: "VoterStates | None",
     timing: Timing,
     why_no_session: Callable[[], str],
 ) -> Health:
@@ -49,7 +53,7 @@ def health_of(
         and Layout.decode(store.peek(LAYOUT).value).has_left(states.name)
     ):
         states = None
-    if isinstance(states, VoterStates) and states.why_restart:
+    if states is not None and states.why_restart:
         return Health(live=False, ready=False, why=states.why_restart)
     if store is None or store.status().role == "stopped":
         why = "the node is not open"
@@ -64,11 +68,11 @@ def health_of(
             "the node is isolated: it reaches the store, but no other node. Check its network and its address. "
             'If the nodes are not meant to reach each other, set topology="none"'
         )
-    elif isinstance(store, RaftStore) and (waited_s := store.commit_wait_s()) > 2 * timing.busy_ttl_s:
+    elif is_replica(store) and (waited_s := store.commit_wait_s()) > 2 * timing.busy_ttl_s:
         why = f"the voters have committed nothing for {waited_s:.0f} s, although writes wait. Look at their disks"
     else:
         why = _why_behind(store, timing) or singletons.why_no_states()
-    if not why and isinstance(states, VoterStates):
+    if not why and states is not None:
         why = states.why_not_current()
     return Health(live=True, ready=not why, why=why)
 

@@ -2,15 +2,17 @@
 
 import asyncio
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 from quorate.consensus import KeyValue, Store
 from quorate.core import Backlog, Clock
-from quorate.registry import JobStatus
 from quorate.registry.records.directory import Directory
-from quorate.registry.records.job_statuses import statuses_in
 from quorate.registry.records.keys import JOBS, SCHEDULED
 from quorate.registry.records.statuses import PAUSED
 from quorate.registry.records.troubles import REPEATED
+
+if TYPE_CHECKING:
+    from quorate.registry import JobStatus
 
 NAMED = 100  # jobs that are late, have failed or are cut short each time, and as many others
 
@@ -23,10 +25,10 @@ class JobCounts:
     late: int = 0
     failed: int = 0
     paused: int = 0
-    troubled: list[JobStatus] = field(default_factory=list)
-    others: list[JobStatus] = field(default_factory=list)
+    troubled: "list[JobStatus]" = field(default_factory=list)
+    others: "list[JobStatus]" = field(default_factory=list)
 
-    def add(self, status: JobStatus) -> None:
+    def add(self, status: "JobStatus") -> None:
         paused = status.state == PAUSED
         self.total += 1
         self.late += status.late
@@ -54,6 +56,8 @@ class JobCensus:
             counts = JobCounts()
 
             def count(item: KeyValue) -> None:
+                from quorate.registry.records.job_statuses import statuses_in
+
                 for status in statuses_in(self._directory, item, self._clock.wall()):
                     counts.add(status)
 

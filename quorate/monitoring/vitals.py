@@ -2,7 +2,8 @@
 
 from dataclasses import dataclass
 
-from quorate.consensus import RaftStore, Store
+from quorate.consensus import Store
+from quorate.consensus.engines.kinds import is_replica
 from quorate.core import Runtime
 from quorate.registry import Singletons
 
@@ -44,13 +45,13 @@ def vitals_of(runtime: Runtime, store: Store | None, singletons: Singletons | No
     if store is None or singletons is None:
         return Vitals()
     status = store.status()
-    log = store.log_stats() if isinstance(store, RaftStore) else None
+    log = store.log_stats() if is_replica(store) else None
     return Vitals(
         loop_delay_s=singletons.loop_delay_s(),
         fsync_p99_s=log.sync_p99_s if log else None,
         commit_index=status.commit_index,
         applied_index=status.applied_index,
-        commit_wait_s=store.commit_wait_s() if isinstance(store, RaftStore) else None,
+        commit_wait_s=store.commit_wait_s() if is_replica(store) else None,
         log_bytes=log.log_bytes if log else None,
         snapshot_bytes=log.snapshot_bytes if log else None,
         snapshot_index=log.snapshot_index if log else None,

@@ -8,9 +8,7 @@ from typing import Any
 from quorate.core import ProcessNode, QuorateError, slices
 from quorate.registry import NotASingleton, Singletons
 from quorate.registry.entities.catalog import AT_ONCE
-from quorate.registry.entities.contents import plain_state
 from quorate.registry.entities.coverage import Coverage, partitions_by_class
-from quorate.registry.entities.literals import key_in, text_of_key
 from quorate.registry.placement.identities import identity_of
 from quorate.registry.records.keys import decode_name, encode_prefix, partition_of
 
@@ -97,6 +95,8 @@ class EntityOperations:
 
     async def _keys(self, args: Any) -> object:
         """The cursor `after` is the number of a partition, and the last key that was listed of it."""
+        from quorate.registry.entities.literals import text_of_key
+
         kind, prefix, after, limit = args
         coverage, limit = await self._coverage(kind), max(1, min(int(limit), PAGE_KEYS))
         first, last = int.from_bytes(after[:NUMBER_BYTES], "big"), bytes(after[NUMBER_BYTES:])
@@ -118,6 +118,9 @@ class EntityOperations:
         return {"keys": texts, "after": b"", "missing": _by_reason(missing)}
 
     async def _show(self, args: Any) -> object:
+        from quorate.registry.entities.contents import plain_state
+        from quorate.registry.entities.literals import key_in, text_of_key
+
         kind, text, limit_bytes = args
         coverage, key = await self._coverage(kind), key_in(str(text))
         look = await coverage.look(key, min(int(limit_bytes), STATE_BYTES))
@@ -140,6 +143,8 @@ class EntityOperations:
         }
 
     async def _delete(self, args: Any) -> object:
+        from quorate.registry.entities.literals import key_in
+
         kind, text = args
         coverage = await self._coverage(kind)
         return await self._singletons().entities_named(coverage.kind).delete(decode_name(key_in(str(text))))

@@ -3,13 +3,13 @@
 from collections.abc import Callable
 from dataclasses import fields
 from datetime import datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from quorate.core import ProcessNode
-from quorate.registry import Jobs, JobStatus, SingletonError
-from quorate.registry.entities.literals import text_of_name
+from quorate.registry import Jobs, SingletonError
 
-from .typed_names import name_meant
+if TYPE_CHECKING:
+    from quorate.registry import JobStatus
 
 
 def add_job_operations(node: ProcessNode, jobs: Callable[[], Jobs]) -> None:
@@ -26,14 +26,18 @@ def add_job_operations(node: ProcessNode, jobs: Callable[[], Jobs]) -> None:
         actions = {"run": own.run_now, "pause": own.pause, "resume": own.resume, "reset": own.reset}
         if action not in actions:
             raise SingletonError(f"a job cannot {action!r:.100}; use {', '.join(actions)}")
+        from .typed_names import name_meant
+
         return [plain_job(one) for one in await actions[action](await name_meant(singleton, own.has), job)]
 
     node.admin.add("jobs", page)
     node.admin.add("change_job", change)
 
 
-def plain_job(status: JobStatus) -> dict[str, object]:
+def plain_job(status: "JobStatus") -> dict[str, object]:
     """A status as plain values, with its times in ISO 8601."""
+    from quorate.registry.entities.literals import text_of_name
+
     values = {one.name: getattr(status, one.name) for one in fields(status)}
     name = status.singleton if isinstance(status.singleton, str) else repr(status.singleton)
     times = {key: value.isoformat() for key, value in values.items() if isinstance(value, datetime)}

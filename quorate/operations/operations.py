@@ -2,26 +2,26 @@
 
 from collections.abc import Awaitable, Callable
 from dataclasses import asdict
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from quorate.cluster_store import REPLICATED, replicas_of
-from quorate.consensus import NoQuorum, RaftStore
-from quorate.consensus.engines.raft.backup import encode_backup
+from quorate.consensus import NoQuorum
+from quorate.consensus.engines.kinds import is_replica
 from quorate.consensus.engines.sql.store import SqlStore
 from quorate.core import Clock, ConfigError, Links, Pid, ProcessNode, Timer
 from quorate.members import Member
 from quorate.monitoring.job_census import JobCensus
-from quorate.monitoring.troubles import list_troubles
 from quorate.outage import MAJORITY_LOST
-from quorate.registry import DrainReport, Registry, Where, names_page
+from quorate.registry import DrainReport, Registry, Where
 from quorate.registry.records.keys import WANTS, encode_name
 
-from . import inspection
 from .entities import EntityOperations
 from .outbox import OutboxOperations
 from .reports import Reporting, Reports
 from .stories import StoryOperations
-from .typed_names import name_meant
+
+if TYPE_CHECKING:
+    from quorate.consensus import RaftStore
 
 SHOWN_SINGLETONS = 200  # in `quorate status`; `quorate singletons` lists all
 PART_BYTES = 1 << 20  # of a backup, in one message
@@ -100,6 +100,8 @@ class Operations:
         """The texts of errors that may quote a state leave this node only with `values`."""
         if self._jobs is None:  # the node is starting
             return []
+        from quorate.monitoring.troubles import list_troubles
+
         found = list_troubles(
             self._parts.store, self._parts.singletons.survey.directory, await self._jobs.fresh()
         )
@@ -111,7 +113,7 @@ class Operations:
     async def _died(self, args: Any) -> object:
         """Accept the testimony of another node's watchdog."""
         cluster_id, holder, session = args
-        if not isinstance(self._parts.store, RaftStore | SqlStore):
+        if not (is_replica(self._parts.store) or isinstance(self._parts.store, SqlStore)):
             raise ConfigError(f"{self._node.name} has no log, so it cannot close the session of another node")
         await self._parts.store.close_session_of_dead(cluster_id, holder, session)
         return None
@@ -121,8 +123,10 @@ class Operations:
             raise ConfigError(
                 f"the store of {self._node.name} is in a database: use `quorate backup --store URL`"
             )
-        if not isinstance(self._parts.store, RaftStore):
+        if not is_replica(self._parts.store):
             raise ConfigError(f"{self._node.name} has no log. Ask a node that has one; for etcd, use etcdctl")
+        from quorate.consensus.engines.raft.backup import encode_backup
+
         try:
             return encode_backup(await self._parts.store.backup())
         except NoQuorum as error:
@@ -130,10 +134,12 @@ class Operations:
 
     async def _members(self, _: Any) -> object:
         """List the nodes that use the store. If another node leads, return `{"elsewhere": node}`."""
+        from . import inspection
+
         store, leader = self._parts.store, self._parts.store.status().leader
         if store.status().engine not in REPLICATED:
             return [inspection.member(member, leader) for member in self._parts.members()]
-        if not isinstance(store, RaftStore) or leader not in (None, self._node.name):
+        if not is_replica(store) or leader not in (None, self._node.name):
             return self._led_by(leader)
         listed = {member.node: member for member in self._parts.members()}
         found = [asdict(member) | inspection.labels(listed.get(member.node)) for member in store.members()]
@@ -146,7 +152,7 @@ class Operations:
             raise ConfigError(
                 "nothing was changed: with the store in a database, a node is a member for as long as it runs"
             )
-        if isinstance(store, RaftStore) and store.status().role == "leader":
+        if is_replica(store) and store.status().role == "leader":
             if not force:
                 await self._require_states(store, str(action), names)
             return await store.change_voters(str(action), names, dry_run=bool(dry_run), force=bool(force))
@@ -154,7 +160,7 @@ class Operations:
             raise ConfigError(f"{self._node.name} cannot change who votes, because its store is {engine}")
         return self._led_by(store.status().leader)
 
-    async def _require_states(self, store: RaftStore, action: str, names: list[str]) -> None:
+    async def _require_states(self, store: "RaftStore", action: str, names: list[str]) -> None:
         """Raise `ConfigError` unless most voters would have a current replica of `states="voters"` after a change."""
         leaving, coming = ([], names) if action == "promote" else (names[:1], names[1:])
         voters = sorted({*store.status().voters} - {*leaving} | {*coming})
@@ -179,6 +185,10 @@ class Operations:
         return text.removesuffix(MAJORITY_LOST) + MAJORITY_LOST
 
     async def _names(self, args: Any) -> object:
+        from quorate.registry import names_page
+
+        from . import inspection
+
         prefix, after = args
         page, after = await names_page(self._parts.store, self._node.kernel.codec, str(prefix), after)
         return {"names": [inspection.listed(one) for one in page], "after": after}
@@ -191,6 +201,9 @@ class Operations:
         return await self._parts.registry.lookup(name) is not None or await self._is_singleton(name)
 
     async def _whereis(self, typed: Any) -> object:
+        from . import inspection
+        from .typed_names import name_meant
+
         name = await name_meant(typed, self._is_name)
         entry = await self._parts.registry.lookup(name)
         if entry is not None:
@@ -199,10 +212,14 @@ class Operations:
         return inspection.singleton(found) if found is not None else None
 
     async def _processes(self, limit: Any) -> object:
+        from . import inspection
+
         return await inspection.busiest(self._node, int(limit))
 
     async def _process(self, args: Any) -> object:
         """Describe a process of this node. For one of another node, return `{"elsewhere": node}`."""
+        from . import inspection
+
         text, state = str(args[0]), bool(args[1])
         if self._reports is None:  # the node is starting, and knows no names of the cluster yet
             return inspection.one(self._node, text, state=state)
@@ -217,22 +234,30 @@ class Operations:
         return {"elsewhere": owner.node if isinstance(owner, Pid) else owner}
 
     async def _singletons(self, args: Any) -> object:
+        from . import inspection
+
         prefix, after = args
         page, after = await self._parts.singletons.page(str(prefix), after)
         return {"singletons": [inspection.singleton(one) for one in page], "after": after}
 
     async def _ensure(self, args: Any) -> object:
+        from .typed_names import name_meant
+
         name, kind, roles, zones, tags, apart = args
         where, apart = Where(roles=roles, zones=zones, tags=tags), None if apart is None else str(apart)
         name = await name_meant(str(name), self._is_singleton, creating=True)
         return await self._parts.singletons.ensure_exported(name, str(kind), where, apart)
 
     async def _move(self, args: Any) -> object:
+        from .typed_names import name_meant
+
         name, node = args
         await self._parts.singletons.move(await name_meant(name, self._is_singleton), node)
         return None
 
     async def _change_singleton(self, args: Any) -> object:
+        from .typed_names import name_meant
+
         action, name = args
         await self._parts.singletons.change(action, await name_meant(name, self._is_singleton))
         return None

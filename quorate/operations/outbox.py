@@ -15,15 +15,12 @@ from typing import Any, TypeVar
 from quorate.core import NotCallable, ProcessNode, QuorateError, Ref, Request, node_itself
 from quorate.registry import NotASingleton, SingletonError, Singletons
 from quorate.registry.entities.coverage import ATTEMPT_S, why_no_answer
-from quorate.registry.entities.literals import text_of_key, text_of_name
 from quorate.registry.entities.mask import Mask
-from quorate.registry.outbox import control
 from quorate.registry.outbox.post import SHOWN_BYTES
 from quorate.registry.outbox.rows import Address, Unsent, describe, is_entity
 from quorate.registry.records.keys import decode_name, partition_named
 from quorate.registry.shards.site import Site
 
-from .objects import address_of, target_meant
 from .pools import is_runner
 
 SERVICE = "quorate.outbox"
@@ -119,6 +116,8 @@ class OutboxOperations:
 
     async def _unsent(self, args: Any) -> object:
         """All messages of one object, those that have failed first."""
+        from quorate.registry.outbox import control
+
         address = await self._address(*args)
         found = sorted(await self._call(address, control.unsent), key=lambda one: not one.attempts)
         shown = await self._arguments(address, tuple(one.arguments for one in found[:LIMIT]))
@@ -132,6 +131,8 @@ class OutboxOperations:
 
     async def _change(self, args: Any) -> object:
         """Retry or drop a message, or with None all that have failed. Returns their number."""
+        from quorate.registry.outbox import control
+
         action, kind, key, message = args
         change = {"retry": control.retry, "drop": control.drop}[action]
         return await self._call(await self._address(kind, key), lambda ref: change(ref, message))
@@ -146,6 +147,8 @@ class OutboxOperations:
 
     async def _address(self, kind: str | None, text: str) -> Address:
         """Raises `NotASingleton`."""
+        from .objects import address_of, target_meant
+
         kind, name = await target_meant(self._singletons, self._identity, kind, text)
         if kind is not None and not self._site.directory.is_exported(kind):
             raise NotASingleton(f"no running node exports {kind}, so its outboxes cannot be reached")
@@ -175,6 +178,8 @@ def _shown(site: Site, arguments: bytes) -> Any:
 
 
 def _described(address: Address, one: Unsent, shown: Any, *, values: bool) -> Plain:
+    from quorate.registry.entities.literals import text_of_key, text_of_name
+
     (shard, key), entity = address, is_entity(address)
     args, kwargs = shown if isinstance(shown, list) else (None, None)
     return {

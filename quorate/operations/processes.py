@@ -13,8 +13,6 @@ from quorate.core.processes.proxy import Proxy
 from quorate.core.servers.server_cell import ServerCell
 from quorate.registry import Singleton
 
-from .footprint import footprint
-
 SHOWN = 25
 RELATIVES_LIMIT = 50  # links, and children, that are listed
 WINDOW_S = 5.0  # the time on the loop is that of the last one or two windows
@@ -154,6 +152,8 @@ def _summary(cell: Cell) -> dict[str, Any]:
 
 def _memory_bytes(cell: Cell) -> int:
     """The attributes of a server, the variables of the code that is suspended, and the mailbox."""
+    from .footprint import footprint
+
     attributes = getattr(_server(cell), "__dict__", {})
     frame = cell.driver.cr_frame if cell.driver is not None else None
     return footprint(attributes, dict(frame.f_locals) if frame is not None else None, cell.mailbox)

@@ -8,9 +8,10 @@ import logging
 from collections.abc import Callable, Mapping
 from dataclasses import asdict
 from inspect import isawaitable
-from typing import Any, Protocol, cast
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
-from quorate.consensus import RaftStore, Store, StoreError
+from quorate.consensus import Store, StoreError
+from quorate.consensus.engines.kinds import is_replica
 from quorate.consensus.engines.sql.store import SqlStore
 from quorate.core import ConfigError, Links, LinkStats, NoProcess, ProcessNode
 from quorate.core.admin.server import Operation
@@ -18,16 +19,17 @@ from quorate.core.links.heartbeat import SILENCE
 from quorate.core.processes.proxy import Proxy
 from quorate.core.values.packing import unpack
 from quorate.monitoring.health import Health
-from quorate.monitoring.vitals import Vitals
 from quorate.pools.status import PoolStatus
 from quorate.registry import Jobs, Singletons
 from quorate.registry.records.keys import decode_name
 
-from .inspection import find
 from .journal import Journal
 from .pools import count_pools, is_runner, plain_pool
 from .processes import Processes
 from .searches import EntitySearch, search_jobs
+
+if TYPE_CHECKING:
+    from quorate.monitoring.vitals import Vitals
 
 log = logging.getLogger("quorate.node")
 
@@ -49,7 +51,7 @@ class Reporting(Protocol):
 
     def health(self) -> Health: ...
 
-    def vitals(self) -> Vitals: ...
+    def vitals(self) -> "Vitals": ...
 
     async def pools(self) -> list[PoolStatus]: ...
 
@@ -112,7 +114,7 @@ class Reports:
             "term": status.term,
             "revision": status.revision,
             "committed": status.commit_index,
-            "commit_wait_s": store.commit_wait_s() if isinstance(store, RaftStore) else 0.0,
+            "commit_wait_s": store.commit_wait_s() if is_replica(store) else 0.0,
             "applied": status.applied_index,
             "keys": status.keys,
             "session": status.session if left_s else 0,
@@ -219,6 +221,8 @@ class Reports:
                 if not await self._parts.store.transfer_leadership():
                     raise StoreError(f"{node.name} does not lead, or no other voter has taken over in time")
             case "kill":
+                from .inspection import find
+
                 pid = find(node, str(target))
                 if isinstance(cell := node.kernel.find(pid), Proxy):
                     raise ConfigError(f"{target} only forwards messages for the node, so it was not killed")

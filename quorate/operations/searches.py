@@ -3,13 +3,16 @@
 import asyncio
 import heapq
 from collections import Counter
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from quorate.core import ProcessNode, QuorateError
 from quorate.core.values.packing import pack
-from quorate.registry import Jobs, JobStatus
+from quorate.registry import Jobs
 from quorate.registry.records.keys import encode_name
 from quorate.registry.survey import shown
+
+if TYPE_CHECKING:
+    from quorate.registry import JobStatus
 
 EXAMPLES = 3  # names of failed jobs, and of late ones
 WATCHED_S = 10.0  # after the last question, until which the counts of entities are taken to be kept current
@@ -45,7 +48,7 @@ async def search_jobs(
     return {"census": census, "total": total, "rows": first[offset:], "open": opened}
 
 
-def _job(status: JobStatus) -> dict[str, Any]:
+def _job(status: "JobStatus") -> dict[str, Any]:
     """Whoever has paused a job knows of it, so it is no `trouble`, whatever its last result."""
     name, failed = encode_name(status.singleton), status.failed and status.state != "paused"
     times = {field: getattr(status, field) for field in ("last_at", "running_since", "next_at")}

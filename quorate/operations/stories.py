@@ -12,7 +12,6 @@ from quorate.registry import Singletons
 from quorate.registry.entities.coverage import why_no_answer
 from quorate.registry.outbox.rows import Address, describe
 
-from .objects import address_of, target_meant
 from .pools import is_runner
 
 SERVICE = "quorate.story"
@@ -39,11 +38,15 @@ class StoryOperations:
         self._node.kernel.services.pop(SERVICE, None)
 
     async def _find(self, args: Any) -> object:
+        from .objects import address_of, target_meant
+
         target = await target_meant(self._singletons, self._identity, *args)
         return {"target": target, "title": describe(address_of(self._directory, target))}
 
     async def _story(self, args: Any) -> object:
         """The answers of `Stories.read` by node, for a `Follower`. `missing` says why the owner has not answered."""
+        from .objects import address_of
+
         kind, name, cursors, values = args
         address = address_of(self._directory, (kind, name))
         owner = self._directory.owners.get(address[0])

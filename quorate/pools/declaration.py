@@ -1,10 +1,11 @@
 """What the parts of a pool know of its `Pool`, and how they find it among the exports of a node."""
 
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from quorate.core import ConfigError, ProcessNode
 
-from .backend import Backend
+if TYPE_CHECKING:
+    from .backend import Backend
 
 MANAGERS = "quorate.pool."
 
@@ -15,7 +16,7 @@ class Declaration(Protocol):
     @property
     def name(self) -> str: ...
     @property
-    def backend(self) -> Backend: ...
+    def backend(self) -> "Backend": ...
     @property
     def min(self) -> int: ...
     @property

@@ -5,7 +5,7 @@ That node has the runner's version, and so its code. If it is gone, the manager'
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from quorate.core import ConfigError, ProcessNode, QuorateError, current_log, timeout
 from quorate.core.processes.calls import Request
@@ -13,11 +13,11 @@ from quorate.core.processes.kernel import Kernel
 from quorate.core.processes.local_names import node_itself
 from quorate.core.runtime.background import BackgroundTasks
 
-from .backend import Launch
 from .declaration import Declaration, exported_pool
-from .errors import PoolError
-from .manager_machine import Record
 from .orders import Orders
+
+if TYPE_CHECKING:
+    from .manager_machine import Record
 
 LOGGER = "quorate.pools"
 SERVICE = "quorate.pool.backend"
@@ -33,7 +33,7 @@ class Launcher:
         self._kernel, self._pool, self._group = kernel, pool, group
         self._lists = True  # the last `list` has not failed
 
-    async def start(self, record: Record) -> str:
+    async def start(self, record: "Record") -> str:
         """Returns why the runner was not started, or ""."""
         try:
             await self._ask(
@@ -43,7 +43,7 @@ class Launcher:
             return f"could not be started on {record.starter}: {error}"
         return ""
 
-    async def output(self, record: Record) -> str:
+    async def output(self, record: "Record") -> str:
         with suppress(QuorateError):
             return str(await self._ask(record.starter, OUTPUT_S, "output", record.id))
         return ""
@@ -77,6 +77,8 @@ class Launcher:
         arguments = (self._pool.name, timeout_s, *request)
         done, result = await self._kernel.call(node_itself(node), SERVICE, arguments, {}, timeout_s + 1)
         if not done:
+            from .errors import PoolError
+
             raise PoolError(result)
         return result
 
@@ -91,6 +93,8 @@ def serve_backends(
         backend = pool.backend if replace is None else replace(pool.backend)
         match request:
             case ["start", id, group, version]:
+                from .backend import Launch
+
                 orders = Orders(name, id, version, contacts(), pool.boot_s)
                 await backend.start(Launch(id, group, name, version, orders.environment()))
             case ["stop", id]:

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from functools import partial
+from typing import TYPE_CHECKING
 
 from quorate.consensus import Session
 from quorate.core import ConfigError, ProcessNode, QuorateError
@@ -10,12 +11,12 @@ from quorate.core.runtime.background import BackgroundTasks
 from quorate.registry import Singletons
 
 from .declaration import MANAGERS, Declaration, exported_pool, manager_name
-from .handle import PoolRef
 from .launcher import serve_backends
-from .manager import Manager
-from .pool import Pool
-from .slots import Slots
 from .status import PoolStatus, from_values
+
+if TYPE_CHECKING:
+    from .handle import PoolRef
+    from .pool import Pool
 
 STATUS_S = 2.0
 
@@ -37,8 +38,12 @@ class Pools:
         self._tasks = BackgroundTasks(node.kernel.loop)
         serve_backends(node, contacts, self._tasks)
 
-    def ref(self, pool: Pool) -> PoolRef:
+    def ref(self, pool: "Pool") -> "PoolRef":
         """See `Node.pool`."""
+        from .handle import PoolRef
+        from .pool import Pool
+        from .slots import Slots
+
         if not isinstance(pool, Pool):
             raise ConfigError(f"pool() takes the quorate.Pool that the node exports, not {pool!r:.100}")
         if pool.name not in self._refs:
@@ -54,6 +59,8 @@ class Pools:
         return ref
 
     async def status(self, name: str, timeout_s: float = STATUS_S) -> PoolStatus:
+        from .manager import Manager
+
         try:
             manager = self._singletons.ref_of(manager_name(name)).within(timeout_s)
             return from_values(await manager.call(Manager.status))
@@ -69,6 +76,10 @@ class Pools:
     def managed_here(self) -> list[PoolStatus]:
         """The pools whose managers run on this node."""
         names = [name for name in self._node.exports.servers() if name.startswith(MANAGERS)]
+        if not names:
+            return []
+        from .manager import Manager
+
         pids = [pid for name in names if (pid := self._singletons.pid_of(name)) is not None]
         servers = [getattr(self._node.kernel.find(pid), "server", None) for pid in pids]
         return [status for one in servers if isinstance(one, Manager) and (status := one._quorate_status())]

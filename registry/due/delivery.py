@@ -22,7 +22,6 @@ from quorate.core.servers.replies import for_the_caller
 from quorate.registry.records.failures import Failures
 from quorate.registry.records.keys import decode_name
 from quorate.registry.records.troubles import REMINDER, REPEATED, Failure, failure_in, stored_text
-from quorate.registry.transactions.messages import Unsaved
 
 from .budget import Budget
 from .reminder import ATTEMPTS, MAX_DELAY_S, Following, Reminder
@@ -93,6 +92,8 @@ class Due:
                 reminder.runs = False
                 DELIVERED.set(None)
         except (Exception, SystemExit, Exit) as error:
+            from quorate.registry.transactions.messages import Unsaved
+
             on_purpose = isinstance(error, Exit) and not isinstance(error, Unsaved)
             failed = partial(reminder.postponed, error=stored_text(error, ERROR_CHARS))
             if not on_purpose and reminder.tries + 1 >= REPEATED:

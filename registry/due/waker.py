@@ -17,7 +17,6 @@ from quorate.registry.states.hints import DUE, Hint
 from quorate.registry.states.owned import Owned, Stores
 
 from .budget import Budget
-from .pages import FAR_S, Pages, is_page
 from .timetable import Timetable
 
 WAKE = "(wake)"  # the method that handles a `Wake`
@@ -41,6 +40,8 @@ class Wake:
 
     @property
     def is_for_a_time(self) -> bool:
+        from .pages import is_page
+
         return is_page(self.key) or Hint.decode(self.hint).longest_s == inf
 
     def left_s(self, now: float) -> float:
@@ -78,6 +79,8 @@ class Waker:
         runs: Callable[[bytes], bool],
         deliver: Callable[[Wake], None],
     ) -> None:
+        from .pages import Pages
+
         self._owned = owned
         self._stores = stores
         self._clock = stores.clock
@@ -158,6 +161,8 @@ class Waker:
         return self._wakes.get(wake.key) is wake
 
     def begin(self, wake: Wake) -> None:
+        from .pages import is_page
+
         deferred, wake.deferred = wake.deferred, True
         if not (wake.current and self._owned.lasts()) or (self._runs(wake.key) and not deferred):
             self.again(wake, REVIEW_S)
@@ -202,6 +207,8 @@ class Waker:
             self._timetable.add(wake)
 
     def _forget_if_paged(self, key: bytes) -> None:
+        from .pages import FAR_S
+
         front, wake = self._owned.front, self._wakes.get(key)
         paged = front is not None and key not in front.stored and key not in front.wanted
         if paged and wake is not None and not self._runs(key) and wake.left_s(self._clock.wall()) > FAR_S:

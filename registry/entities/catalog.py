@@ -17,11 +17,8 @@ from itertools import accumulate
 from typing import Any, NamedTuple
 
 from quorate.core import RemoteError, Request, exception_parts, slices, timeout, unpack
-from quorate.registry.due import rows
 from quorate.registry.due.reminder import Reminder
 from quorate.registry.errors import SingletonError, StateUnavailable
-from quorate.registry.models.layout import ORDERS
-from quorate.registry.objects.durable import Durable
 from quorate.registry.records.keys import (
     OWNERS,
     PARTITIONS,
@@ -40,7 +37,6 @@ from quorate.registry.shards.site import Site
 from quorate.registry.states.owned import LOAD_S, reminders_of
 from quorate.registry.states.records import Stored
 from quorate.registry.states.remains import only_remains
-from quorate.registry.transactions.parts import VERSION
 
 SERVICE = "quorate.entities"
 ANSWER_S = 60.0  # after which a node stops working on the question of another one
@@ -187,6 +183,8 @@ class Catalog:
             parts = await self._stores.states_of(name).load(name, key)
             return bool(parts)
 
+        from quorate.registry.transactions.parts import VERSION
+
         checkpoint = state_in(await self.site.store.get(entity_key(name, key)))
         problem = await self._read_states(name, shard, load)
         own = await _reminders_of(key, parts, await self._reminders(name, shard))
@@ -303,7 +301,7 @@ class Catalog:
 
     def _may_be_durable(self, kind: str) -> bool:
         found = self.site.runnable(kind)
-        return found is None or issubclass(found, Durable)
+        return found is None or getattr(found, "_quorate_durable", False)
 
 
 def _fence_of(shard: Shard, key: bytes) -> int:
@@ -316,6 +314,8 @@ async def _reminders_of(
     key: bytes, parts: Mapping[bytes, bytes], shared: Mapping[bytes, bytes]
 ) -> list[Reminder]:
     """The reminders of an entity: in the `parts` of its state, and among those that its partition has in the coordination store."""
+    from quorate.registry.due import rows
+
     found: dict[str, Reminder] = {}
     async for some in slices(parts.items(), AT_ONCE):
         for part, data in some:
@@ -338,6 +338,8 @@ async def _users_parts(parts: Mapping[bytes, bytes], room_bytes: int) -> tuple[l
     async for some in slices(parts.items(), 10 * AT_ONCE):
         for part, value in some:
             if part.startswith(b"\0"):
+                from quorate.registry.models.layout import ORDERS
+
                 if part.startswith(order := ORDERS + b"\0"):
                     dicts.append(part.removeprefix(order))
                 continue

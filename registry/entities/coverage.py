@@ -32,6 +32,7 @@ from quorate.registry.shards.site import Site
 
 from .catalog import SERVICE, Catalog, KeyPage, Look
 
+CONCURRENCY = 32  # of the calls of `Entities.each`
 PATIENCE_S = 10.0  # for each partition: longer than a failover
 RETRY_S = 0.1
 ATTEMPT_S = 5.0  # after which a question goes to the present owner again; also longer, with more patience

@@ -24,14 +24,13 @@ from quorate.registry.routing.router import EntityRef, Router
 
 from .catalog import AT_ONCE, Catalog
 from .contents import plain_state, typed_state
-from .coverage import PATIENCE_S, Coverage
+from .coverage import CONCURRENCY, PATIENCE_S, Coverage
 
 S = TypeVar("S", bound=Singleton[Any])
 R = TypeVar("R")
 R_co = TypeVar("R_co", covariant=True)
 P = ParamSpec("P")
 
-CONCURRENCY = 32
 SHOWN_BYTES = 4 * 1024 * 1024  # of a state
 
 

@@ -6,8 +6,6 @@ from typing import Any
 from quorate.core.values.message_types import MessageTypes
 from quorate.registry.models.mentions import is_secret, without_repr
 
-from .contents import plain_value
-
 STARS = "**********"
 
 
@@ -23,6 +21,8 @@ class Mask:
 
     def decode(self, data: bytes) -> Any:
         """Like `plain_value`."""
+        from .contents import plain_value
+
         return self._hide(plain_value(data))
 
     def _hide(self, value: Any) -> Any:

@@ -14,19 +14,16 @@ from copy import copy
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain
-from typing import Any, Self, TypeVar, TypeVarTuple, get_args, overload
+from typing import TYPE_CHECKING, Any, Self, TypeVar, TypeVarTuple, get_args, overload
 
 from quorate.core import (
     BackgroundTasks,
     ConfigError,
     DecodeError,
     GenServer,
-    NodeResults,
     Pid,
     ProcessNode,
     Ref,
-    Results,
-    call_all,
     method_name,
     node_itself,
     slices,
@@ -41,6 +38,9 @@ from .fanout import LOAD, Fanout, Receiver, WhenBehind
 from .group_machine import Row, Rows
 from .replicator import PATIENCE_S, Replicator
 from .topic import GroupName, Subscriber, Topic
+
+if TYPE_CHECKING:
+    from quorate.core import Results
 
 R = TypeVar("R")
 S = TypeVar("S", bound=GenServer)
@@ -258,15 +258,17 @@ class Groups:
         /,
         *args: *Ts,
         timeout_s: float | None = 5.0,
-    ) -> Results[Pid, R]: ...
+    ) -> "Results[Pid, R]": ...
     @overload
     async def multi_call(
         self, group: Group, method: Callable[[Any, *Ts], R], /, *args: *Ts, timeout_s: float | None = 5.0
-    ) -> Results[Pid, R]: ...
+    ) -> "Results[Pid, R]": ...
     async def multi_call(
         self, group: Group, method: Callable[[Any, *Ts], Any], /, *args: *Ts, timeout_s: float | None = 5.0
-    ) -> Results[Pid, Any]:
+    ) -> "Results[Pid, Any]":
         """Call a method of all members concurrently. Returns what each has answered within `timeout_s` seconds, or why not."""
+        from quorate.core import Results, call_all
+
         name = method_name(method)
         self._kernel.call_types.calling(method)
         if (gate := OUTPUT_GATE.get()) is not None:
@@ -311,6 +313,8 @@ class Groups:
         It asks each node that has members, and ignores those that do not answer in time. If none does, it picks a random
         member. A node with over 1,000 members compares that many.
         """
+        from quorate.core import NodeResults, call_all
+
         if not self._replicator.refreshed:
             await self._replicator.refresh()
         key = self._key(group)

@@ -3,6 +3,8 @@
 from collections.abc import ItemsView, Iterable, Iterator, KeysView, Mapping, MutableMapping, ValuesView
 from typing import TYPE_CHECKING, Any, NoReturn, Self, get_args
 
+from quorate import aliases as _aliases
+
 from .rows import Rows
 
 if TYPE_CHECKING:
@@ -168,3 +170,6 @@ class Table(MutableMapping[K, V]):
             ),
         )
         return core_schema.with_default_schema(table, default_factory=Table)
+
+
+_aliases.install_in_module(__name__)

@@ -14,7 +14,7 @@ from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, Generic, NamedTuple, Self, TypedDict, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypedDict, TypeVar, Unpack, overload
 
 from quorate.consensus import Cached, NoQuorum, OutcomeUnknown, Overloaded, Store, StoreStopped
 from quorate.core import (
@@ -40,7 +40,6 @@ from quorate.registry.local import local_cell
 from quorate.registry.records.keys import NAMES, encode_prefix, qualified, unqualified
 
 from .available import AvailableNames
-from .bulk import BulkRegistration, Prepared
 from .claim import Claim
 from .name_ref import Address, NameRef, NameRouter, Names
 from .registration import (
@@ -56,6 +55,9 @@ from .registration import (
     term_of,
 )
 from .strong import RETRY_S, StrongNames
+
+if TYPE_CHECKING:
+    from .bulk import Prepared
 
 S = TypeVar("S", bound=GenServer)
 Merge = Callable[[Ref[Any], Ref[Any]], Awaitable[object]]
@@ -319,13 +321,15 @@ class Registry:
         await self._undone()
         call = RegistrationCall(self._undoing)
 
-        def prepare(name: object, process: Ref[Any] | Pid, metadata: object = None) -> Prepared:
+        def prepare(name: object, process: Ref[Any] | Pid, metadata: object = None) -> "Prepared":
             try:
                 return self._request(call, name, scope, process, metadata, on_lost, resolve_conflict, merge)
             except ConfigError:
                 raise
             except QuorateError as error:
                 return error
+
+        from .bulk import BulkRegistration
 
         with call:
             return await BulkRegistration(self._scopes, itertools.starmap(prepare, names), timeout_s).run()

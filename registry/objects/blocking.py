@@ -21,7 +21,8 @@ from typing import Any, NamedTuple
 
 from quorate.consensus import NoQuorum, OutcomeUnknown
 from quorate.core import Codec, ConfigError, QuorateError, Runtime, Subject, TooLarge
-from quorate.core.runtime.debugging import DebugClock, DebuggedChild
+from quorate.core.runtime.debugged_child import DebuggedChild
+from quorate.core.runtime.debugging import DebugClock
 from quorate.core.runtime.interpreter import Parent, ToParent
 from quorate.core.runtime.leftovers import Leftovers
 from quorate.core.runtime.ports import Child

@@ -183,6 +183,7 @@ class Durable(Singleton[Any], Generic[Model]):
     """
 
     _quorate_cell_kind = DurableCell
+    _quorate_durable = True
     _quorate_model: ClassVar[object] = None  # in a generic base, it may have type variables
     _quorate_schema: ClassVar[Schema | None] = None
     _quorate_raw: ClassVar[dict[str, Method]] = {}  # the methods without their transactions

@@ -4,14 +4,17 @@ import sys
 from collections.abc import Callable
 from datetime import datetime
 from inspect import iscoroutinefunction
-from typing import Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar
 
+from quorate import lazy
 from quorate.core.runtime.program import MAIN, Origin
 from quorate.core.values.exports import name_of_main
 
-from .blocking import Worker
 from .schedule import Schedule, call_job
 from .singleton import Singleton
+
+if TYPE_CHECKING:
+    from .blocking import Worker
 
 
 class _LastState:
@@ -29,7 +32,10 @@ class Function(Singleton[Any]):
     _quorate_origin: ClassVar[Origin]
     _quorate_blocks: ClassVar[bool] = False
     _quorate_last: object = None
-    _quorate_worker: Worker | None = None
+    if TYPE_CHECKING:  # `get_type_hints` of a subclass must not need what may not be loaded
+        _quorate_worker: Worker | None = None
+    else:
+        _quorate_worker = None
 
     def take_over(self, state: object) -> None:
         self._quorate_last = state
@@ -41,8 +47,10 @@ class Function(Singleton[Any]):
     def _quorate_is_debugged(self) -> bool:
         return self._quorate_worker is not None and self._quorate_worker.debugged
 
-    def _quorate_in_child(self) -> Worker:
+    def _quorate_in_child(self) -> "Worker":
         if self._quorate_worker is None:
+            from .blocking import Worker
+
             self._quorate_worker = Worker(self, self._quorate_function, self._quorate_origin)
         return self._quorate_worker
 
@@ -71,6 +79,8 @@ def job_class(
 
 
 def class_of(function: Callable[..., Any], name: object, origin: Origin, **members: object) -> type[Function]:
+    if not iscoroutinefunction(function):
+        lazy.load(lazy.CHILDREN)
     members |= {key: getattr(function, key) for key in ("__module__", "__qualname__", "__doc__")}
     members |= {
         "_quorate_only_one": name,

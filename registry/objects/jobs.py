@@ -18,7 +18,6 @@ from quorate.core.runtime.signatures import signature
 from quorate.registry.logs import LOGGER
 from quorate.registry.records.keys import encode_name
 
-from .crontab import check_expression
 from .functions import job_class
 from .schedule import Cron, Missed, Period, Schedule, job_arguments
 
@@ -123,6 +122,8 @@ def cron(
     """
     if not isinstance(expression, str):
         raise TypeError(f'cron() takes an expression, as in @cron("0 3 * * *"), not {expression!r:.100}')
+    from .crontab import check_expression
+
     zone = DEFAULT_ZONE.use_for(expression) if tz is None else str(tz)
     check_expression(expression, zone)
     return _scheduled(Cron(missed, repeat, zone, expression, timeout_s=timeout_s), name)

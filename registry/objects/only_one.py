@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from inspect import iscoroutinefunction
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from quorate.core import Backoff, current_log, sleep
 from quorate.core.runtime.program import Origin
@@ -11,10 +11,12 @@ from quorate.core.runtime.signatures import signature
 from quorate.registry.logs import LOGGER
 from quorate.registry.records.keys import encode_name
 
-from .blocking import Own
 from .functions import Function, class_of
 from .jobs import require_plain
 from .singleton import Singleton
+
+if TYPE_CHECKING:
+    from .blocking import Own
 
 FIRST_DELAY_S, MAX_DELAY_S = 0.1, 30.0  # before a loop that has returned starts again
 RETIRED = "_quorate_has_retired"
@@ -24,7 +26,7 @@ def only_one(
     name: object,
     *,
     restart: bool | None = None,
-) -> Callable[[Callable[[Singleton[Any]], Awaitable[None]] | Callable[[Own], None]], type[Singleton[Any]]]:
+) -> "Callable[[Callable[[Singleton[Any]], Awaitable[None]] | Callable[[Own], None]], type[Singleton[Any]]]":
     """Run a function on exactly one of the nodes that export it. It is started with the first of them.
 
         @quorate.only_one("mail/poller")

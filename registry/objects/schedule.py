@@ -19,8 +19,6 @@ from quorate.core.runtime.signatures import signature
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import LOGGER
 
-from .crontab import doubt_about, time_after
-
 Missed = Literal["skip", "once", "all"]
 
 SAMPLES = 12  # of the times of a cron expression, from which its period is taken
@@ -127,9 +125,13 @@ class Cron(Schedule):
     expression: str
 
     def after(self, time: float) -> float:
+        from .crontab import time_after
+
         return time_after(self.expression, self.zone, time)
 
     def doubt(self, now: float) -> str | None:
+        from .crontab import doubt_about
+
         return doubt_about(self.expression, self.zone, now)
 
     @property

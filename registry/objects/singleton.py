@@ -26,6 +26,7 @@ from typing import (
     overload,
 )
 
+from quorate import lazy
 from quorate.core import (
     Exit,
     Exports,
@@ -45,31 +46,32 @@ from quorate.core.scheduling.call_context import current_process
 from quorate.core.servers.replies import for_the_caller
 from quorate.core.values.message_types import RegisteredType, field_names_of, field_types
 from quorate.registry.due.delivery import remind
-from quorate.registry.due.own_writes import OwnWrites
 from quorate.registry.due.reminder import Reminder, first_time
-from quorate.registry.due.row_reminders import RowReminders
-from quorate.registry.due.state_reminders import StateReminders
 from quorate.registry.due.waker import WAKE
 from quorate.registry.errors import NotASingleton
 from quorate.registry.logs import LOGGER
 from quorate.registry.outbox.delivery import Delivery, at_least_once
-from quorate.registry.outbox.mail import Mail
 from quorate.registry.outbox.post import Post
 from quorate.registry.outbox.protocol import DELIVER
 from quorate.registry.records.job_records import FUNCTION
 from quorate.registry.routing.messages import DELETE, MESSAGE, RECONCILE, REMINDER
 from quorate.registry.states.owned import Owned
-from quorate.registry.transactions.listener import ObjectListener
 
 from .awaitables import Awaited, Done, WithModel, coroutine_function
-from .children import Children
-from .job_runner import Job, JobRunner, Records
-from .reminders import Reminders
 from .schedule import Schedule, Work, apart, schedules_of
 from .versions import marked, upgraded
 
 if TYPE_CHECKING:
     from quorate.node import Node
+    from quorate.registry.due.own_writes import OwnWrites
+    from quorate.registry.due.row_reminders import RowReminders
+    from quorate.registry.due.state_reminders import StateReminders
+    from quorate.registry.outbox.mail import Mail
+    from quorate.registry.transactions.listener import ObjectListener
+
+    from .children import Children
+    from .job_runner import Records
+    from .reminders import Reminders
 
 P = ParamSpec("P")
 State = TypeVar("State")
@@ -133,13 +135,13 @@ class HostServices(Protocol):
 
     def states(self, fence: int) -> Owned: ...
 
-    def reminders(self, fence: int) -> Reminders: ...
+    def reminders(self, fence: int) -> "Reminders": ...
 
     async def fetch_reminders(self) -> bool: ...
 
     async def checkpoint(self, fence: int, state: object, merged: int | None) -> None: ...
 
-    def children(self) -> Children: ...
+    def children(self) -> "Children": ...
 
     def last_save(self) -> LastSave: ...
 
@@ -151,11 +153,11 @@ class HostServices(Protocol):
 
     async def not_retiring(self) -> None: ...
 
-    def job_records(self) -> Records: ...
+    def job_records(self) -> "Records": ...
 
     def post(self) -> Post: ...
 
-    def keep_mail(self, mail: Mail | None) -> None:
+    def keep_mail(self, mail: "Mail | None") -> None:
         """The host closes it when it is replaced, or the object has stopped."""
 
     def become_dormant(self) -> bool: ...
@@ -274,6 +276,7 @@ class Singleton(GenServer, Generic[State]):
     _quorate_name: ClassVar[str]  # not inherited
     _quorate_jobs: ClassVar[dict[str, Schedule]] = {}
     _quorate_only_one: ClassVar[object] = None  # the name of the singleton that its export starts
+    _quorate_durable: ClassVar[bool] = False
     _quorate_runs: ClassVar[bool] = False  # whether the class overrides `run`
     _quorate_only_works: ClassVar[bool] = False  # it has `run` or jobs, and handles no messages
     _quorate_hands_over: ClassVar[bool] = False  # the same for `hand_over`
@@ -284,8 +287,11 @@ class Singleton(GenServer, Generic[State]):
     _quorate_work: Work | None = None
     _quorate_failure: Exception | None = None  # what `run` has raised
     _quorate_keeper: HostServices | None = None
-    _quorate_listener: ObjectListener | None = None  # while somebody watches it
-    _quorate_reminders: StateReminders | RowReminders | None = None
+    if TYPE_CHECKING:  # `get_type_hints` of a subclass must not need what may not be loaded
+        _quorate_listener: ObjectListener | None = None  # while somebody watches it
+        _quorate_reminders: StateReminders | RowReminders | None = None
+    else:
+        _quorate_listener = _quorate_reminders = None
     _quorate_checkpoint_at: float | None = None
     _quorate_dormant = False  # see `outbox/mail.py`
     _quorate_takes_over = False  # `take_over` is in progress
@@ -298,6 +304,10 @@ class Singleton(GenServer, Generic[State]):
         if name is not None:
             cls._quorate_name = _checked_name(name)
         cls._quorate_jobs = schedules_of(cls)
+        if cls._quorate_jobs:
+            lazy.load(lazy.JOBS)
+        if cls._quorate_only_one is None and not cls.__module__.startswith("quorate."):
+            lazy.load(lazy.CLASSES)
         cls._quorate_runs = (
             cls.run is not Singleton.run and callable(cls.run) and not _needed_arguments.__wrapped__(cls.run)
         )
@@ -540,11 +550,11 @@ class Singleton(GenServer, Generic[State]):
         control = self._quorate_cell.control
         return self._quorate_takes_over or (control is not None and not control.used)
 
-    def _quorate_state_reminders(self) -> StateReminders | None:
+    def _quorate_state_reminders(self) -> "StateReminders | None":
         """None if the class has no model."""
         return None
 
-    def _quorate_own_writes(self) -> OwnWrites:
+    def _quorate_own_writes(self) -> "OwnWrites":
         """The reminders of a class without a model. Raises `ClaimLost`."""
         return self._quorate_host().reminders(self.fence)
 
@@ -614,7 +624,7 @@ class Singleton(GenServer, Generic[State]):
     async def _quorate_save(self) -> None:
         """Wait until the state store has what was changed so far. Raises if it never will."""
 
-    def _quorate_listen(self, listener: ObjectListener | None) -> None:
+    def _quorate_listen(self, listener: "ObjectListener | None") -> None:
         self._quorate_listener = listener
 
     def _quorate_may_retire(self) -> None:
@@ -822,6 +832,8 @@ async def _take_over(server: Singleton[Any], state: object, control: ProcessCont
 
 
 async def _run_job(server: Singleton[Any], name: str, work: Work) -> None:
+    from .job_runner import Job, JobRunner
+
     kernel, host, pid = server._quorate_cell.kernel, server._quorate_host(), current_process()
     cell = None if pid is None else kernel.find(pid)
     assert cell is not None

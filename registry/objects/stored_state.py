@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from quorate import aliases as _aliases
 from quorate.core import Codec, QuorateError
 from quorate.registry.models.table import Table
 from quorate.registry.records.keys import decode_name, encode_name
@@ -386,3 +387,6 @@ class StoredState:
             copies.assigned(part, value)
         if data is not None and type(value) not in IMMUTABLE:
             self._watch(part, data, value)
+
+
+_aliases.install_in_module(__name__)

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from types import CoroutineType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from quorate.core import (
     CallerError,
@@ -18,10 +18,12 @@ from quorate.core import (
 )
 from quorate.core.servers.replies import as_raised_in_caller, for_the_caller
 from quorate.registry.routing.messages import encode_failure
-from quorate.registry.transactions.messages import Method
 
 from .protocol import DELIVER, UNMARKED, Answer, Attempt
 from .rows import key_of
+
+if TYPE_CHECKING:
+    from quorate.registry.transactions.messages import Method
 
 _RUNNING: ContextVar["Delivery | None"] = ContextVar("quorate_delivery", default=None)
 
@@ -70,7 +72,7 @@ class Delivery(From[Any]):
     async def run(
         self,
         codec: Codec,
-        method: Method,
+        method: "Method",
         call: Callable[[list[Any], dict[str, Any]], Awaitable[object]],
         answer: Callable[[Answer | None], Answer],
     ) -> Answer:
@@ -99,7 +101,7 @@ class Delivery(From[Any]):
         return None if self._error is None else encode_failure(codec, self._error)
 
 
-def at_least_once(method: Method) -> Method:
+def at_least_once(method: "Method") -> "Method":
     """The variant `DELIVER` of a method, for a class that has no state to keep marks in."""
 
     async def deliver(server: GenServer, /, *fields: Any) -> Answer:

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from inspect import isasyncgenfunction, isfunction, isgeneratorfunction, ismethod
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary, WeakSet
 
 from quorate.core import GenServer, TooLarge
@@ -10,12 +10,12 @@ from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.signatures import signature
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import entities_partition, partition_named
-from quorate.registry.transactions.journal import Journal, running_journal
-from quorate.registry.transactions.messages import detached_arguments
 
 from .protocol import DELIVER, REFUSED
-from .refusals import require_readable_errors
 from .rows import Address, describe, is_entity
+
+if TYPE_CHECKING:
+    from quorate.registry.transactions.journal import Journal
 
 ARGUMENTS_LIMIT_BYTES = 256 * 1024
 
@@ -33,6 +33,10 @@ class Entrance:
         self._readable = WeakSet[object]()  # the methods whose errors an `on_refused` can read
 
     def after_save(self, to: Address, method: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
+        from quorate.registry.transactions.messages import detached_arguments
+
+        from .refusals import require_readable_errors
+
         journal, server = self._sender()
         method = method.__func__ if ismethod(method) else method
         name = self._checked(method, args, kwargs)
@@ -56,7 +60,9 @@ class Entrance:
         sender.require_room(size_bytes)
         sender.add(to, name, arguments)
 
-    def _sender(self) -> tuple[Journal, Any]:
+    def _sender(self) -> "tuple[Journal, Any]":
+        from quorate.registry.transactions.journal import running_journal
+
         journal = running_journal()
         cell: Any = None if journal is None else self._kernel.find(journal.host.pid)
         if journal is None or cell is None:

@@ -5,18 +5,19 @@ from collections import OrderedDict
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from quorate.consensus import Store
 from quorate.core import Backlog, NoProcess, NotCallable, ProcessNode, QuorateError, Ref
 from quorate.core.servers.late_calls import Variant
 from quorate.registry.records.keys import WANTS
 from quorate.registry.states.losses import NO_PART
-from quorate.registry.transactions.journal import Journal
 
-from .control import ask
 from .protocol import CONFIRM, Answer
 from .rows import Address, Row, is_entity
+
+if TYPE_CHECKING:
+    from quorate.registry.transactions.journal import Journal
 
 TICKETS_LIMIT = 20_000  # a missing one costs a round trip
 CRASHES_LIMIT = 10_000
@@ -93,13 +94,15 @@ class Post:
 
     async def confirm(self, sender: Address, stream: bytes, number: int) -> bool:
         """Whether a sender will never repeat its messages up to this one. Raises the errors of a call, and of the store."""
+        from .control import ask
+
         try:
             return await ask(self.ref(*sender), CONFIRM, stream, number, absent=True) is True
         except (NoProcess, NotCallable):
             return not is_entity(sender) and await self._store.get(WANTS + (sender[1] or sender[0])) is None
 
 
-async def touch(journal: Journal) -> bool:
+async def touch(journal: "Journal") -> bool:
     """See `states/losses.py`. Returns whether the write is stored, and the object still speaks for its state."""
     if can_save(journal):
         with suppress(QuorateError):  # the object starts again
@@ -107,7 +110,7 @@ async def touch(journal: Journal) -> bool:
     return can_save(journal)
 
 
-def can_save(journal: Journal | None) -> bool:
+def can_save(journal: "Journal | None") -> bool:
     """Whether the object still speaks for its state. Code that runs outside of its process asks this after each `await`."""
     if journal is None:
         return False

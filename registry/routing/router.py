@@ -80,7 +80,6 @@ from .messages import (
     pack_content,
     size_of,
 )
-from .once import OnceRef
 from .route_machine import (
     HELD_LIMIT,
     HELD_LIMIT_BYTES,
@@ -214,6 +213,8 @@ class SingletonRef(Ref[S_co]):
 
     def once(self, key: object) -> Ref[S_co]:
         """See `Ref.once`."""
+        from .once import OnceRef
+
         return OnceRef(self, key)
 
     def within(self, timeout_s: float | None) -> "SingletonRef[S_co]":

@@ -7,7 +7,7 @@ from contextvars import Context
 from functools import partial
 from inspect import CORO_CREATED, getcoroutinestate, isawaitable, iscoroutine
 from operator import methodcaller
-from typing import Any, NamedTuple, Protocol
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from quorate.consensus import Compare, StoreError, Watch
 from quorate.core import (
@@ -33,16 +33,10 @@ from quorate.core.servers.start import start_held
 from quorate.core.values.pid import CANCELLED
 from quorate.registry.due.delivery import is_of_a_reminder
 from quorate.registry.errors import ClaimLost
-from quorate.registry.objects.children import Children
-from quorate.registry.objects.reminder_moves import out_of_former_state
-from quorate.registry.objects.reminders import Reminders
 from quorate.registry.objects.singleton import LastSave, Parked, Singleton, begin, gated
 from quorate.registry.objects.versions import marked, require_readable, version_of
-from quorate.registry.outbox.mail import Mail
-from quorate.registry.outbox.methods import suits_dormant
 from quorate.registry.outbox.post import Post, can_save
 from quorate.registry.outbox.protocol import DELIVER, TOUCH, Attempt
-from quorate.registry.outbox.receiver import Receiver
 from quorate.registry.outbox.rows import is_entity
 from quorate.registry.records.keys import (
     CHECKPOINTS,
@@ -58,7 +52,6 @@ from quorate.registry.records.troubles import CRASH, START, failure_in
 from quorate.registry.routing.messages import DELETE
 from quorate.registry.states.owned import Owned, Pending
 
-from .job_keeper import JobKeeper
 from .lease import GuardedRecord, Lease
 from .ledger import fence_in
 from .lifecycle import DELETED, MAY_HANDLE, MAY_SAVE, NEXT, Event, Stage
@@ -66,6 +59,14 @@ from .message import Message
 from .pacer import Countdown
 from .retirement import is_wanted_again, mark_retired
 from .site import Site
+
+if TYPE_CHECKING:
+    from quorate.registry.objects.children import Children
+    from quorate.registry.objects.reminders import Reminders
+    from quorate.registry.outbox.mail import Mail
+    from quorate.registry.outbox.receiver import Receiver
+
+    from .job_keeper import JobKeeper
 
 LOOK_S = 0.5  # how often to look whether the time limit of a `hand_over` has become shorter
 USERS_ERRORS = (Exception, Exit, asyncio.CancelledError)  # whatever a hook may raise
@@ -282,7 +283,7 @@ class Activation:
     # Messages and jobs
 
     def accept(self, message: Message) -> None:
-        if self.dormant and not suits_dormant(message.request.method):
+        if self.dormant and not self._suits(message):
             self._meet_dormant(message)
         elif self.control is None or self._returned:
             self.returned(message)
@@ -294,12 +295,12 @@ class Activation:
             size_bytes = message.origin.size_bytes if message.origin.size_bytes >= LARGE_BYTES else 0
             self.shard.site.kernel.request(self.control.pid, message.give(self), size_bytes)
 
-    def _touches(self, message: Message, mail: Mail) -> bool:
+    def _touches(self, message: Message, mail: "Mail") -> bool:
         """Whether this attempt of an outbox only asks for a write, which can be made now."""
         runs = self.stage is Stage.RUNNING and self.shard.is_open
         return runs and Attempt(*message.request.args).ticket == TOUCH and can_save(mail.journal)
 
-    async def _touch(self, message: Message, receiver: Receiver) -> None:
+    async def _touch(self, message: Message, receiver: "Receiver") -> None:
         if (answer := await receiver.touch()) is None:
             message.refuse(NotCallable("the receiver is stopping"))
         else:
@@ -341,9 +342,15 @@ class Activation:
         return wanted
 
     def _suits(self, message: Message) -> bool:
-        return not self.dormant or suits_dormant(message.request.method)
+        if not self.dormant:
+            return True
+        from quorate.registry.outbox.methods import suits_dormant
+
+        return suits_dormant(message.request.method)
 
     def _begins_life(self, message: Message) -> bool:
+        from quorate.registry.outbox.methods import suits_dormant
+
         method = message.request.method
         creates = self.is_entity and message.origin.creates and getattr(message.caller, "current", True)
         return creates and method != DELETE and not suits_dormant(method)
@@ -572,8 +579,10 @@ class Activation:
         if ended is not None:
             ended(None)
 
-    def children(self) -> Children:
+    def children(self) -> "Children":
         if self._children is None:
+            from quorate.registry.objects.children import Children
+
             self._children = Children(self.shard.lease.lasts_s, self.shard.site.task)
             self.shard.site.children.add(self._children)
         return self._children
@@ -596,7 +605,7 @@ class Activation:
         self._require(fence)
         return self.shard.stored()
 
-    def reminders(self, fence: int) -> Reminders:
+    def reminders(self, fence: int) -> "Reminders":
         self._require(fence)
         return self.shard.reminders()
 
@@ -607,6 +616,8 @@ class Activation:
             # A removal deletes `IN_USE`, and the reminders of entities have hints.
             record = (HAS_HINTS if self.is_entity else IN_USE) + lease.name
             if shard.site.store.peek(record).value is not None and shard.may_have_stored():
+                from quorate.registry.objects.reminder_moves import out_of_former_state
+
                 await out_of_former_state(shard.stored(), self.key, shard.reminders())
         except QuorateError as error:
             shard.log(self.key, self.fence, self.pid).warning(
@@ -621,7 +632,7 @@ class Activation:
     def post(self) -> Post:
         return self.shard.site.post
 
-    def keep_mail(self, mail: Mail | None) -> None:
+    def keep_mail(self, mail: "Mail | None") -> None:
         if self.mail is not None:
             self.mail.close()
         self.mail = mail
@@ -676,9 +687,11 @@ class Activation:
                 kind, (shard.lease.name, self.key), method * (kind == CRASH), failure, site.now()
             )
 
-    def job_records(self) -> JobKeeper:
+    def job_records(self) -> "JobKeeper":
         shard = self.shard
         if self._jobs is None:
+            from .job_keeper import JobKeeper
+
             self._jobs = JobKeeper(
                 shard.lease,
                 self.key or shard.lease.name,
@@ -810,7 +823,7 @@ class Home(Protocol):
     def end_retired(self, one: Activation) -> None: ...
     def may_have_stored(self) -> bool: ...
     def stored(self) -> Owned: ...
-    def reminders(self) -> Reminders: ...
+    def reminders(self) -> "Reminders": ...
 
 
 def _message_in(item: object) -> Message | None:

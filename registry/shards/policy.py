@@ -17,11 +17,22 @@
 from quorate.registry.records.keys import holds_singletons, is_partition
 
 from .by_key import StatesByKey
-from .on_demand import OnDemand
 from .quiescence import Patience
-from .residents import Residents
-from .shard import Policy
+from .shard import Keys, Policy, Shard
 from .solo import OneKey, WholeState
+
+
+def _residents(shard: Shard) -> Keys:
+    from .residents import Residents
+
+    return Residents(shard)
+
+
+def _on_demand(shard: Shard) -> Keys:
+    from .on_demand import OnDemand
+
+    return OnDemand(shard)
+
 
 _OF_MANY = Patience(2, 4, 1.25, deferred=True)  # they need longer to be at rest together
 
@@ -29,9 +40,11 @@ SOLO = Policy(
     "singleton", OneKey, WholeState, alone=True, patience=Patience(0.1, 0.9, 1), retired_reason="removed"
 )
 RESIDENT = Policy(
-    "singleton", Residents, StatesByKey, alone=False, patience=_OF_MANY, retired_reason="retired"
+    "singleton", _residents, StatesByKey, alone=False, patience=_OF_MANY, retired_reason="retired"
 )
-ON_DEMAND = Policy("entity", OnDemand, StatesByKey, alone=False, patience=_OF_MANY, retired_reason="retired")
+ON_DEMAND = Policy(
+    "entity", _on_demand, StatesByKey, alone=False, patience=_OF_MANY, retired_reason="retired"
+)
 
 
 def policy_of(name: bytes) -> Policy:

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import islice
 from math import inf
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from quorate.consensus import Compare, Op
 from quorate.core import (
@@ -38,8 +38,6 @@ from quorate.registry.due.delivery import Deliveries, Due
 from quorate.registry.due.reminder import Reminder
 from quorate.registry.due.waker import WAKE, Wake, Waker
 from quorate.registry.logs import log_about
-from quorate.registry.objects.durable import Durable
-from quorate.registry.objects.reminders import Reminders
 from quorate.registry.objects.singleton import Singleton
 from quorate.registry.records.keys import STORED, decode_name
 from quorate.registry.routing.messages import IF_EXISTS, REMINDER
@@ -55,6 +53,9 @@ from .message import LIBRARY, Message, Origin
 from .pacer import Countdown
 from .quiescence import Alone, Patience, Quiescence
 from .stragglers import Stragglers
+
+if TYPE_CHECKING:
+    from quorate.registry.objects.reminders import Reminders
 
 SAVED = "saved"  # the exit reason of an object that was stopped after it had handed its state over
 STOP_PATIENCES = 1.7  # for all activations to hand over and to save
@@ -178,7 +179,7 @@ class Shard:
         self._reminders: Reminders | None = None
         self._waker: Waker | None = None
         self._process: Pid | None = None
-        record = None if issubclass(kind, Durable) else self.site.store.peek(STORED + lease.name).value
+        record = None if kind._quorate_durable else self.site.store.peek(STORED + lease.name).value
         self.was_durable = record is not None and bool(Stored.decode(record).store)
         self.states = policy.states(self, holder)
         self.keys = policy.keys(self)
@@ -861,7 +862,7 @@ class Shard:
     def may_have_stored(self) -> bool:
         """Whether the class is `Durable`, or was."""
         stored = Stored.decode(self.site.store.peek(STORED + self.lease.name).value)
-        return issubclass(self.kind, Durable) or stored.store == self.site.stores.homes.of(stored).states.name
+        return self.kind._quorate_durable or stored.store == self.site.stores.homes.of(stored).states.name
 
     def stored(self) -> Owned:
         """The way to the state store."""
@@ -892,10 +893,12 @@ class Shard:
     def owed_reminders(self) -> list[Reminder]:
         return [] if self._reminders is None else self._reminders.deliveries.owed()
 
-    def reminders(self) -> Reminders:
+    def reminders(self) -> "Reminders":
         """Those of earlier owners are delivered from the first call on."""
         if self._reminders is None:
-            site, runs = self.site, self.active.__contains__ if issubclass(self.kind, Durable) else None
+            from quorate.registry.objects.reminders import Reminders
+
+            site, runs = self.site, self.active.__contains__ if self.kind._quorate_durable else None
             deliveries = Deliveries(
                 self.lease.name, site.clock, site.due, self._remind, self.log, self._moves, site.failures
             )

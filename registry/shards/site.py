@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakSet
 
 from quorate.consensus import Store
@@ -14,7 +14,6 @@ from quorate.core import Backlog, ConfigError, EncodeError, Pid, ProcessNode, Re
 from quorate.registry.due.budget import Budget
 from quorate.registry.due.waker import wakes_of_node
 from quorate.registry.logs import log_about
-from quorate.registry.objects.children import Children
 from quorate.registry.objects.reminder_stock import ReminderStock
 from quorate.registry.objects.singleton import Singleton, state_types
 from quorate.registry.objects.versions import Versioned
@@ -34,6 +33,9 @@ from quorate.registry.states.port import StateStore
 from .deadline import Deadline
 from .message import Message
 from .pacer import Pacer
+
+if TYPE_CHECKING:
+    from quorate.registry.objects.children import Children
 
 log = logging.getLogger("quorate.registry")
 

@@ -18,7 +18,6 @@ from typing import NamedTuple
 from quorate.consensus import StoreError, Timing
 from quorate.consensus.store import BUSY_TTL_S
 from quorate.core import ConfigError, DecodeError, NameInUse, QuorateError, sleep, timeout
-from quorate.registry.objects.durable import Durable
 from quorate.registry.records.capabilities import TOO_OLD
 from quorate.registry.records.keys import MEMBERS
 from quorate.registry.records.members import Member, decode_member, member_key
@@ -74,7 +73,9 @@ class Admission:
         """Begin to check, if anything is in doubt. The node offers these classes."""
         if self._hosts and kinds != self._kinds:
             servers, self._kinds = self._site.node.exports.servers(), kinds
-            self._durable = frozenset(one for one in kinds if issubclass(servers.get(one, object), Durable))
+            self._durable = frozenset(
+                one for one in kinds if getattr(servers.get(one), "_quorate_durable", False)
+            )
         if not self._checking and self._is_due():
             self._checking = True
             self._site.task(self._keep_checking())

@@ -12,7 +12,6 @@ from functools import partial
 from math import inf
 
 from quorate.consensus import Event, Put, StoreError, Watch
-from quorate.registry.objects.durable import Durable
 from quorate.registry.outbox.post import Failing, Stalled, can_save
 from quorate.registry.shards.activation import Activation
 from quorate.registry.shards.shard import Shard
@@ -107,7 +106,7 @@ def _report(states: States) -> None:
 
 def _touch(one: Activation) -> None:
     """If its claim has ended, the write is refused, and the object starts again."""
-    journal = one.server._quorate_journal if isinstance(one.server, Durable) else None
+    journal = getattr(one.server, "_quorate_journal", None)
     if journal is not None and can_save(journal):
         journal.change_apart(NO_PART, None)
         journal.save_later()

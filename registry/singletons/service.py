@@ -8,7 +8,7 @@ from functools import partial
 from heapq import nsmallest
 from itertools import chain
 from operator import attrgetter
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from quorate.consensus import (
     Store,
@@ -20,11 +20,9 @@ from quorate.core import (
     ProcessNode,
     Ref,
 )
-from quorate.registry.entities.coverage import PATIENCE_S
-from quorate.registry.entities.entities import CONCURRENCY, Entities
+from quorate.registry.entities.coverage import CONCURRENCY, PATIENCE_S
 from quorate.registry.errors import NotASingleton, SingletonError
 from quorate.registry.names.registration import Name, term_of
-from quorate.registry.objects.blocking import require_runnable
 from quorate.registry.objects.functions import Function
 from quorate.registry.objects.singleton import Singleton, check_singleton, state_types
 from quorate.registry.placement.identities import confirmed_identity, displaced, identity_of
@@ -57,6 +55,9 @@ from quorate.registry.survey import Survey
 from .drain import drain, give_up
 from .member_record import MemberRecord
 from .parts import Parts
+
+if TYPE_CHECKING:
+    from quorate.registry.entities.entities import Entities
 
 S = TypeVar("S", bound=Singleton[Any])
 FOUND_AT_ONCE = 100  # references that `get` returns without a pause: about a millisecond
@@ -136,6 +137,8 @@ class Singletons:
                 for part in state_types(kind):
                     self._node.exports.export(part)
             if issubclass(kind, Function) and kind._quorate_blocks and not self._only_calls:
+                from quorate.registry.objects.blocking import require_runnable
+
                 require_runnable(kind._quorate_function, self._node.runtime)
         self._parts.open(self.get if self._declares else None)
 
@@ -220,14 +223,18 @@ class Singletons:
 
     def entities(
         self, kind: type[S], *, concurrency: int = CONCURRENCY, timeout_s: float = PATIENCE_S
-    ) -> Entities[S]:
+    ) -> "Entities[S]":
         """Return all entities of a class. See `Node.entities`."""
+        from quorate.registry.entities.entities import Entities
+
         self._check_entity(kind)
         known = partial(self._identity_of, kind)
         return Entities(self.catalog, self._router, known, self.confirmed_identity, concurrency, timeout_s)
 
-    def entities_named(self, identity: str) -> Entities[Any]:
+    def entities_named(self, identity: str) -> "Entities[Any]":
         """`entities` for the command line, with the name under which the entities of a class are stored."""
+        from quorate.registry.entities.entities import Entities
+
         return Entities(self.catalog, self._router, lambda: identity, self.confirmed_identity)
 
     async def confirmed_identity(self, name: str) -> str:

@@ -7,7 +7,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import suppress
-from typing import Any, NoReturn, Protocol
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol, TypeAlias, TypeGuard
 
 from quorate.consensus import Compare, KeyValue, Store, unchanged
 from quorate.consensus.capabilities import capabilities_of
@@ -17,17 +17,19 @@ from quorate.registry.errors import StateUnavailable
 from .availability import Availability
 from .checked import CheckedStore, checked, save_all_of
 from .coordination import CoordinationStates
-from .layout import COORDINATION, TABLES, VOTERS, Layout, Location
+from .layout import COORDINATION, TABLES, VOTERS, VOTERS_NAME, Layout, Location
 from .lineage import without_user
 from .port import Changes, Fence, StateStore
 from .records import LAYOUT, Place, Stored
 from .setting import StatesSetting
 from .tenancy import Tenancy
-from .voters import VoterStates
+
+if TYPE_CHECKING:
+    from .voters import VoterStates
 
 log = logging.getLogger("quorate.registry")
 
-States = CoordinationStates | VoterStates | CheckedStore
+States: TypeAlias = "CoordinationStates | VoterStates | CheckedStore"
 Task = Callable[[Coroutine[Any, Any, Any]], "asyncio.Task[Any]"]
 
 
@@ -57,6 +59,14 @@ class Opener(Protocol):
         ...
 
 
+def _is_on_voters(states: StateStore) -> "TypeGuard[VoterStates]":
+    if states.name != VOTERS_NAME:
+        return False
+    from .voters import VoterStates
+
+    return isinstance(states, VoterStates)
+
+
 class Home:
     """There are a `tenancy` and an `availability` if the states are in a database outside the cluster."""
 
@@ -68,7 +78,7 @@ class Home:
         self.tenancy: Tenancy | None = None
         self.availability: Availability | None = None
         self.states: States
-        if isinstance(states, CoordinationStates | VoterStates):
+        if isinstance(states, CoordinationStates) or _is_on_voters(states):
             self.states = states
         else:
             self.states = database = checked(states)
@@ -200,7 +210,7 @@ class Homes:
         layout, present = self.layout(), self.present()
         if layout.moves:
             self.at(layout.other)
-        if Place(VoterStates.name) in layout.outdated:  # their journal still counts on the replicas
+        if Place(VOTERS_NAME) in layout.outdated:  # their journal still counts on the replicas
             with suppress(ConfigError):  # the store may have been copied to another engine
                 self.opener.open(VOTERS)
         self.leave_outdated()

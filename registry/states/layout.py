@@ -24,6 +24,9 @@ from quorate.core import pack, unpack
 
 from .records import LAYOUT, Place, Stored
 
+STEP_S = 10.0  # the limit of each step of a move
+VOTERS_NAME = "the voters"  # of their state store
+
 COORDINATION, TABLES, VOTERS = "coordination", "tables", "voters"  # the addresses that are no URLs
 NEEDS_PASSWORD = " (with a password)"
 

@@ -29,14 +29,13 @@ from .checked import Adapted
 from .coordination import CoordinationStates
 from .hints import FRONT
 from .homes import Home
-from .layout import COORDINATION, TABLES, Layout, Location, Phase
+from .layout import COORDINATION, STEP_S, TABLES, Layout, Location, Phase
 from .owned import Stores
 from .port import Fence
 from .records import ANSWERS, LAYOUT, PROGRESS, REQUEST, SETTING, Place, Stored
 from .setting import AT_ONCE
 from .tables import names_tables
 from .tenancy import LASTING, TENANT
-from .transfer import STEP_S
 
 TOKEN = b"cluster-move"  # an owner with only a fence: (a count, a revision, 0)
 ANSWER_S = 3 * STEP_S

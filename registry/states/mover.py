@@ -19,13 +19,12 @@ from quorate.registry.records.members import Member
 
 from . import reminder_place
 from .homes import Home
-from .layout import COORDINATION, Layout, Phase
+from .layout import COORDINATION, STEP_S, Layout, Phase
 from .move_request import MoveRequests, cause_of, old_members, owners_in
 from .owned import Owned, Stores
 from .port import Fence
 from .records import LAYOUT, MOVED_OUT, PROGRESS, Stored
 from .setting import AT_ONCE
-from .transfer import STEP_S, Overtaken, Transfer, shard_of
 
 log = logging.getLogger("quorate.registry")
 
@@ -125,6 +124,8 @@ class Mover:
         ]
         then = [Put(STORED + name, stored.encode()), Put(IN_USE + name, b"")]
         if not (await self._store.txn(guards, then)).succeeded:
+            from .transfer import Overtaken
+
             raise Overtaken
 
     # COPYING and RETURNING
@@ -141,11 +142,15 @@ class Mover:
     def _is_own(self, name: bytes, sessions: Sequence[int]) -> bool:
         if self._store.peek(IN_USE + name).value is None:
             return False  # it was removed, and the sweeper deletes its states
+        from .transfer import shard_of
+
         owner = self._store.peek(OWNERS + shard_of(name)).value
         session = sessions[hash64(name) % len(sessions)] if owner is None else owner.session
         return session == self._store.session.id
 
     async def _transfer(self, layout: Layout, name: bytes) -> None:
+        from .transfer import Transfer, shard_of
+
         for location in layout.ends():  # no calls should wait for a store that is away
             await self._usable(self._homes.at(location))
         if (owned := self._owned(shard := shard_of(name))) is not None:
@@ -171,6 +176,8 @@ class Mover:
             await self._usable(source)
             await self._require_copy(target, name, await self._store.get(STORED + name))
             if self._homes.layout() != layout:
+                from .transfer import Overtaken
+
                 raise Overtaken
             await source.states.delete(name, Fence(last.era, MOVED_OUT, 0))
 
@@ -207,9 +214,13 @@ class Mover:
             return done
 
         if not all(await asyncio.gather(*(worker() for _ in range(OWNERS_AT_ONCE)))):
+            from .transfer import Overtaken
+
             raise Overtaken
 
     async def _attempt(self, work: Callable[[], Awaitable[None]], name: bytes = b"") -> bool:
+        from .transfer import Overtaken, shard_of
+
         layout = self._homes.layout()
         try:
             await work()

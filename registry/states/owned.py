@@ -68,14 +68,12 @@ from .concurrency import both
 from .coordination import REMINDERS, CoordinationStates
 from .hints import DUE, FLUSH, FLUSHED, FRONT, Front, Watcher
 from .homes import Home, Homes, States
-from .key_index import KeyIndex, indexed_keys
 from .losses import Losses, history_of
 from .port import Changes, Fence, SaveAll, StateStore, StateWrite
 from .records import Stored, fence_in
 from .remains import deletion, only_remains
 from .setting import StatesSetting
 from .tenancy import Tenancy
-from .transfer import Claim, Overtaken, Transfer
 
 log = logging.getLogger("quorate.registry")
 
@@ -191,6 +189,8 @@ class Stores:
 
     async def key_pages(self, name: bytes) -> AsyncIterator[Sequence[bytes]]:
         """See `CheckedStore.key_pages`."""
+        from .key_index import indexed_keys
+
         keys = await indexed_keys(self.store, self.states, name) if self.needs_index(name) else None
         if keys is not None:
             yield keys
@@ -332,6 +332,8 @@ class Owned:
     def __init__(
         self, stores: Stores, lease: Ownership, lasts: Callable[[], bool], watcher: Callable[[], Watcher]
     ) -> None:
+        from .key_index import KeyIndex
+
         self.name = lease.name
         self.lasts = lasts
         self.keeps_hints = is_partition(self.name) and not holds_singletons(self.name)  # others always run
@@ -705,6 +707,8 @@ class Owned:
         return self.run(attempt, limit_s=None)
 
     async def _transfer(self) -> None:
+        from .transfer import Claim, Overtaken, Transfer
+
         stores = self._stores
         async with timeout(stores.clock, ATTEMPT_S):
             await self._load(FRONT)

@@ -18,7 +18,6 @@ from quorate.core import Backlog, Subject, sleep, slices, timeout
 from quorate.registry.errors import StaleFence
 from quorate.registry.records.keys import IN_USE, OWNERS, STORED, WANTS, decode_name, is_partition
 
-from .acceptance import home_to_accept
 from .checked import FENCES_AT_ONCE
 from .homes import Home, States
 from .layout import TABLES, Layout, Location, Phase
@@ -70,10 +69,14 @@ class Sweeper:
 
     async def store_to_accept(self) -> str:
         """What `accept_state_store` would take over, without a password."""
+        from .acceptance import home_to_accept
+
         return str((await home_to_accept(self._stores.homes, self._stores.clock)).place)
 
     async def hidden_states(self) -> Hidden:
         """See `Singletons.hidden_states`."""
+        from .acceptance import home_to_accept
+
         stores, kept_in = self._stores, dict[bytes, Stored]()
         layout, accepted = stores.homes.layout(), await home_to_accept(stores.homes, stores.clock)
         async for items in slices(await self._store.range(STORED), AT_ONCE):
@@ -105,6 +108,8 @@ class Sweeper:
 
     async def accept_state_store(self) -> None:
         """See `Singletons.accept_state_store`."""
+        from .acceptance import home_to_accept
+
         homes = self._stores.homes
         layout, guard = homes.layout(), homes.guard()
         present = await home_to_accept(homes, self._stores.clock)

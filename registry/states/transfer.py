@@ -34,12 +34,12 @@ from .contents import Reader, Writer
 from .hints import FRONT
 from .homes import Homes
 from .key_index import Txn
+from .layout import STEP_S
 from .port import Fence
 from .records import Stored, fence_in
 
 T = TypeVar("T")
 
-STEP_S = 10.0
 RETRY_S = 0.2
 KEYS_AT_ONCE = 48  # whose states are in memory together
 

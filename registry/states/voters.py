@@ -52,6 +52,7 @@ from quorate.registry.records.txn_groups import TxnGroups
 from . import journal, replica, tail
 from .guarded import Guarded, commit_all
 from .journal import CLUSTER, FENCES, FLOOR, RECORDS, Progress
+from .layout import VOTERS_NAME
 from .port import Changes, Erasure, Fence, StateWrite, stale
 from .records import fence_in
 from .replica import Database, Mark, Page
@@ -146,7 +147,7 @@ class Replicas:
 class VoterStates:
     """The `StateStore` on the voters' disks. `database` is for this node's replica; a member has none."""
 
-    name = "the voters"
+    name = VOTERS_NAME
 
     def __init__(self, replicas: Replicas, database: Database | None) -> None:
         self._replicas = replicas

@@ -7,7 +7,7 @@ An object is forgotten `WATCH_S` after the last question. While none is watched,
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from quorate.core import Clock
 from quorate.core.processes.cell import DEPENDENTS
@@ -21,10 +21,10 @@ from quorate.registry.shards.message import Message
 from quorate.registry.shards.shard import SAVED, Shard
 from quorate.registry.shards.site import Site
 
-from .cells import narrate, silence
-from .narrator import Narrator
-from .story import CRASH, START, STOP, Line, Story
-from .wording import Words, of_error, of_value
+if TYPE_CHECKING:
+    from .narrator import Narrator
+    from .story import Line, Story
+    from .wording import Words
 
 WATCH_S = 10.0
 WATCHED_LIMIT = 32  # objects
@@ -33,7 +33,7 @@ LINES_LIMIT, LINES_PER_S = 1000, 200  # of each
 
 @dataclass(slots=True)
 class _Watch:
-    story: Story
+    story: "Story"
     number: int  # tells it from other stories of this node
     until: float
 
@@ -49,7 +49,7 @@ class Stories:
         self._story_of: Callable[[Address], Story | None] = self._watched_story
         self._narrators: dict[object, Narrator] = {}  # by the `Dependents` of their objects
 
-    def read(self, address: Address, cursor: Sequence[int]) -> tuple[list[int], list[Line]]:
+    def read(self, address: Address, cursor: Sequence[int]) -> "tuple[list[int], list[Line]]":
         """Watch an object. Returns a cursor, and the lines after the given one, which may be empty. Raises `SingletonError`."""
         site, watch = self._site, self.watched.get(address)
         if watch is None:
@@ -57,6 +57,8 @@ class Stories:
                 raise SingletonError(
                     f"{WATCHED_LIMIT} objects are traced already. Close another trace, and wait {WATCH_S:g} s"
                 )
+            from .story import Story
+
             watch = self.watched[address] = _Watch(Story(LINES_LIMIT, LINES_PER_S), site.kernel.new_id(), 0.0)
             site.listener = site.kernel.listener = self
             if (one := self._running(address)) is not None and self._story_of == self._watched_story:
@@ -67,7 +69,7 @@ class Stories:
         lines = watch.story.after(cursor[2] if list(cursor[:2]) == identity else 0)
         return [*identity, watch.story.count], lines
 
-    def record(self, clock: Clock, story_of: Callable[[Address], Story | None]) -> None:
+    def record(self, clock: Clock, story_of: "Callable[[Address], Story | None]") -> None:
         """From now on, tell the stories of all objects by this clock, and to nobody else. It is for simulations."""
         self._clock, self._story_of = clock, story_of
         self._site.listener = self._site.kernel.listener = self
@@ -80,32 +82,40 @@ class Stories:
             del self.watched[address]
             if self._story_of == self._watched_story:
                 if (one := self._running(address)) is not None and one.control is not None:
+                    from .cells import silence
+
                     self._listen(one, None)
                     silence(one.control.cell)
                 if not self.watched:
                     self._site.listener = self._site.kernel.listener = None
                     self._narrators.clear()
 
-    def _watched_story(self, address: Address) -> Story | None:
+    def _watched_story(self, address: Address) -> "Story | None":
         return self.watched[address].story if address in self.watched else None
 
     def _running(self, address: Address) -> Activation | None:
         shard = self._shards.get(address[0])
         return None if shard is None else shard.active.get(address[1])
 
-    def _narrator_for(self, one: Activation) -> Narrator | None:
+    def _narrator_for(self, one: Activation) -> "Narrator | None":
+        from .narrator import Narrator
+
         story, node = self._story_of((one.shard.lease.name, one.key)), self._site.node
         return (
             None if story is None else Narrator(story, self._clock, node.name, one.shard.kind, node.exports)
         )
 
-    def _join(self, one: Activation, words: Callable[[], Words] | None = None) -> None:
+    def _join(self, one: Activation, words: "Callable[[], Words] | None" = None) -> None:
         if one.control is not None and one.server is not None and (narrator := self._narrator_for(one)):
+            from .cells import narrate
+            from .story import START
+            from .wording import Words
+
             narrator.tell(START, words or partial(Words, f"runs with the fence {one.fence}"))
             self._listen(one, narrator)
             narrate(one.control.cell, narrator)
 
-    def _listen(self, one: Activation, narrator: Narrator | None) -> None:
+    def _listen(self, one: Activation, narrator: "Narrator | None") -> None:
         assert one.control is not None
         if narrator is None:
             self._narrators.pop(one.control.dependents, None)
@@ -121,6 +131,8 @@ class Stories:
             message.arrived_at = self._clock.monotonic()
 
     def starts(self, one: Activation, state: object) -> None:
+        from .wording import Words, of_value
+
         text = f"starts with the fence {one.fence}"
         self._join(one, lambda: Words(text) if state is None else of_value(f"{text} and the state", state))
 
@@ -142,7 +154,10 @@ class Stories:
         return narrator.sends(how, other, method, args, kwargs)
 
 
-def _end_of(one: Activation, reason: object) -> tuple[str, Words]:
+def _end_of(one: Activation, reason: object) -> "tuple[str, Words]":
+    from .story import CRASH, STOP
+    from .wording import Words, of_error, of_value
+
     if one.stage in DELETED:
         return STOP, Words("has retired")
     if isinstance(reason, ClaimLost):

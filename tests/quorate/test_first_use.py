@@ -43,7 +43,7 @@ def test_help_loads_neither_the_library_nor_the_parser():
 @pytest.mark.long
 def test_a_name_of_core_loads_only_core():
     loaded = fresh("from quorate import GenServer")
-    assert {name.split(".")[1] for name in ours(loaded) - {"quorate"}} == {"aliases", "core"}
+    assert {name.split(".")[1] for name in ours(loaded) - {"quorate"}} == {"aliases", "core", "lazy"}
 
 
 def test_each_name_is_what_type_checkers_take_it_for():

@@ -13,7 +13,7 @@ import pytest
 WITHOUT = """
 import sys, types
 aliases = sys.modules["quorate.aliases"] = types.ModuleType("quorate.aliases")
-for package in ("root", "core", "consensus", "registry", "harness"):
+for package in ("root", "core", "consensus", "registry", "module", "harness"):
     setattr(aliases, f"install_in_{package}", lambda *_: None)
 import quorate.core
 assert not hasattr(quorate.core.ProcessNode, "link_up")

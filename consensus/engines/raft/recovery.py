@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
+from quorate import aliases as _aliases
 from quorate.consensus.engines.client.applier import restore
 from quorate.consensus.engines.client.protocol import voter_id
 from quorate.consensus.errors import LogCorrupt
@@ -10,13 +11,11 @@ from quorate.consensus.raft import NOBODY, Core, Raft, RaftConfig, Recovered
 from quorate.consensus.state.machine import StoreMachine
 from quorate.consensus.storage import DataDir, RaftStorage
 from quorate.consensus.storage.segments import ADVICE
-from quorate.consensus.store import Timing
+from quorate.consensus.store import SNAPSHOT_AFTER_BYTES, Timing
 from quorate.core import ConfigError
 
 from . import format_1
 from .voter_policy import VoterPlan
-
-SNAPSHOT_AFTER_BYTES = 16 * 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,3 +82,6 @@ async def recover(
         await storage.close()
         raise
     return Parts(storage, raft, machine)
+
+
+_aliases.install_in_module(__name__)

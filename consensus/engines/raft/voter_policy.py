@@ -9,10 +9,14 @@ more failures than the odd one below it.
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 from math import inf
+from typing import TYPE_CHECKING
 
 from quorate.consensus.engines.client.protocol import name_of
-from quorate.consensus.raft import Configuration, NodeId, PeerProgress, PeerState
+from quorate.consensus.raft import Configuration, NodeId
 from quorate.core.goals import reachable
+
+if TYPE_CHECKING:
+    from quorate.consensus.raft import PeerProgress
 
 REPLACE_AFTER_S = 600.0
 LEAVING_INTERVALS = 3  # for which a node counts as leaving after it has said so
@@ -93,7 +97,7 @@ class VoterPolicy:
         self._denied: dict[NodeId, dict[str, float]] = {}  # when which voter last reported that there is none
 
     def silent(
-        self, members: Configuration, progress: Mapping[NodeId, PeerProgress], now: float
+        self, members: Configuration, progress: "Mapping[NodeId, PeerProgress]", now: float
     ) -> list[NodeId]:
         """The members that have not replied to this leader for half of the time. Ask the other voters about them."""
         return [
@@ -118,7 +122,7 @@ class VoterPolicy:
     def look(
         self,
         members: Configuration,
-        progress: Mapping[NodeId, PeerProgress],
+        progress: "Mapping[NodeId, PeerProgress]",
         commit_index: int,
         linked: Collection[str],
         now: float,
@@ -187,9 +191,11 @@ class VoterPolicy:
         return VoterChange(members, target, f"{_names(gone)} no longer receives the log")
 
     def _ready(
-        self, learner: NodeId, members: Configuration, progress: Mapping[NodeId, PeerProgress], now: float
+        self, learner: NodeId, members: Configuration, progress: "Mapping[NodeId, PeerProgress]", now: float
     ) -> bool:
         """Whether it has everything that was committed at the last `look`, and may vote."""
+        from quorate.consensus.raft import PeerState
+
         peer = progress.get(learner)
         name = name_of(learner)
         return (
@@ -202,7 +208,7 @@ class VoterPolicy:
         )
 
     def _lost(
-        self, peer: NodeId, members: Configuration, progress: Mapping[NodeId, PeerProgress], now: float
+        self, peer: NodeId, members: Configuration, progress: "Mapping[NodeId, PeerProgress]", now: float
     ) -> bool:
         """Whether nobody has reached it for long enough. All voters that this leader reaches must have said so."""
         limit_s = self._plan.replace_after_s
@@ -216,13 +222,13 @@ class VoterPolicy:
         )
 
     def _bereft(
-        self, peer: NodeId, progress: Mapping[NodeId, PeerProgress], linked: Collection[str], now: float
+        self, peer: NodeId, progress: "Mapping[NodeId, PeerProgress]", linked: Collection[str], now: float
     ) -> bool:
         """Whether its node runs, but has not replied as a replica for long enough."""
         replied_at = max(progress[peer].contact if peer in progress else 0.0, self._begun_at)
         return name_of(peer) in linked and now - replied_at >= self._plan.replace_after_s
 
-    def _silent_s(self, peer: NodeId, progress: Mapping[NodeId, PeerProgress], now: float) -> float:
+    def _silent_s(self, peer: NodeId, progress: "Mapping[NodeId, PeerProgress]", now: float) -> float:
         contact = progress[peer].contact if peer in progress else self._begun_at
         return now - max(contact, self._begun_at, self._reached_at.get(peer, -inf))
 

@@ -9,18 +9,19 @@ import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractAsyncContextManager, closing, suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from quorate.consensus.errors import StoreStopped
 from quorate.consensus.store import SessionInfo
 
-from .bulk import Bulk
-from .bulk_sqlite import bulk_in
 from .port import FORMAT, READ_BYTES, READ_ROWS, TRIM_ROWS, DatabaseProblem, Identity, Row, SnapshotId, View
 from .sqlite_connection import RESTART, SqliteConnection
 from .sqlite_locks import HAS_LOCKS, NodeLocks, life_of
 from .sqlite_place import warn_of_reloader, why_not_local, why_not_private
 from .state_tables import COLUMN, NAMES, StateTables
+
+if TYPE_CHECKING:
+    from .bulk import Bulk
 
 TABLES = (
     (
@@ -176,7 +177,9 @@ class SqliteLog:
 
         return await self._log.run(work)
 
-    def bulk(self, *, writes: bool) -> AbstractAsyncContextManager[Bulk]:
+    def bulk(self, *, writes: bool) -> "AbstractAsyncContextManager[Bulk]":
+        from .bulk_sqlite import bulk_in
+
         return bulk_in(self._path, writes=writes)
 
     async def close(self) -> None:

@@ -5,7 +5,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import suppress
 from contextvars import Context
 from functools import partial
-from typing import Any, Literal, ParamSpec, TypeVar, TypeVarTuple, cast, overload
+from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, TypeVarTuple, cast, overload
 from weakref import WeakValueDictionary
 
 from quorate.core.errors import CalleeExited, CallTimeout, DecodeError, NotCallable, QuorateError, RemoteError
@@ -18,9 +18,11 @@ from quorate.core.values.address import NodeName
 from quorate.core.values.pid import SHUTDOWN, Pid
 from quorate.core.values.text import exception_parts
 
-from .multicall import NodeResults, call_all
 from .task import Task, TaskCell, TaskResult, _label, start_task
-from .task_stream import Window
+
+if TYPE_CHECKING:
+    from .multicall import NodeResults
+    from .task_stream import Window
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -138,6 +140,8 @@ class Tasks:
             raise ValueError(f"timeout_s must be over 0 seconds, not {timeout_s:g}")
         if on_timeout not in ("exit", "kill_task"):
             raise ValueError(f"on_timeout must be 'exit' or 'kill_task', not {on_timeout!r:.100}")
+        from .task_stream import Window
+
         kept: tuple[type[Exception], ...] = (Exception,) if return_exceptions else ()
         window = Window(self._kernel, max_concurrency, timeout_s, ordered=ordered)
         return self._stream(fn, items, window, kept, keep_late=return_exceptions or on_timeout == "kill_task")
@@ -149,7 +153,7 @@ class Tasks:
         /,
         *args: *Ts,
         timeout_s: float | None = 5.0,
-    ) -> NodeResults[R]:
+    ) -> "NodeResults[R]":
         """Run `await fn(*args)` as a task on each of these nodes, and return their `NodeResults` within `timeout_s` seconds.
 
         The nodes may include this one; one that is named twice is called once. A task is shut down if its result is late,
@@ -160,6 +164,8 @@ class Tasks:
             raise TypeError(f"nodes must be a list of node names, not one string: use {[nodes]}")
         if timeout_s is not None and not timeout_s > 0:
             raise ValueError(f"timeout_s must be over 0 seconds, not {timeout_s:g}")
+        from .multicall import NodeResults, call_all
+
         self._kernel.exports.name_of(fn)
         names = list(dict.fromkeys(map(_checked_name, nodes)))
         return await call_all(

@@ -1,0 +1,20 @@
+"""Tells the engines' stores apart without loading them. A class that is not loaded has no instances."""
+
+import sys
+from typing import TYPE_CHECKING, TypeGuard
+
+if TYPE_CHECKING:
+    from .member.store import MemberStore
+    from .raft.store import RaftStore
+
+
+def is_replica(store: object) -> "TypeGuard[RaftStore]":
+    return isinstance(
+        store, getattr(sys.modules.get("quorate.consensus.engines.raft.store"), "RaftStore", ())
+    )
+
+
+def is_member(store: object) -> "TypeGuard[MemberStore]":
+    return isinstance(
+        store, getattr(sys.modules.get("quorate.consensus.engines.member.store"), "MemberStore", ())
+    )

@@ -1,0 +1,73 @@
+"""The modules that not every node needs, and when each is loaded.
+
+The rest of the library imports such a module inside the function that uses it, and its package exports its names through `exports`.
+A large import would hold up the event loop. So each group below is loaded as soon as the program shows that it needs it: when it
+defines a class, or creates a node. The import in the function then finds its module loaded.
+
+No module registers a type of message or error by being imported. So what a node can receive does not depend on what it has loaded.
+"""
+
+import sys
+from collections.abc import Callable
+from importlib import import_module
+from importlib.util import find_spec
+
+# For a node with a data directory, or whose store is not in a database.
+OWN_STORE = """
+    consensus.storage consensus.storage.session_file consensus.engines.raft.store consensus.engines.raft.backup
+    consensus.engines.raft.renaming consensus.engines.member.store consensus.engines.memory.store registry.states.voters
+    configuration.rejoining
+"""
+# For a program that defines a `Singleton` or a `Durable`.
+CLASSES = """
+    registry.objects.durable registry.objects.children registry.objects.reminders registry.objects.reminder_moves
+    registry.due.pages registry.entities.entities registry.outbox.control registry.routing.once
+    registry.shards.on_demand registry.shards.residents registry.states.key_index registry.states.transfer
+"""
+# For a program that defines a periodic job.
+JOBS = "registry.objects.job_runner registry.shards.job_keeper registry.records.job_statuses"
+# For a loop or a job that is a plain `def`.
+CHILDREN = "registry.objects.blocking"
+# For a node that exports a pool.
+POOLS = "pools.handle pools.runner"
+# Each is loaded by the call, the setting or the operator's command that needs it.
+ON_USE = """
+    registry.stories.cells registry.entities.contents operations.objects
+    configuration.runner consensus.engines.etcd.address consensus.engines.sql.bulk_sqlite core.authentication.pem
+    core.processes.tasks.multicall core.processes.tasks.task_stream monitoring.troubles monitoring.vitals operations.footprint
+    operations.inspection operations.typed_names registry.names.bulk registry.names.listing registry.namespace
+    registry.placement.forecast registry.states.acceptance registry.states.address watchdog.keeper
+"""
+
+_exported: list[str] = []  # the modules that were given to `exports`
+
+
+def load(*groups: str) -> None:
+    """Import the modules of these groups."""
+    for group in groups:
+        for module in group.split():
+            import_module(f"quorate.{module}")
+
+
+def load_all() -> None:
+    """For a simulation, whose first run must be like its second."""
+    load(OWN_STORE, CLASSES, JOBS, CHILDREN, POOLS, ON_USE, "consensus.engines.pysyncobj.core")
+    for module in _exported:
+        import_module(module)
+
+
+def exports(package: str, homes: dict[str, str]) -> tuple[Callable[[str], object], Callable[[], list[str]]]:
+    """Return `__getattr__` and `__dir__` for a package. `homes` maps its modules to the names that are loaded at their first use."""
+    scope = vars(sys.modules[package])
+    modules = {name: package + home for home, names in homes.items() for name in names.split()}
+    _exported.extend(modules.values())
+
+    def find(name: str) -> object:
+        if name in modules:
+            scope[name] = getattr(import_module(modules[name]), name)
+            return scope[name]
+        if name.isidentifier() and not name.startswith("_") and find_spec(f"{package}.{name}"):
+            return import_module(f"{package}.{name}")
+        raise AttributeError(f"module {package!r} has no attribute {name!r}")
+
+    return find, lambda: sorted({*scope, *modules})
