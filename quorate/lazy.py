@@ -32,7 +32,7 @@ CHILDREN = "registry.objects.blocking"
 POOLS = "pools.handle pools.runner"
 # Each is loaded by the call, the setting or the operator's command that needs it.
 ON_USE = """
-    registry.stories.cells registry.entities.contents operations.objects
+    registry.stories.cells registry.entities.contents registry.entities.mask operations.objects
     configuration.runner consensus.engines.etcd.address consensus.engines.sql.bulk_sqlite core.authentication.pem
     core.processes.tasks.multicall core.processes.tasks.task_stream monitoring.troubles monitoring.vitals operations.footprint
     operations.inspection operations.typed_names registry.names.bulk registry.names.listing registry.namespace

@@ -15,7 +15,6 @@ from typing import Any, TypeVar
 from quorate.core import NotCallable, ProcessNode, QuorateError, Ref, Request, node_itself
 from quorate.registry import NotASingleton, SingletonError, Singletons
 from quorate.registry.entities.coverage import ATTEMPT_S, why_no_answer
-from quorate.registry.entities.mask import Mask
 from quorate.registry.outbox.post import SHOWN_BYTES
 from quorate.registry.outbox.rows import Address, Unsent, describe, is_entity
 from quorate.registry.records.keys import decode_name, partition_named
@@ -174,6 +173,8 @@ def failing_here(site: Site, address: Address | None, values: bool) -> Plain:
 
 
 def _shown(site: Site, arguments: bytes) -> Any:
+    from quorate.registry.entities.mask import Mask
+
     return Mask(site.node.exports).decode(arguments) if 0 < len(arguments) <= SHOWN_BYTES else None
 
 
