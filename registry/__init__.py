@@ -32,7 +32,6 @@ from .groups.changes import Change, Changes
 from .groups.fanout import Missed
 from .groups.groups import GroupMember, Groups
 from .groups.topic import Subscriber, Topic
-from .models.table import Table
 from .names.claim import Claim, ClaimRegained
 from .names.name_ref import NameRef
 from .names.registration import Entry, Name
@@ -53,6 +52,7 @@ from .states.port import Fence, StateStore, StateWrite
 
 if TYPE_CHECKING:
     from .entities.entities import Entities, EntityInfo, EntityResult
+    from .models.table import Table
     from .names.listing import Listed, names_page
     from .namespace import Namespace
     from .objects.blocking import Own
@@ -67,6 +67,7 @@ else:
         __name__,
         {
             ".entities.entities": "Entities EntityInfo EntityResult",
+            ".models.table": "Table",
             ".names.listing": "Listed names_page",
             ".namespace": "Namespace",
             ".objects.blocking": "Own",
