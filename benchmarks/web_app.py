@@ -26,7 +26,7 @@ def page(request: object) -> Any:
     from django.contrib.contenttypes.models import ContentType
 
     kinds = ContentType.objects.prefetch_related("permission_set")
-    return HttpResponse(sum(len(kind.permission_set.all()) for kind in kinds))
+    return HttpResponse(b"%d" % sum(len(kind.permission_set.all()) for kind in kinds))
 
 
 urlpatterns = [path("", page)]
@@ -64,7 +64,7 @@ def main(database: str, entities: str = "") -> None:
     for line in sys.stdin:
         began, most = time.perf_counter(), process.memory_info().rss
         for _ in range(int(line)):
-            response = application(dict(request), lambda *_: None)
+            response: Any = application(dict(request), lambda *_: None)
             assert int(response.content) >= ROWS
             response.close()
             most = max(most, process.memory_info().rss)

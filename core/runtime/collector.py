@@ -34,10 +34,10 @@ if sys.platform != "win32":
 
 FREE_THREADED = bool(sysconfig.get_config_var("Py_GIL_DISABLED"))  # the build, also while its GIL is on
 THRESHOLDS = (2_000, 0, 0)
-PROCESS_BLOCKS = 60  # the most allocated blocks that a process explains; a small entity takes about 25
-RECORD_BLOCKS = 10  # the same for a record of the store
+PROCESS_BLOCKS = 60  # the most allocated blocks that a process explains; a small entity takes 25 to 55
+RECORD_BLOCKS = 20  # the same for a record; a partition takes about 170, with one process and six records
 BLOCK_BYTES = 100  # that each of those blocks explains
-MANY = 30_000  # explained blocks, at which the settings are changed
+MANY = 60_000  # explained blocks, at which the settings are changed
 RECENT_LIMIT, HIGHEST_LIMIT = 5_000, 40_000  # objects; examining them takes some milliseconds
 EXCESS_PER_OBJECT = 8  # blocks, that raise the limit by one
 COLLECTOR_S, BUSY_S = 0.2, 0.02  # between two calls of `Collector.look`; the same while the process is busy

@@ -317,7 +317,7 @@ def test_a_small_node_and_its_client_leave_the_collector_alone(tmp_path: Path) -
         async with quorate.Node(store=store) as one, quorate.connect(store=store, join_only=False):
             COLLECTOR.look(0.0)
             assert settings() == (OWN, False)
-            for _ in range(500):
+            for _ in range(1000):
                 await one.start(Idle)
             COLLECTOR.look(0.0)
             assert settings() == (THRESHOLDS, True)
