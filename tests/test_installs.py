@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from .neighbours.plugin import ONE_OWNER, beside
 from .test_packaging import ROOT, SETUPTOOLS
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
@@ -30,6 +31,16 @@ EXAMPLE = (
     "tests/docs/test_first_steps.py::test_the_example_of_the_readme_survives_the_kill_of_each_owner[entity]"
 )
 COLLECTOR = "tests/quorate/test_collector.py::test_the_collector_of_a_free_threaded_build_is_left_alone"
+# These depend on the interpreter's internals.
+INTROSPECTION = (
+    "tests/registry/models",
+    "tests/core/deadlocks/test_awaiters.py",
+    "tests/registry/transactions/test_block_deadlocks.py",
+    "tests/scenarios/test_deadlocks.py",
+    "tests/core/values/test_annotations.py",
+    "tests/quorate/test_annotations.py",
+    "tests/quorate/test_lazy_annotations.py",
+)
 
 
 def run(*command: str | Path, folder: Path) -> str:
@@ -137,6 +148,18 @@ def test_an_install_from_a_git_url_is_whole_and_runs_the_example_of_the_readme(
 def test_the_newest_python_runs_the_example_of_the_readme_and_keeps_the_contract(
     repository: Path, tmp_path: Path
 ) -> None:
+    package = (
+        f"quorate[postgres,redis] @ git+{repository.as_uri()}"  # the tests of models import these drivers
+    )
+    installation = Installation(newest_python(), package, tmp_path)
+    installation.passes(EXAMPLE, COLLECTOR, *INTROSPECTION)
+    installation.passes(
+        *beside("eager"), "-m", "not long", "tests/contract", "tests/quorate/pools/test_pools.py"
+    )
+    installation.passes(*beside("eager"), "-k", "not uvloop", *ONE_OWNER)
+
+
+@pytest.mark.nightly
+def test_the_newest_python_keeps_the_slow_part_of_the_contract(repository: Path, tmp_path: Path) -> None:
     installation = Installation(newest_python(), f"git+{repository.as_uri()}", tmp_path)
-    installation.passes(EXAMPLE, COLLECTOR)
     installation.passes("-m", "slow or not long", "tests/contract")

@@ -165,6 +165,7 @@ def test_of_two_types_with_one_name_the_explicit_or_else_the_first_one_has_it():
 
 def test_a_declared_type_may_be_moved_but_is_not_taken_for_its_namesake():
     other = make_dataclass("Line", ["size"])
+    other.__module__ = "types"  # from Python 3.12 on, it would be this one
     assert sent(other(1), exports_of(other), exports_of(Shop)) == Line(1)
     assert sent([Line(), other(1)], exports_of(other, Shop)) == [Line(), other(1)]
 
