@@ -20,6 +20,7 @@ CATCH_NAME_ERRORS = {
     "core/values/changed_fields.py",
     "core/values/message_types.py",
     "registry/models/declared.py",
+    "registry/models/mentions.py",
 }
 
 
@@ -30,8 +31,10 @@ def uses():
         (name, node)
         for folder in FOLDERS
         for path in (ROOT / folder).rglob("*.py")
+        for text in [path.read_text()]
+        if any(word in text for word in (*EVALUATING, "__annotations__", "get_type_hints", "create_task"))
         for name in [str(path.resolve().relative_to(ROOT.resolve()))]
-        for node in ast.walk(ast.parse(path.read_text()))
+        for node in ast.walk(ast.parse(text))
         if isinstance(node, ast.ImportFrom | ast.Attribute | ast.Call)
     ]
 
@@ -53,7 +56,7 @@ def test_a_programs_annotations_are_not_evaluated():
         or getattr(node, "attr", "") == "__annotations__"
         or ("get_type_hints" in taken_from("typing", node) and file not in CATCH_NAME_ERRORS)
     }
-    assert not found - OWN_ANNOTATIONS
+    assert sorted(found - OWN_ANNOTATIONS) == []
 
 
 def test_a_task_of_no_process_is_started_with_own_task():
