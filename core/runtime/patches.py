@@ -95,6 +95,17 @@ class Patches:
         """Those of the garbage collector."""
         self._replace(gc.get_threshold, lambda values: gc.set_threshold(*values), thresholds)
 
+    def set_variable(self, name: str, value: str) -> None:
+        """One of the environment."""
+
+        def write(text: str | None) -> None:
+            if text is None:
+                del os.environ[name]
+            else:
+                os.environ[name] = text
+
+        self._replace(lambda: os.environ.get(name), write, value)
+
     def on_collection(self, callback: Callable[[Any, dict[str, int]], object]) -> None:
         gc.callbacks.append(callback)
         self.on_undo(lambda: gc.callbacks.remove(callback) if callback in gc.callbacks else None)

@@ -15,6 +15,7 @@ from contextlib import contextmanager, suppress
 import django
 from celery import signals
 from django.conf import settings
+from django.core.management import call_command
 from django.core.signals import request_started
 from django.db import connection
 from django.db.backends.base.base import BaseDatabaseWrapper
@@ -124,6 +125,7 @@ def main():
 
         with project:
             use(project)
+            call_command("quorate", "members")
 
 
 if __name__ == "__main__":

@@ -1,7 +1,6 @@
 """`manage.py quorate`: the `quorate` command with the project's store, and a process that only runs objects."""
 
 import argparse
-import os
 from contextlib import suppress
 from typing import Any
 
@@ -9,6 +8,7 @@ from django.core.management import BaseCommand, CommandError
 
 from quorate.cli import main
 from quorate.core import ConfigError
+from quorate.core.runtime.patches import Patches
 from quorate.django.database import VARIABLE
 from quorate.django.project import PROJECT
 
@@ -41,7 +41,8 @@ def _work(arguments: tuple[str, ...]) -> None:
 
 
 def _pass_on(arguments: tuple[str, ...]) -> None:
-    if isinstance(store := PROJECT.store(), str) and "://" in store:
-        os.environ[VARIABLE] = store
-    if code := main(arguments):
-        raise SystemExit(code)
+    with Patches() as patches:  # `call_command` runs it in the application's process
+        if isinstance(store := PROJECT.store(), str) and "://" in store:
+            patches.set_variable(VARIABLE, store)
+        if code := main(arguments):
+            raise SystemExit(code)
