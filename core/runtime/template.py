@@ -68,8 +68,8 @@ class Templates:
         """Why a function cannot be forked, or ""."""
         if sys.platform != "linux":
             return "only Linux can fork it safely"
-        if why := (lacking(atexit, "_clear", "_run_exitfuncs") or lacking(threading, "_shutdown")):
-            return why
+        if missing := (lacking(atexit, "_clear", "_run_exitfuncs") or lacking(threading, "_shutdown")):
+            return missing
         if why := self._unfit.get((location.module, location.name)):
             return why
         if len(self._refused) >= REFUSALS and location.module not in self._accepted:
