@@ -30,9 +30,12 @@ def _run(given: list[str]) -> object:
     if given in ([], ["-h"], ["--help"]):  # these need neither the parser nor the library
         print(overview())
         return 0
+    from typer.main import get_command
+
     from .app import app
 
-    return app(given, prog_name="quorate", standalone_mode=False)
+    # Calling `app` would replace `sys.excepthook`, also in an application that uses Django's `call_command`.
+    return get_command(app)(given, prog_name="quorate", standalone_mode=False)
 
 
 def _fail(error: BaseException, *, as_json: bool) -> int:
