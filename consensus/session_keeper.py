@@ -19,7 +19,7 @@ from typing import Any, Protocol
 
 from quorate.core import Clock, Entropy, Timer, sleep
 from quorate.core.goals import reachable
-from quorate.core.runtime.background import own_task
+from quorate.core.runtime.hurry import Hurry
 
 from .errors import StoreError
 from .node_session import NodeSession
@@ -72,6 +72,7 @@ class SessionKeeper:
         holder: Holder,
         timing: Timing,
         clock: Clock,
+        hurry: Hurry,
         entropy: Entropy,
         write: Callable[[bytes, float], Coroutine[Any, Any, tuple[Outcome, float]]],
         keep_alive: Callable[[int], int],
@@ -80,6 +81,7 @@ class SessionKeeper:
         self._identity = holder
         self._timing = timing
         self._clock = clock
+        self._hurry = hurry
         self._entropy = entropy
         self._write = write
         self._keep_alive = keep_alive
@@ -88,6 +90,7 @@ class SessionKeeper:
         self._holder = HolderSession(drift=timing.drift, keepalive_s=timing.keepalive_s)
         self.session = NodeSession(clock, self._holder, self._settle_soon)
         self._tokens: dict[int, tuple[int, float]] = {}  # by number: the holder's token, and when it was sent
+        self._last_number = 0
         self._opening: asyncio.Task[None] | None = None
         self._open_after = clock.monotonic()
         self._prolonging: asyncio.Task[None] | None = None
@@ -103,10 +106,16 @@ class SessionKeeper:
 
     def due(self) -> float | None:
         """When `tick` has something to do, if nothing else happens before."""
-        if self._closing or _runs(self._opening):
+        if self._closing or (not self._holder.id and _runs(self._opening)):
             return None
         keepalive_at = self._holder.next_keepalive()
         return self._open_after if keepalive_at is None else keepalive_at
+
+    def awaits_reply(self) -> bool:
+        """Whether the last keepalive is not confirmed, or a session is being opened on a loop that stays busy."""
+        if self.session.peek():
+            return self._last_number in self._tokens
+        return _runs(self._opening) and self._hurry.turns > 1
 
     def tick(self, now: float, *, disk_hangs: bool = False) -> None:
         """Open a session if there is none. Send a keepalive if one is due.
@@ -121,7 +130,7 @@ class SessionKeeper:
         if self._holder.id:
             self._send_keepalive(now)
         else:
-            self._opening = own_task(self._open(), loop=self._loop)
+            self._opening = self._hurry.start(self._open())
 
     def leader_changed(self) -> None:
         """Send a keepalive immediately, because the new leader may not have received the last one."""
@@ -157,6 +166,7 @@ class SessionKeeper:
     def stopped(self) -> None:
         """The store has stopped, so nothing may rely on the session any more."""
         self._closing = True
+        self._hurry.stop()
         self._holder.closing()
         self._settle()
         for task in (self._opening, self._prolonging):
@@ -182,7 +192,7 @@ class SessionKeeper:
 
     def _prolong_soon(self) -> None:
         if self._holder.id and not (self._closing or self._disk_hangs or _runs(self._prolonging)):
-            self._prolonging = own_task(self._prolong(self._holder.id), loop=self._loop)
+            self._prolonging = self._hurry.start(self._prolong(self._holder.id))
 
     async def _prolong(self, session: int) -> None:
         """Give a session more time. If that fails, the next slow keepalive starts this again."""
@@ -244,7 +254,8 @@ class SessionKeeper:
 
     def _send_keepalive(self, now: float) -> None:
         token = self._holder.sending(now)
-        self._tokens[self._keep_alive(self._holder.id)] = token, now
+        self._last_number = self._keep_alive(self._holder.id)
+        self._tokens[self._last_number] = token, now
         while len(self._tokens) > TOKENS_LIMIT:
             del self._tokens[next(iter(self._tokens))]
 

@@ -324,6 +324,7 @@ async def open_store(
         node.on_nodes(lambda event: None if isinstance(event, NodeLost) else member.peer_up(event.node))
     else:
         return MemoryStore(runtime.clock, runtime.entropy, node.name, timing, creation=node.creation)
+    store.flush_links = links.flush_control
     for channel in StoreChannel:
         node.lowlevel.on_channel(Channel(channel), partial(_receive, store, channel))
     node.on_nodes(lambda event: store.peer_down(event.node) if isinstance(event, NodeLost) else None)

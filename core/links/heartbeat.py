@@ -24,18 +24,20 @@ class Heartbeat:
     that saw data.
     """
 
-    __slots__ = ("_heard_at", "_ticked_at", "interval_s", "timeout_s")
+    __slots__ = ("_heard_at", "_ticked_at", "interval_s", "late_s", "timeout_s")
 
     def __init__(self, interval_s: float, timeout_s: float, now: float) -> None:
         if not 0 < interval_s < timeout_s:
             raise ValueError(f"need 0 < interval_s < timeout_s, not {interval_s} and {timeout_s}")
         self.interval_s = interval_s
         self.timeout_s = timeout_s
+        self.late_s = 0.0  # of the last tick
         self._heard_at = now
         self._ticked_at = now
 
     def tick(self, now: float, heard: bool) -> HeartbeatAction:
         """Decide what to do at `now`. `heard` says whether data arrived since the last tick."""
+        self.late_s = now - self._ticked_at - self.interval_s
         late = now - self._ticked_at > self.interval_s + self.timeout_s / 2
         self._ticked_at = now
         if heard:

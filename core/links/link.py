@@ -20,6 +20,7 @@ from quorate.core.lanes.send_queue import Outgoing
 from quorate.core.lanes.signal_lane import RESERVE_BYTES, AwaitedLane
 from quorate.core.lanes.signal_sender import SenderCounters, SignalSender
 from quorate.core.lanes.stats import LaneStats, LinkStats
+from quorate.core.runtime.hurry import LONG_S
 from quorate.core.runtime.ports import Timer
 from quorate.core.values.address import Address
 from quorate.core.values.frames import FRAME_BYTES, Channel, Internal, Lane, WhenFull
@@ -182,6 +183,11 @@ class Link:
         self._control_counters.messages_sent += 1
         self._control.send(channel, payload)
         return True
+
+    def flush_control(self) -> Connection:
+        """Write what is queued on the control lane, and return that."""
+        self._control.flush()
+        return self._control
 
     def _within_rate(self, throttle: Throttle, size: int) -> bool:
         """Whether the control lane may send a frame. Small ones always pass, because heartbeats and keepalives must not wait."""
@@ -419,6 +425,8 @@ class Link:
             if not connection.paused:  # if it is, other data is waiting and a heartbeat would add nothing
                 times = self._skew.beat(self._clock.wall(), now) if lane is Lane.CONTROL else b""
                 connection.send(Internal.HEARTBEAT, times)
+                if heart.late_s >= LONG_S:  # the next turn may be too late
+                    connection.flush()
             if self._stalled(lane, connection, now):
                 self.fail(
                     f"the peer read nothing from the {lane.label} connection for {self._config.stall_s:g} s"

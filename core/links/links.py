@@ -310,6 +310,11 @@ class Links:
             return False
         return entry.link.send(channel, payload)
 
+    def flush_control(self, peers: Iterable[str]) -> list[asyncio.BaseTransport]:
+        """Write what is queued on the control lanes to these nodes, and return their transports."""
+        links = [entry.link for entry in map(self._peers.get, peers) if entry and entry.link]
+        return [lane.transport for link in links if (lane := link.flush_control()).is_open]
+
     def limit_rate(self, peer: str, lane: Lane, rate: Rate | None) -> None:
         """See `Node.limit_rate`."""
         self._endpoint.rates[peer, lane] = rate

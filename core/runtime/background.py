@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Coroutine
 from contextvars import Context
+from functools import partial
 from typing import Any, TypeVar
 
 log = logging.getLogger("quorate")
@@ -37,16 +38,20 @@ class BackgroundTasks:
     """
 
     def __init__(
-        self, loop: asyncio.AbstractEventLoop, failed: Callable[[Exception], None] | None = None
+        self,
+        loop: asyncio.AbstractEventLoop,
+        failed: Callable[[Exception], None] | None = None,
+        *,
+        start: Callable[[Any], asyncio.Task[Any]] | None = None,
     ) -> None:
         self._failed = failed
-        self._loop = loop
+        self._start = start or partial(own_task, loop=loop)
         self._tasks: dict[asyncio.Task[Any], None] = {}  # in the order in which they started
         self._closed = False
 
     def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         """Run `work` in a new task. After `cancel` or `close`, it is cancelled before it begins."""
-        task = own_task(work, loop=self._loop)
+        task: asyncio.Task[T] = self._start(work)
         self._tasks[task] = None
         task.add_done_callback(self._ended)
         if self._closed:

@@ -21,6 +21,7 @@ from queue import Empty, SimpleQueue
 from typing import TypeVar, cast
 
 from .fork_guard import FORK_GUARD
+from .hurry import reply_to
 from .lifelines import LIFELINES
 from .ports import SYNC_LIMIT_S, DirectoryLock, File
 
@@ -104,6 +105,7 @@ class DiskThread:
         self._waiting[number] = done
         if self._timer is None:
             self._timer = loop.call_later(SYNC_LIMIT_S / SYNC_LOOKS, self._look, loop)
+        reply = reply_to(self._answered)
 
         def job() -> None:
             error: Exception | None = None
@@ -112,7 +114,7 @@ class DiskThread:
             except Exception as raised:  # noqa: BLE001 -- passed to the caller
                 error = raised
             try:  # noqa: SIM105 -- `suppress` would hold the interpreter's lock for longer while the loop wakes up
-                loop.call_soon_threadsafe(self._answered, number, error)
+                reply(number, error)
             except RuntimeError:  # the loop is closed, so there is no caller left
                 pass
 

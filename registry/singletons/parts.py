@@ -267,7 +267,11 @@ class Parts:
             if stack is not None and "_session_changed" in stack:
                 stack = None  # the stack was taken only now
             why = f"the event loop of this node did not run for {stood_s:.1f} s"
-            why += ", and was last seen in" if stack else ". Its process was paused, or got no CPU time"
+            if len(self._late_s) > 1 and min(self._late_s[-1], self._late_s[-2]) >= STOOD_S:
+                why = f"the event loop of this node is overloaded: its timers were repeatedly late, by {stood_s:.1f} s"
+                why += ". It was last seen in" if stack else ""
+            else:
+                why += ", and was last seen in" if stack else ". Its process was paused, or got no CPU time"
         log.warning(
             "the session of %s has ended, so its singletons stop, and may start on other nodes: %s"
             + ("\n%s" if stack else "%s"),  # only a format string can allow line breaks

@@ -77,6 +77,15 @@ class Applier:
         else:
             self._soon()
 
+    def push(self) -> None:
+        """Apply one slice of what waits now. For a callback of the loop."""
+        if self._waiting and self._scheduled and not self._stopped:
+            try:
+                self._slice(APPLY_SLICE, self._clock.monotonic() + SLICE_S)
+            except Exception as error:  # noqa: BLE001 -- as in `_turn`
+                self._stopped = True
+                self._failed(error)
+
     async def finish(self) -> None:
         """Return when nothing is waiting to be applied."""
         while not self._stopped and (self._waiting or self.machine.sweeping):

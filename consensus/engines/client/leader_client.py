@@ -15,6 +15,7 @@ from contextvars import Context
 
 from quorate.consensus.transport import StoreChannel, Transport
 from quorate.core import Entropy
+from quorate.core.runtime.hurry import Hurry
 
 from .protocol import (
     AskReceipt,
@@ -73,7 +74,9 @@ class LeaderClient:
         send: Callable[[str, Message], bool],
         answered: Callable[[str, LeaderResponse], None],
         entropy: Entropy,
+        hurry: Hurry,
     ) -> None:
+        self._hurry = hurry
         self._name = name
         self._leader = leader
         self._serve = serve
@@ -105,7 +108,7 @@ class LeaderClient:
             if type(question) is Propose:
                 return self._propose(leader, question)
             return leader if self._send(leader, question) else None
-        self._serve(question, lambda answer: self._loop.call_soon(self._answered, self._name, answer))
+        self._serve(question, lambda answer: self._hurry.call_soon(self._answered, self._name, answer))
         return leader
 
     def withdraw(self, proposal_id: int) -> None:

@@ -12,7 +12,7 @@ state that a quorum round has confirmed. An operation raises `NoQuorum` only if 
 import asyncio
 import logging
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import cached_property, partial
 
 from quorate.consensus.capabilities import Capabilities
@@ -41,6 +41,7 @@ from quorate.consensus.watches import Freshness, Subscribers, Watches, differenc
 from quorate.core import Clock, ConfigError, Entropy, Timer
 from quorate.core.goals import reachable
 from quorate.core.runtime.background import own_task
+from quorate.core.runtime.hurry import Hurry
 
 from . import protocol
 from .admission import Admission, RequestWindow
@@ -82,8 +83,17 @@ class StoreClient(ABC):
         self._timer: Timer | None = None
         self._outbox = Outbox(transport)
         self._encoded: tuple[Message | None, bytes] = None, b""
+        self._hurry = Hurry(clock, tick=self._tick_now, urgent=self._awaits_reply, push=self._push)
+        self.flush_links: Callable[[Iterable[str]], Iterable[asyncio.BaseTransport]] = lambda peers: ()
+        """For the owner of the transport to set: writes what is queued for these nodes, and returns their connections."""
         self._leader_client = LeaderClient(
-            holder.name, self._node_to_ask, self._serve, self._send_message, self._answered, entropy
+            holder.name,
+            self._node_to_ask,
+            self._serve,
+            self._send_message,
+            self._answered,
+            entropy,
+            self._hurry,
         )
         retry_s = 2 * timing.election_s
         self._writes = PendingWrites(
@@ -109,6 +119,7 @@ class StoreClient(ABC):
             holder=holder,
             timing=timing,
             clock=clock,
+            hurry=self._hurry,
             entropy=entropy,
             write=self.write,
             keep_alive=self._keep_alive,
@@ -420,7 +431,7 @@ class StoreClient(ABC):
         """Runs twice per heartbeat, so nothing is late by more than half a heartbeat."""
         if self._stopped is not None:
             return
-        self._timer = self._clock.call_later(self._timing.heartbeat_s / 2, self._tick)
+        self._timer = self._hurry.call_later(self._timing.heartbeat_s / 2, self._tick)
         now = self._clock.monotonic()
         try:
             self._work(now)
@@ -431,6 +442,18 @@ class StoreClient(ABC):
             self._barriers.tick(now)
         except Exception as error:  # noqa: BLE001 -- a store without deadlines and keepalives is useless
             self._fail(error)
+
+    def _tick_now(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._tick()
+
+    def _awaits_reply(self) -> bool:
+        return self._keeper.awaits_reply()
+
+    def _push(self) -> Iterable[asyncio.BaseTransport]:
+        """See `Hurry`."""
+        return ()
 
     def _disk_hangs(self) -> bool:
         """Whether the disk has made nothing durable for a session's lifetime. Called once per tick."""

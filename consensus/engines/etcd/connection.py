@@ -8,7 +8,7 @@ because its client has no TLS, and its watches end with their member.
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any, Final
 from weakref import WeakSet
@@ -26,15 +26,17 @@ from quorate.consensus.errors import (
 )
 from quorate.consensus.seal import Sealed
 from quorate.core import Clock, ConfigError, TooLarge, sleep, timeout
-from quorate.core.runtime.background import own_task
+from quorate.core.runtime.hurry import busy_hurry, patience, subtask
 from quorate.core.runtime.untraced import untraced_context
 
 from .address import EtcdAddress
+from .threaded import ThreadedStream, reply_of
 
 log = logging.getLogger("quorate.consensus")
 
 Code = grpc.StatusCode
 Request = Any  # the generated classes have no types
+Ended = tuple[Any, Any]  # the task of an attempt, and its reply or error
 
 PAUSE_S: Final = 0.05  # before another member is tried
 _NOWHERE: Final = "unix:/dev/null"
@@ -101,13 +103,14 @@ class Connection:
         self._address = address
         self._clock = clock
         self._attempt_s = attempt_s
-        credentials = _credentials(address) if address.tls else None
+        self._credentials = credentials = _credentials(address) if address.tls else None
         self._channels = [
             grpc.aio.insecure_channel(member, options=_OPTIONS)
             if credentials is None
             else grpc.aio.secure_channel(member, credentials, options=_OPTIONS)
             for member in address.members
         ]
+        self._threaded: dict[str, grpc.Channel] = {}  # by member, once the loop has been busy
         self._current = first % len(self._channels)
         self._token: str | None = None  # None before a login; empty while etcd has authentication off
         self._logins = [asyncio.Lock() for _ in self._channels]  # by member, because one may be frozen
@@ -160,6 +163,7 @@ class Connection:
         """
         sent = False  # whether an attempt that has failed may have arrived
         attempts: dict[asyncio.Task[Any], int] = {}  # and the number of the member that was asked
+        ended = asyncio.Queue[Ended]()
         try:
             while True:
                 left_s = deadline - self._clock.monotonic()
@@ -168,16 +172,21 @@ class Connection:
                     raise OutcomeUnknown(text) if sent or attempts else NoQuorum(text)
                 asked = self._current
                 if not large or asked not in attempts.values():
-                    started = own_task(self._send(call, request, left_s), context=untraced_context())
+                    started = subtask(self._attempt(call, request, left_s, ended), context=untraced_context())
                     attempts[started] = asked
                     self._attempts.add(started)
-                attempt = await self._first(attempts, min(left_s, self._attempt_s))
-                if attempt is None:
+                within_s = min(left_s, self._attempt_s)
+                try:
+                    async with timeout(self._clock, within_s, patience(self._clock, within_s)):
+                        attempt, outcome = await ended.get()
+                except TimeoutError:
                     self.leave(asked, TimeoutError())
                     continue
                 asked = attempts.pop(attempt)
+                if not isinstance(outcome, BaseException):
+                    return outcome
                 try:
-                    return attempt.result()
+                    raise outcome
                 except TimeoutError as error:  # no token yet
                     self.leave(asked, error)
                 except StoreError as error:
@@ -200,23 +209,23 @@ class Connection:
         finally:
             for attempt in attempts:
                 attempt.cancel()
-                attempt.add_done_callback(lambda ended: ended.cancelled() or ended.exception())
 
-    async def _first(
-        self, attempts: Collection[asyncio.Task[Any]], within_s: float
-    ) -> asyncio.Task[Any] | None:
-        """Wait for the first of these to finish. Returns None if none does in time."""
+    async def _attempt(
+        self, call: Callable[[Any], Any], request: Request, timeout_s: float, ended: asyncio.Queue[Ended]
+    ) -> None:
+        """It reports its end itself, which saves a turn of the loop."""
+        task = asyncio.current_task()
         try:
-            async with timeout(self._clock, within_s):
-                done, _ = await asyncio.wait(attempts, return_when=asyncio.FIRST_COMPLETED)
-        except TimeoutError:
-            return None
-        return next(attempt for attempt in attempts if attempt in done)
+            ended.put_nowait((task, await self._send(call, request, timeout_s)))
+        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 -- `write` raises it
+            ended.put_nowait((task, error))
 
-    async def stream(self, call: Callable[[Any], Any]) -> Any:
+    async def stream(self, call: Callable[[Any], Any], *, threaded: bool = False) -> Any:
         """Open a stream to the present member. The caller reads it, and calls `leave` when it breaks."""
         self.check()
         await self._log_in(None, self._attempt_s)
+        if threaded and (hurry := busy_hurry()):
+            return ThreadedStream(hurry, call(self._threaded_channel()), self._metadata())
         # In its first step, a stream starts a task that waits for its end. gRPC does not return that task.
         loop = asyncio.get_running_loop()
         others: set[asyncio.Task[Any]] = set()
@@ -265,6 +274,8 @@ class Connection:
         It has no way to wait for cancelled calls. So this waits for the tasks of the streams, which its threads may end late.
         Then it makes one more call, which fails, because all reports are in one queue.
         """
+        while self._threaded:
+            self._threaded.popitem()[1].close()
         await asyncio.gather(*(channel.close() for channel in self._channels))
         await asyncio.gather(*self._stream_ends, return_exceptions=True)
         async with grpc.aio.insecure_channel(_NOWHERE) as channel:
@@ -336,10 +347,21 @@ class Connection:
                 log.error("%s", error)
 
     def _sent(self, call: Callable[[Any], Any], request: Request, timeout_s: float) -> Awaitable[Any]:
+        if busy_hurry():
+            return reply_of(call(self._threaded_channel()).future(request, timeout_s, self._metadata()))
         sent: Awaitable[Any] = call(self._channels[self._current])(
             request, timeout=timeout_s, metadata=self._metadata()
         )
         return sent
+
+    def _threaded_channel(self) -> grpc.Channel:
+        if (member := self.member) not in self._threaded:
+            self._threaded[member] = (
+                grpc.insecure_channel(member, _OPTIONS)
+                if self._credentials is None
+                else grpc.secure_channel(member, self._credentials, _OPTIONS)
+            )
+        return self._threaded[member]
 
     def _metadata(self) -> tuple[tuple[str, str], ...]:
         """With `hasleader`, a member without a leader refuses requests, instead of letting them wait."""

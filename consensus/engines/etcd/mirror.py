@@ -24,6 +24,7 @@ from quorate.consensus.store import Event, KeyRange, KeyValue
 from quorate.consensus.watches import differences
 from quorate.core import Clock, sleep, slices, timeout
 from quorate.core.runtime.collector import COLLECTOR
+from quorate.core.runtime.hurry import busy_hurry, patience
 
 from .address import KEYS, RECORDS
 from .connection import ORIGIN, PAUSE_S, Compacted, Connection
@@ -149,7 +150,10 @@ class Mirror:
 
     async def _follow(self) -> bool:
         """Follow the changes after the copy's revision. Returns False if etcd has forgotten them."""
-        stream = await self._connection.stream(lambda channel: rpc.WatchStub(channel).Watch)
+        threaded = busy_hurry() is not None
+        stream = await self._connection.stream(
+            lambda channel: rpc.WatchStub(channel).Watch, threaded=threaded
+        )
         origin, known = self._connection.origin, self._last_write
         try:
             # It must begin with something known. If the next revision was compacted, etcd may leave out its deletions and not
@@ -175,7 +179,9 @@ class Mirror:
                     await self._receive(response.events, complete=not response.fragment)
                     if len({wanted for wanted in self._waiting.values() if wanted > self.revision}) > BEHIND:
                         return True  # a new watch gets all that was missed in few messages, instead of one by one
-                async with timeout(self._clock, self._silence_s):
+                if not threaded and (hurry := busy_hurry()) and hurry.turns > 1:
+                    return True  # this stream would fall behind
+                async with timeout(self._clock, self._silence_s, patience(self._clock, self._silence_s)):
                     response = await stream.read()
         finally:
             stream.cancel()

@@ -47,6 +47,7 @@ from quorate.consensus.store import (
 )
 from quorate.consensus.watches import Freshness, Subscribers, Watches
 from quorate.core import BackgroundTasks, Clock, Entropy, Timer, timeout
+from quorate.core.runtime.hurry import Hurry
 
 from .address import KEYS, RECORDS, EtcdAddress
 from .connection import Connection
@@ -85,7 +86,8 @@ class EtcdStore:
         self._prefix = address.prefix
         self._clock = clock
         self._timing = timing
-        self._tasks = BackgroundTasks(asyncio.get_running_loop())
+        self._hurry = Hurry(clock, tick=self._tick, urgent=self._awaits_reply)
+        self._tasks = BackgroundTasks(asyncio.get_running_loop(), start=self._hurry.start)
         self._watches = Watches()
         self._leader_subscribers = Subscribers()
         self._failure_subscribers = Subscribers()
@@ -112,6 +114,7 @@ class EtcdStore:
             holder=holder,
             timing=timing,
             clock=clock,
+            hurry=self._hurry,
             entropy=entropy,
             write=self._carry_out,
             keep_alive=self._keep_alive,
@@ -358,9 +361,11 @@ class EtcdStore:
     # Time
 
     def _tick(self) -> None:
-        if self._failure is not None:
+        if self._failure is not None or self._stopped:
             return
-        self._timer = self._clock.call_later(self._timing.heartbeat_s, self._tick)
+        if self._timer is not None:
+            self._timer.cancel()
+        self._timer = self._hurry.call_later(self._timing.heartbeat_s, self._tick)
         now = self._clock.monotonic()
         if self._connection.lost_changes and self.session.id:
             self._keeper.refused(self.session.id)  # the names under it may have other owners already
@@ -403,6 +408,9 @@ class EtcdStore:
             self._connection.problem = ""
             self._freshness.confirmed(sent_at, outcome.revision)
         return outcome, sent_at
+
+    def _awaits_reply(self) -> bool:
+        return self._keeper.awaits_reply()
 
     def _keep_alive(self, session: int) -> int:
         self._keepalives += 1

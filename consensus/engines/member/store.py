@@ -10,7 +10,7 @@ After a start, the member has nothing, and may first receive a snapshot.
 import asyncio
 import logging
 from bisect import bisect_right
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from math import inf
 
 from quorate.consensus.engines.client.applier import Applied, Applier, machine_of
@@ -41,6 +41,7 @@ from quorate.consensus.transport import StoreChannel, Transport
 from quorate.core import Clock, DecodeError, Entropy
 from quorate.core.goals import reachable
 from quorate.core.runtime.background import own_task
+from quorate.core.runtime.hurry import LONG_S, SHARE
 
 log = logging.getLogger("quorate.consensus")
 
@@ -93,6 +94,7 @@ class MemberStore(StoreClient):
         self._asked_at = (
             -inf
         )  # when it was last asked for the log, or sent a chunk; -inf: it may be asked again
+        self._worked_at = clock.monotonic()
         self._index, self._term = 0, 0  # of the last entry received
         self._confirmed_index = 0  # entries up to it are committed, so a healthy replica sends them soon
         self._incoming: Incoming | None = None
@@ -270,7 +272,13 @@ class MemberStore(StoreClient):
             reachable("member: a node without a log loses its replica")
             self._connect(self._clock.monotonic())
 
+    def _push(self) -> Iterable[asyncio.BaseTransport]:
+        return self.flush_links([self._source] if self._source else [])
+
     def _work(self, now: float) -> None:
+        late_s, self._worked_at = now - self._worked_at - self._timing.heartbeat_s / 2, now
+        if late_s >= LONG_S:  # the replica's messages may be waiting unread
+            self._heard_at = min(now, self._heard_at + (1 - SHARE) * late_s)
         if now - self._heard_at > (self._patience_s if self._greeted else self._timing.election_s):
             self._connect(now)
         elif self._source is not None and now - self._asked_at > self._patience_s:

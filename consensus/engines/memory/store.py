@@ -47,6 +47,7 @@ from quorate.consensus.store import (
 )
 from quorate.consensus.watches import Subscribers, Subscription, WatchCallback, Watches, difference
 from quorate.core import Clock, Entropy, Timer, timeout
+from quorate.core.runtime.hurry import Hurry
 
 from .authority import MemoryAuthority
 
@@ -111,7 +112,9 @@ class MemoryStore:
         self._leader_told: str | None = None
         self._awake = False
         self._timer: Timer | None = None
+        self._hurry = Hurry(clock, tick=self._turn, urgent=lambda: False)
         self._keeper = SessionKeeper(
+            hurry=self._hurry,
             holder=Holder(holder, creation, self._backend.record(holder)),
             timing=self._timing,
             clock=clock,
@@ -379,11 +382,11 @@ class MemoryStore:
         self._keeper.tick(self.clock.monotonic())
         due = self._keeper.due()
         if due is not None:
-            self._timer = self.clock.call_later(max(0.0, due - self.clock.monotonic()), self._turn)
+            self._timer = self._hurry.call_later(max(0.0, due - self.clock.monotonic()), self._turn)
 
     def _keep_alive(self, session: int) -> int:
         self._keepalives += 1
-        self._loop.call_soon(self._answered, self._keepalives, session, self._backend.touch(session))
+        self._hurry.call_soon(self._answered, self._keepalives, session, self._backend.touch(session))
         return self._keepalives
 
     def _answered(self, number: int, session: int, lives: bool) -> None:

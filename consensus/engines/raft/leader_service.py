@@ -53,6 +53,9 @@ class LeaderService:
         # The time and the commit index at each `tick`, until everything up to that index is applied.
         self._ticks: deque[tuple[float, int]] = deque()
         self._late: dict[int, SessionInfo] = {}  # the sessions whose expiry was proposed
+        self._rounds: dict[
+            asyncio.Future[int], Callable[[asyncio.Future[int]], None]
+        ] = {}  # with what follows
         self._early: list[tuple[Keepalive | Renew, Reply]] = []  # arrived before this leader was ready
 
     def ask(self, question: LeaderRequest, reply: Reply) -> None:
@@ -177,13 +180,24 @@ class LeaderService:
         """Reply once a quorum has confirmed that this replica still leads."""
 
         def done(future: asyncio.Future[int]) -> None:
+            if future not in self._rounds:
+                return
+            del self._rounds[future]
             error = future.exception()
             if error is not None:
                 self._refuse(question, reply, error)
             elif (said := answer(future.result())) is not None:
                 reply(said)
 
-        self._replica.read_index().add_done_callback(done)
+        index = self._replica.read_index()
+        self._rounds[index] = done
+        index.add_done_callback(done)
+
+    def push(self) -> None:
+        """Send the replies whose rounds have ended, without waiting for the next turn."""
+        for index, done in list(self._rounds.items()):
+            if index.done():
+                done(index)
 
     def _refuse(self, question: LeaderRequest, reply: Reply, error: BaseException) -> None:
         match error:

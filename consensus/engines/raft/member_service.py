@@ -138,6 +138,11 @@ class MemberService:
             self._ask(replace(question, id=self._leader_client.new_id()), [(peer, question.id, NO_SESSION)])
         return True
 
+    def push(self) -> list[str]:
+        """Pass the keepalives on now. Returns the members."""
+        self._renew()
+        return list(self._members)
+
     def _renew(self) -> None:
         """Send all keepalives that have arrived."""
         renewals, self._renewals = self._renewals, []

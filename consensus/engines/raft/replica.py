@@ -328,6 +328,13 @@ class Replica:
 
     # The pump
 
+    def push(self, *, apply: bool) -> None:
+        """Do now what waits for the next turn. For a callback of the loop."""
+        if self._pumping:
+            self._pump()
+        if apply:
+            self._applier.push()
+
     def _wake(self) -> None:
         if not self._pumping and self._stopped is None:
             self._pumping = True

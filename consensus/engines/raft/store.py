@@ -8,7 +8,7 @@ no log.
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
 
@@ -549,6 +549,12 @@ class RaftStore(StoreClient):
             self._detours.expect([leader])
 
     # Time and shutdown
+
+    def _push(self) -> Iterable[asyncio.BaseTransport]:
+        members = self._member_service.push()
+        self._replica.push(apply=not self.session.valid())
+        self._leader_service.push()
+        return self.flush_links([*sorted(map(name_of, self._replica.raft.configuration.members)), *members])
 
     def _work(self, now: float) -> None:
         disk = self._data_dir.disk

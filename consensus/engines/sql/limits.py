@@ -4,6 +4,7 @@ from collections.abc import Awaitable
 from typing import TypeVar
 
 from quorate.core import Clock, timeout
+from quorate.core.runtime.hurry import patience
 
 from .port import DatabaseProblem
 
@@ -15,7 +16,7 @@ BULK_S = 30.0  # for a statement that makes the tables, or moves a part of a sna
 async def within(clock: Clock, limit_s: float, statement: Awaitable[T]) -> T:
     """Raises `DatabaseProblem`."""
     try:
-        async with timeout(clock, limit_s):
+        async with timeout(clock, limit_s, patience(clock, limit_s)):
             return await statement
     except TimeoutError:
         raise DatabaseProblem(f"no reply within {limit_s:g} s", in_doubt=True) from None

@@ -20,7 +20,7 @@ from urllib.parse import quote
 import asyncpg
 
 from quorate.consensus.store import SessionInfo
-from quorate.core.runtime.background import own_task
+from quorate.core.runtime.hurry import subtask
 
 from .bulk import Bulk
 from .bulk_postgres import bulk_in
@@ -273,7 +273,7 @@ class _Hints:
     def send(self, schema: str) -> None:
         self._due = True
         if self._task is None or self._task.done():
-            self._task = own_task(self._send(_channel(schema)), name="quorate hints")
+            self._task = subtask(self._send(_channel(schema)), name="quorate hints")
 
     async def close(self) -> None:
         """The last append is often the one that a successor waits for, so its hint gets a moment."""

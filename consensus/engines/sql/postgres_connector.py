@@ -86,6 +86,16 @@ class _NoPassword(Exception):
     """The function for the password has failed."""
 
 
+class _Driver(asyncpg.Connection):  # type: ignore[misc]  # asyncpg has no types
+    """Reports the server's messages as they arrive. A listener gets them a turn later, when a `Hurry` has used the result."""
+
+    on_message: Callable[[object, Any], None] | None = None
+
+    def _process_log_message(self, fields: Any, last_query: Any) -> None:
+        if self.on_message is not None:
+            self.on_message(self, asyncpg.PostgresLogMessage.new(fields))
+
+
 class Connector:
     """Connects to the writable host of a URL, and finds out whether a pooler stands in between.
 
@@ -213,6 +223,7 @@ class Connector:
             port=host.port or None,
             password=await self.ask_password(),
             ssl=self._tls,
+            connection_class=_Driver,
             statement_cache_size=0 if pooled else 100,
             max_cached_statement_lifetime=0,
         )

@@ -12,6 +12,7 @@ from typing import Any, Protocol, TypeVar
 import asyncpg
 
 from quorate.core.runtime.fork_guard import FORK_GUARD
+from quorate.core.runtime.hurry import current_hurry
 
 from .patience import Contended
 from .port import DatabaseProblem
@@ -41,7 +42,8 @@ class Connection:
         self.warnings: list[str] = []
         self.asked_at = inf  # of the statement in progress
         self._described: dict[str, Any] = {}
-        driver.add_log_listener(self._on_message)
+        driver.on_message = self._on_message
+        driver.add_log_listener(self._on_message)  # in case asyncpg no longer calls that
 
     async def execute(self, script: str) -> None:
         """Run statements as one message, and one transaction."""
@@ -107,7 +109,7 @@ class Group(Protocol):
     connector: Connector
     closed: bool
 
-    def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]: ...
+    def start(self, work: Coroutine[Any, Any, T], *, hurried: bool = False) -> asyncio.Task[T]: ...
 
     async def log_in(self, line: "Line") -> Connection: ...
 
@@ -194,14 +196,19 @@ class Line:
             self.seat.turn.release()
             raise
         ended = asyncio.Event()  # set by the task itself, which saves a turn of the loop
-        statement = self._group.start(self._perform(connection, action, ended, writes=writes))
+        results: list[T | DatabaseProblem] = []  # in a hurry, the caller goes on before the task is done
+
+        async def perform() -> None:
+            results.append(await self._perform(connection, action, ended, writes=writes))
+
+        statement = self._group.start(perform(), hurried=True)
         statement.add_done_callback(lambda _: self._end_turn(ended))  # it may be cancelled before it begins
         try:
             await ended.wait()
         except asyncio.CancelledError:
             self._group.abandoned(self, statement)
             raise
-        result = self._closed(sent=True, writes=writes) if statement.cancelled() else statement.result()
+        result = results[0] if results else self._closed(sent=True, writes=writes)
         if isinstance(result, DatabaseProblem):
             raise result
         return result
@@ -237,6 +244,8 @@ class Line:
     ) -> T | DatabaseProblem:
         connector = self._group.connector
         connection.warnings.clear()
+        awaited = hurry.awaited if (hurry := current_hurry()) else []
+        awaited.append(transport := connection.driver._transport)
         try:
             result = await action(connection)
         except Exception as error:  # noqa: BLE001 - asyncpg's errors have no common base
@@ -247,6 +256,7 @@ class Line:
                 self.drop()
             return problem
         finally:
+            awaited.remove(transport)
             connection.asked_at = inf
             self.seat.replies += self.connection is connection
             self._end_turn(ended)

@@ -27,6 +27,7 @@ import asyncpg
 
 from quorate.core import RealClock
 from quorate.core.runtime.background import own_task
+from quorate.core.runtime.hurry import subtask
 from quorate.core.runtime.untraced import untraced_context
 
 from .patience import repeat
@@ -138,9 +139,9 @@ class Lines:
         if self._tasks:
             await asyncio.wait(self._tasks)
 
-    def start(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
-        """Run a coroutine until `close`."""
-        task = own_task(work, name="quorate postgres", context=untraced_context())
+    def start(self, work: Coroutine[Any, Any, T], *, hurried: bool = False) -> asyncio.Task[T]:
+        """Run a coroutine until `close`. A login must not be `hurried`: see `Hurry.start`."""
+        task = (subtask if hurried else own_task)(work, name="quorate postgres", context=untraced_context())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return task

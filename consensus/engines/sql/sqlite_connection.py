@@ -23,6 +23,7 @@ from typing import Any, TypeVar
 from weakref import WeakSet
 
 from quorate.core.runtime.debugging import unseen_by_debuggers
+from quorate.core.runtime.hurry import result_of
 from quorate.core.runtime.patches import at_every_fork
 
 from .port import DatabaseProblem
@@ -129,7 +130,8 @@ class SqliteConnection:
             unseen_by_debuggers(thread).start()  # it may hold the file's lock, and it renews the session
         done: Future[T] = Future()
         self._queue.put((work, done))
-        return await asyncio.wrap_future(done)
+        result: T = await result_of(done)
+        return result
 
     async def close(self) -> None:
         if self._queue is not None:

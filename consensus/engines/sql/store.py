@@ -46,6 +46,7 @@ log = logging.getLogger("quorate.consensus")
 CLIENT = "client-"  # begins the names of `connect` and the commands, which lead only if no other node runs
 IDLE_READ_S = 0.35  # between reads while nothing happens
 BUSY_READ_S = 0.005  # after a change, if the database does not notify. It then doubles
+FRESH = 2 / 3  # with less of its lease left, a node ticks often, to notice a busy loop
 ROW_BYTES = 256 * 1024  # a row ends with the command that reaches this size
 REPLAY_BYTES = 1 << 20  # the weight of the rows that a starting node applies, unless the snapshot is larger
 
@@ -101,7 +102,7 @@ class SqlStore(StoreClient):
         self._rests = False
         self._compacting: asyncio.Task[None] | None = None
         self.session.subscribe(lambda session, opened: self._find_leader())
-        self._tasks = BackgroundTasks(self._loop, self._fail)
+        self._tasks = BackgroundTasks(self._loop, self._fail, start=self._hurry.start)
         self._tasks.start(self._keep_in_step())
         self._tasks.start(self._keep_signing())
         self._tick()
@@ -164,6 +165,8 @@ class SqlStore(StoreClient):
         )
 
     def why_no_majority(self) -> str:
+        if self.problem is None and self._hurry.turns > 1:
+            return f"the event loop of this node is overloaded, and has read no reply from {self.database.where} in time"
         return self._described(self.problem or "no reply yet")
 
     # For the client's half. A request is confirmed after its rows are applied, so the index of the response is always 0.
@@ -203,7 +206,8 @@ class SqlStore(StoreClient):
     def _tick(self) -> None:
         """While no request has a deadline, only the next keepalive needs a tick."""
         super()._tick()
-        self._rests = self.session.valid() and not (self._writes or self._barriers or self._disk_hangs())
+        is_fresh = self.session.valid() and self._keeper.session.part_left() > FRESH
+        self._rests = is_fresh and not (self._writes or self._barriers or self._disk_hangs())
         if self._rests and (due := self._keeper.due()) is not None:
             self._tick_in(max(BUSY_READ_S, due - self._clock.monotonic()))
 
@@ -217,7 +221,7 @@ class SqlStore(StoreClient):
     def _tick_in(self, delay_s: float) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = self._clock.call_later(delay_s, self._tick)
+        self._timer = self._hurry.call_later(delay_s, self._tick)
 
     # Appending and reading
 

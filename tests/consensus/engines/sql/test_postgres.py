@@ -31,6 +31,7 @@ from quorate.consensus.store import SessionInfo
 from quorate.registry.states.address import state_store
 from quorate.registry.states.port import Fence
 from tests import servers
+from tests.core.runtime.test_hurry import begun_late
 from tests.registry.states.ledger import Ledger
 from tests.support import run
 
@@ -414,6 +415,16 @@ def test_a_silent_host_is_not_tried_first_again(place):
         assert await log.open(IDENTITY) == IDENTITY
         with pytest.raises(BlockingIOError):
             silent.accept()
+
+    place.run(main)
+
+
+def test_a_hurried_write_does_not_overtake_its_warning(place, either):
+    async def main():
+        log, _ = await place.opened(either)
+        script = "DO $$ BEGIN SET LOCAL client_min_messages = warning; RAISE WARNING 'unreplicated'; END $$"
+        write = log.lines.main.run(lambda connection: connection.execute(script), writes=True)
+        await refused(await begun_late(lambda hurry: write), "unreplicated", in_doubt=True)
 
     place.run(main)
 

@@ -1,0 +1,269 @@
+"""Keeps a store's work going on a loop whose turns are long.
+
+Each wake-up of a task, and each reply, normally waits for the next turn. A renewal has several such steps, so with long turns it
+outlasts the lease. When a store's timer fires late, its `Hurry` takes these steps itself, one after another, once in each turn.
+While the session depends on a reply, it also waits a moment for that. It stops at the first short turn.
+
+It only does earlier what the loop would do later, and only from a callback of that loop. So leases are counted as always, and a
+loop that hangs renews nothing.
+"""
+
+import asyncio
+from asyncio import _enter_task, _leave_task
+from collections.abc import Callable, Coroutine, Generator, Iterable
+from contextlib import suppress
+from contextvars import Context, ContextVar
+from functools import partial
+from typing import Any, TypeVar, cast
+
+from .background import own_task
+from .early_reads import read_ready, readers_of
+from .ports import Clock, Timer
+
+T = TypeVar("T")
+
+LONG_S = 0.1  # a turn of this length makes the loop busy
+SHARE, LIMIT_S = 1 / 4, 0.1  # a hurry takes at most this part of the last turn, and this long
+FIRST_LIMIT_S = 0.3  # asyncio fires a timer up to two turns late, so the first hurry may be the last chance
+SPARE_S = 0.01  # for work on which the session does not depend
+LOOK_MS = 1  # between two looks for a reply
+ROUNDS = 300  # of one hurry, because a test's clock may stand still
+
+_CURRENT: ContextVar["Hurry | None"] = ContextVar("hurry", default=None)
+current_hurry = _CURRENT.get
+"""The `Hurry` whose task or callback is running, or None."""
+
+
+class Hurry:
+    """Serves one store.
+
+    `tick()` begins the work that is due. `push()` takes the engine's waiting steps, and returns the connections on which it gets
+    replies. `urgent()` says whether the session depends on one.
+    """
+
+    def __init__(
+        self,
+        clock: Clock,
+        *,
+        tick: Callable[[], object],
+        urgent: Callable[[], bool],
+        push: Callable[[], Iterable[asyncio.BaseTransport]] = tuple,
+    ) -> None:
+        self._clock, self._tick, self._urgent, self._push = clock, tick, urgent, push
+        self._loop = asyncio.get_running_loop()
+        self.turns = 0  # long ones in a row
+        self.blocked_s = 0.0  # the sum of the long turns
+        self.awaited: list[asyncio.BaseTransport] = []  # on which its tasks expect replies
+        self._tasks: dict[_Steps[Any], asyncio.Task[Any]] = {}
+        self._ready: dict[Callable[[], object], None] = {}  # other threads add to it too
+        self._threads = 0  # replies that they owe
+        self._stopped = False
+
+    def stop(self) -> None:
+        """Leave everything to the loop from now on."""
+        self._stopped = True
+
+    def call_later(self, delay_s: float, callback: Callable[[], object]) -> Timer:
+        """Set a timer that notices a busy loop."""
+        return self._clock.call_later(delay_s, self._fired, self._clock.monotonic() + delay_s, callback)
+
+    def call_soon(self, callback: Callable[..., object], *args: object) -> None:
+        call = partial(callback, *args)
+        self._ready[call] = None
+        self._loop.call_soon(self._call, call)
+
+    def call_soon_threadsafe(self, callback: Callable[..., object], *args: object) -> None:
+        call = partial(callback, *args)
+        self._ready[call] = None
+        self._loop.call_soon_threadsafe(self._call, call)
+
+    def expect(self, callback: Callable[..., object]) -> Callable[..., None]:
+        """See `reply_to`."""
+
+        def replied(*args: object) -> None:
+            self._threads -= 1
+            callback(*args)
+
+        self._threads += 1
+        return partial(self.call_soon_threadsafe, replied)
+
+    def start(
+        self, work: Coroutine[Any, Any, T], *, name: str | None = None, context: Context | None = None
+    ) -> asyncio.Task[T]:
+        """Start a task that a hurry can continue. After `sleep(0)`, an error or a cancellation, only the loop continues it.
+
+        It may go on before callbacks that were scheduled earlier. So it must not rely on those, as asyncio's `sock_connect` does.
+        """
+        context = Context() if context is None else context
+        context.run(_CURRENT.set, self)
+        steps = _Steps(work, context, self._tasks.pop)
+        task = self._tasks[steps] = own_task(steps, name=name, context=context, loop=self._loop)
+        return task
+
+    def _call(self, call: Callable[[], object]) -> None:
+        if call in self._ready:
+            del self._ready[call]
+            call()
+
+    def _fired(self, due: float, callback: Callable[[], object]) -> None:
+        late_s = self._clock.monotonic() - due
+        callback()
+        if late_s >= LONG_S and not self.turns:
+            Context().run(self._turn, due)
+
+    def _turn(self, since: float) -> None:
+        now = self._clock.monotonic()
+        if now - since < LONG_S or self._stopped or asyncio.current_task() is not None:
+            self.turns = 0
+            return
+        self.turns += 1
+        self.blocked_s += now - since
+        _CURRENT.set(self)
+        try:
+            self._work(now + min(SHARE * (now - since), LIMIT_S if self.turns > 1 else FIRST_LIMIT_S))
+        finally:
+            # A timer of asyncio would skip a turn. One of uvloop fires right after the sockets were read.
+            if isinstance(self._loop, asyncio.BaseEventLoop):
+                self._loop.call_soon(self._turn, self._clock.monotonic(), context=Context())
+            else:
+                self._clock.call_later(LOOK_MS / 1000, self._turn, self._clock.monotonic())
+
+    def _work(self, until: float) -> None:
+        soon = self._clock.monotonic() + SPARE_S
+        self._tick()
+        for _ in range(ROUNDS):
+            if self._stopped:
+                return
+            moved = self._step()
+            readers = readers_of(self._loop, [*self._push(), *self.awaited])
+            if self._clock.monotonic() > (until if self._urgent() else soon):
+                return
+            if not (read_ready(readers, 0) or moved or self._step()):
+                if not ((readers or self._threads) and self._urgent()):
+                    return
+                read_ready(readers, LOOK_MS)
+
+    def _step(self) -> bool:
+        """Run all that is ready. Returns whether there was anything."""
+        calls = self._ready.copy()
+        for call in calls:
+            self._call(call)
+        return sum(steps.advance(task) for steps, task in list(self._tasks.items())) + len(calls) > 0
+
+
+def subtask(
+    work: Coroutine[Any, Any, T], *, name: str | None = None, context: Context | None = None
+) -> asyncio.Task[T]:
+    """`own_task` that has the `Hurry` of its caller, if there is one."""
+    hurry = current_hurry()
+    return (own_task if hurry is None else hurry.start)(work, name=name, context=context)
+
+
+def busy_hurry() -> Hurry | None:
+    """`current_hurry`, while the loop is busy."""
+    hurry = current_hurry()
+    return hurry if hurry is not None and hurry.turns else None
+
+
+def patience(clock: Clock, limit_s: float) -> Callable[[], bool] | None:
+    """A `reprieve` for a `timeout` that begins now. Long turns count only in part, because a reply may be waiting unread."""
+    hurry = current_hurry()
+    if hurry is None:
+        return None
+    until, before_s = clock.monotonic() + limit_s, hurry.blocked_s
+    return lambda: hurry.turns > 0 and clock.monotonic() < until + (1 - SHARE) * (hurry.blocked_s - before_s)
+
+
+def reply_to(callback: Callable[..., object]) -> Callable[..., object]:
+    """Returns a function that another thread must call once. `callback` then runs on this loop, with its arguments."""
+    hurry = current_hurry()
+    if hurry is None:
+        return partial(asyncio.get_running_loop().call_soon_threadsafe, callback)
+    return hurry.expect(callback)
+
+
+async def result_of(work: Any) -> Any:
+    """`asyncio.wrap_future` that a hurry can wait for. It also takes a future of gRPC."""
+    done = asyncio.Event()
+    reply = reply_to(done.set)
+
+    def ended(_: object) -> None:
+        with suppress(RuntimeError):  # the loop was closed
+            reply()
+
+    work.add_done_callback(ended)
+    try:
+        await done.wait()
+    except asyncio.CancelledError:
+        work.cancel()
+        raise
+    return work.result()
+
+
+_START = object()
+
+
+class _Steps(Coroutine[Any, Any, T]):
+    """A task's coroutine that can run ahead of the task, once that is about to wake. The task then finds where it has got to."""
+
+    def __init__(self, work: Coroutine[Any, Any, T], context: Context, forget: Callable[..., object]) -> None:
+        self._work, self._context, self._forget = work, context, forget
+        self._awaited: Any = _START
+        self._ahead = False
+        self._end: BaseException | None = None  # what it has raised ahead
+
+    def advance(self, task: asyncio.Task[T]) -> bool:
+        """Take the next step if that is due. Returns whether it was."""
+        awaited = self._awaited
+        if awaited is None or task.cancelling():
+            return False
+        if awaited is not _START and (not awaited.done() or awaited.cancelled() or awaited.exception()):
+            return False
+        self._ahead, self._awaited = True, None
+        _enter_task(task.get_loop(), task)
+        try:
+            self._awaited = self._context.run(self._work.send, None)
+        except BaseException as end:  # noqa: BLE001 -- the task raises it
+            self._end = end
+        finally:
+            _leave_task(task.get_loop(), task)
+        return True
+
+    def send(self, value: None = None, /) -> Any:
+        try:
+            if not self._ahead:
+                self._awaited = self._work.send(None)
+            elif self._end is not None:
+                raise self._end
+            elif self._awaited is not None:
+                self._awaited._asyncio_future_blocking = True  # another waiter may have reset it
+        except BaseException:
+            self._end = None
+            self._forget(self, None)
+            raise
+        self._ahead = False
+        return self._awaited
+
+    def throw(self, error: Any, *_: Any) -> Any:
+        if self._ahead and (self._end is not None or (self._awaited is not None and self._awaited.cancel())):
+            return self.send()  # as if the task had been cancelled there
+        self._ahead = False
+        try:
+            self._awaited = self._work.throw(error)
+        except BaseException:
+            self._forget(self, None)
+            raise
+        return self._awaited
+
+    def close(self) -> None:
+        self._forget(self, None)
+        self._work.close()
+
+    __next__ = send
+
+    def __await__(self) -> Generator[Any, None, T]:
+        return cast("Generator[Any, None, T]", self)
+
+    def __getattr__(self, name: str) -> Any:
+        """Its name and frame, for stacks."""
+        return getattr(self._work, name)
