@@ -70,8 +70,6 @@ def install_in_consensus(package: Any) -> None:
     globals()["consensus"] = package
     _exported("quorate.consensus", "Lane", consensus.StoreChannel, "StoreChannel")
     _keywords(consensus.Transport, "send", lane="channel")
-    for engine in ("memory", "raft"):
-        install_in_module(importlib.import_module(f"quorate.consensus.engines.{engine}.store").__name__)
 
 
 def install_in_registry(registry: Any) -> None:

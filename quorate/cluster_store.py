@@ -10,28 +10,14 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from importlib import import_module
-from typing import Literal, cast
+from typing import TYPE_CHECKING, Literal, TypeAlias, cast
 
-from quorate.consensus import (
-    DataDir,
-    MemberStore,
-    MemoryStore,
-    RaftStore,
-    RaftStoreConfig,
-    Store,
-    StoreChannel,
-    Timing,
-    VoterPlan,
-)
-from quorate.consensus.engines.etcd.address import SCHEMES, EtcdAddress
-from quorate.consensus.engines.pysyncobj.core import PySyncObjCore
-from quorate.consensus.engines.pysyncobj.library import require_library
+from quorate.consensus import Store, StoreChannel, Timing, VoterPlan
+from quorate.consensus.engines.kinds import is_member, is_replica
 from quorate.consensus.engines.sql.address import database_at
 from quorate.consensus.engines.sql.port import Identity, LogDatabase
 from quorate.consensus.engines.sql.store import SqlStore
-from quorate.consensus.raft import Raft
 from quorate.consensus.session_keeper import Holder
-from quorate.consensus.storage.session_file import SessionFile
 from quorate.consensus.transport import LEAVING, RAFT_CLOCK
 from quorate.core import (
     Address,
@@ -47,18 +33,21 @@ from quorate.core import (
 )
 from quorate.core.values.address import without_needless_brackets
 from quorate.core.values.passwords import only_scheme
-from quorate.registry.states.voters import Replicas
+
+if TYPE_CHECKING:
+    from quorate.consensus import DataDir, MemberStore, MemoryStore, RaftStore
+    from quorate.consensus.engines.etcd.address import EtcdAddress
+    from quorate.consensus.engines.pysyncobj.core import PySyncObjCore
+    from quorate.consensus.raft import Raft
+    from quorate.registry.states.voters import Replicas
 
 log = logging.getLogger("quorate.consensus")
 
-AnyStore = MemoryStore | RaftStore | MemberStore | Store
-Engine = Literal["raft", "pysyncobj", "memory", "sql"] | EtcdAddress
+AnyStore: TypeAlias = "MemoryStore | RaftStore | MemberStore | Store"
+Engine: TypeAlias = 'Literal["raft", "pysyncobj", "memory", "sql"] | EtcdAddress'
 Role = Literal["voter", "member"]
 _SHARED, _NAMES, _PACE = "shared store", "names in", "election"  # features, or how they begin
-REPLICATED = {
-    "raft": Raft,
-    "pysyncobj": PySyncObjCore,
-}  # the engines that keep a log on the cluster's own nodes
+REPLICATED = ("raft", "pysyncobj")  # the engines that keep a log on the cluster's own nodes
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +69,7 @@ class StoreSetup:
     @property
     def external(self) -> bool:
         """Whether the store is outside the nodes, so that it needs no links."""
-        return self.database is not None or isinstance(self.engine, EtcdAddress)
+        return self.database is not None or not isinstance(self.engine, str)
 
     @property
     def shared(self) -> bool:
@@ -115,7 +104,7 @@ def store_setup(
         )
     joins = (
         bool({*contacts, *addresses} - {name})
-        or isinstance(engine, EtcdAddress)
+        or not isinstance(engine, str)
         or database is not None
         or (finds and not keeps_log)
     )
@@ -167,6 +156,8 @@ def chosen_engine(store: str | LogDatabase, voters: Sequence[str] | int, cluster
             raise ConfigError(
                 "PySyncObj cannot change who votes, so voters must be a list of nodes, not a number"
             )
+        from quorate.consensus.engines.pysyncobj.library import require_library
+
         require_library()
         return "pysyncobj"
     if store == "raft":
@@ -185,8 +176,21 @@ def chosen_engine(store: str | LogDatabase, voters: Sequence[str] | int, cluster
     return etcd or ("memory" if store == "memory" else "sql")
 
 
-def etcd_at(text: str) -> EtcdAddress | None:
+def core_of(engine: str) -> "type[Raft | PySyncObjCore]":
+    """The class of a replica, for an engine in `REPLICATED`."""
+    if engine == "pysyncobj":
+        from quorate.consensus.engines.pysyncobj.core import PySyncObjCore
+
+        return PySyncObjCore
+    from quorate.consensus.raft import Raft
+
+    return Raft
+
+
+def etcd_at(text: str) -> "EtcdAddress | None":
     """The address of an etcd; None for anything else, such as a path. Raises `ConfigError`."""
+    from quorate.consensus.engines.etcd.address import SCHEMES, EtcdAddress
+
     return EtcdAddress.parse(text) if text.startswith(tuple(f"{scheme}:" for scheme in SCHEMES)) else None
 
 
@@ -198,6 +202,8 @@ def without_etcd(error: ImportError) -> ConfigError:
 def require_packages(engine: str) -> None:
     """Raise `ConfigError` if the packages for the engine with this name are missing."""
     if engine == "pysyncobj":
+        from quorate.consensus.engines.pysyncobj.library import require_library
+
         require_library()
     elif engine == "etcd":
         try:
@@ -210,7 +216,7 @@ def features_of(setup: StoreSetup, timing: Timing) -> frozenset[str]:
     """What a node says of its store when it is linked."""
     engine = setup.engine
     pace = f"{_PACE} {timing.election_s:g} s, session {timing.session_ttl_s:g} s"
-    where = f"etcd at {engine.prefix.decode()}" if isinstance(engine, EtcdAddress) else "the cluster itself"
+    where = "the cluster itself" if isinstance(engine, str) else f"etcd at {engine.prefix.decode()}"
     if setup.database is not None:
         where = "a database"  # nodes may know it by different addresses
     return frozenset({pace, RAFT_CLOCK, LEAVING, *([_SHARED, f"{_NAMES} {where}"] if setup.shared else [])})
@@ -283,16 +289,19 @@ def _planned(
 async def open_store(
     node: ProcessNode,
     links: Links,
-    data_dir: DataDir | None,
+    data_dir: "DataDir | None",
     setup: StoreSetup,
     timing: Timing,
     snapshot_after_bytes: int,
 ) -> AnyStore:
     """Open the store of a node that is open. Raises `DataDirError` and its subclasses."""
+    from quorate.consensus import MemberStore, MemoryStore, RaftStore, RaftStoreConfig
+    from quorate.consensus.storage.session_file import SessionFile
+
     runtime, engine, contacts = node.runtime, setup.engine, setup.contacts
     store: RaftStore | MemberStore
     assert engine != "sql", "see `sql_store`"
-    if isinstance(engine, EtcdAddress):
+    if not isinstance(engine, str):
         etcd = ",".join(engine.members).encode() + engine.prefix
         record = SessionFile(data_dir, etcd) if data_dir is not None else None
         return _etcd_store(Holder(node.name, node.creation, record), engine, runtime, timing)
@@ -305,7 +314,7 @@ async def open_store(
             clock=runtime.clock,
             entropy=runtime.entropy,
             transport=_Wire(node, links, contacts, keeps_log=True),
-            config=RaftStoreConfig(setup.plan, timing, snapshot_after_bytes, REPLICATED[engine]),
+            config=RaftStoreConfig(setup.plan, timing, snapshot_after_bytes, core_of(engine)),
         )
     elif setup.joins:
         store = member = MemberStore(
@@ -354,16 +363,18 @@ def sql_store(
     )
 
 
-def replicas_of(node: ProcessNode, store: Store) -> Replicas:
+def replicas_of(node: ProcessNode, store: Store) -> "Replicas":
     """The replicas of `states="voters"` in the cluster of a replicated store. A member uses only those of the voters."""
-    if isinstance(store, RaftStore):
+    from quorate.registry.states.voters import Replicas
+
+    if is_replica(store):
         return Replicas(
             node,
             store,
             lambda: store.cluster_id,
             lambda: [one.node for one in store.members() if one.role != "member"],
         )
-    assert isinstance(store, MemberStore)
+    assert is_member(store)
     return Replicas(node, store, lambda: store.cluster_id, lambda: store.status().voters)
 
 
@@ -377,7 +388,7 @@ def _warn_of_lost_vote(name: str, store: Store) -> None:
         )
 
 
-def _etcd_store(holder: Holder, address: EtcdAddress, runtime: Runtime, timing: Timing) -> Store:
+def _etcd_store(holder: Holder, address: "EtcdAddress", runtime: Runtime, timing: Timing) -> Store:
     try:
         from quorate.consensus.engines.etcd.store import EtcdStore
     except ImportError as error:
@@ -431,5 +442,5 @@ class _Wire:
         self._links.join(cluster_id)
 
 
-def _receive(store: RaftStore | MemberStore, channel: StoreChannel, peer: Peer, payload: bytes) -> None:
+def _receive(store: "RaftStore | MemberStore", channel: StoreChannel, peer: Peer, payload: bytes) -> None:
     store.receive(peer.name, channel, payload)

@@ -33,7 +33,7 @@ from dataclasses import asdict, dataclass
 from functools import partial
 from typing import Any, TypeVar
 
-from quorate.cluster_store import REPLICATED
+from quorate.cluster_store import REPLICATED, core_of
 from quorate.consensus import Put, RaftStore, StoreError, absent
 from quorate.core import ConfigError, DataDirError, QuorateError, RealEntropy, resolve_cookie
 from quorate.core.authentication.tls import resolve_tls
@@ -231,7 +231,7 @@ class Agent:
             return own
         return own | {
             "cluster": layout.founders,
-            "voters": layout.voters if REPLICATED[setup.store].changes_voters else layout.founders,
+            "voters": layout.voters if core_of(setup.store).changes_voters else layout.founders,
             "snapshot_after_bytes": SNAPSHOT_AFTER_BYTES,
         }
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Literal, get_args
 
-from quorate.cluster_store import REPLICATED, require_packages
+from quorate.cluster_store import REPLICATED, core_of, require_packages
 from quorate.core import ConfigError, QuorateError
 from quorate.core.values.passwords import without_password
 from quorate.jepsen_like.json_values import read_json
@@ -91,7 +91,7 @@ class RunSpec:
                 f"the store of a simulation must be raft, pysyncobj or sql, not {without_password(self.store)}"
             )
         require_packages(self.store)
-        if self.spares and (self.store == SQL or not REPLICATED[self.store].changes_voters):
+        if self.spares and (self.store == SQL or not core_of(self.store).changes_voters):
             raise ConfigError(f"{self.store} cannot change who votes, so a run with it has no spares")
         if self.time_s <= 0 or self.rate <= 0:
             raise ConfigError(f"time and rate must be greater than 0, not {self.time_s} and {self.rate}")

@@ -7,6 +7,7 @@ objects, as it always has, with a warning if a call changes them. Arguments that
 from asyncio import Future
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import cached_property
 from typing import Any
 
 from quorate.core.processes.calls import PendingCall
@@ -18,13 +19,17 @@ WATCHED_CALLS = 100  # of each method, because they encode their arguments twice
 
 
 class LocalArguments:
-    """Each node has one. `copy` returns a deep copy of a value."""
+    """Each node has one. `copier` loads the function that returns a deep copy of a value."""
 
-    def __init__(self, kernel: Kernel, copy: Callable[[Any], Any]) -> None:
-        self._copy = copy
+    def __init__(self, kernel: Kernel, copier: Callable[[], Callable[[Any], Any]]) -> None:
+        self._copier = copier
         self._types = kernel.call_types
         self._watched: dict[str, int] = {}
         self._unsendable: set[str] = set()  # methods that have had their warning
+
+    @cached_property
+    def _copy(self) -> Callable[[Any], Any]:
+        return self._copier()
 
     def passed(
         self, kind: Any, method: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]

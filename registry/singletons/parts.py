@@ -18,7 +18,6 @@ from quorate.registry.custody.unlisted import offer_unlisted
 from quorate.registry.entities.catalog import Catalog
 from quorate.registry.errors import RegistryError
 from quorate.registry.logs import log_about
-from quorate.registry.models.copies import detached
 from quorate.registry.names.registration import Name
 from quorate.registry.objects.singleton import Singleton
 from quorate.registry.outbox.entrance import Entrance
@@ -102,7 +101,7 @@ class Parts:
             transport,
             self._appointments.add_partition,
             self.host.find_local,
-            LocalArguments(node.kernel, detached),
+            LocalArguments(node.kernel, _copier),
             self.host.site.failures,
         )
         self.router.after_save = Entrance(node.kernel, directory, partial(identity_of, store)).after_save
@@ -362,3 +361,9 @@ class Parts:
 
     def _ref(self, name: bytes, key: bytes) -> Ref[Any]:
         return self.router.entity(name, key) if key else self.router.ref(name)
+
+
+def _copier() -> Callable[[Any], Any]:
+    from quorate.registry.models.copies import detached
+
+    return detached

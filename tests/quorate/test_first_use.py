@@ -10,6 +10,9 @@ from pathlib import Path
 import pytest
 
 import quorate
+from benchmarks import loop_app
+from benchmarks.rows.imports import BUDGET
+from tests.static.test_layout import imports, sources
 
 
 def fresh(program, stdin=b""):
@@ -90,3 +93,71 @@ def test_threads_use_their_first_names_concurrently():
         "assert found == [getattr(quorate, name) for name in names] and quorate.Node.add_admin"
     )
     assert "quorate.client" in loaded
+
+
+@pytest.mark.long
+def test_a_node_on_sqlite_with_one_loop_keeps_its_budget_of_modules(tmp_path):
+    loaded = fresh(Path(loop_app.__file__).read_text(), bytes(tmp_path / "quorate.db"))
+    assert len(ours(loaded)) <= BUDGET
+    assert not loaded & {"cronsim", "pydantic", "quorate.consensus.raft.raft", "quorate.registry.models"}
+
+
+BUSY = """
+import asyncio, dataclasses, sys, typing, quorate
+reminded, ticked = asyncio.Event(), asyncio.Event()
+
+@dataclasses.dataclass
+class Count:
+    n: int = 0
+
+class Counter(quorate.Durable[Count]):
+    def add(self, by: list[int]) -> None:
+        self.state.n += sum(by)
+        self.node.entity(Counter, "other").after_save(Counter.told)
+    def told(self) -> None:
+        self.set_reminder(Counter.remind, after_s=0)
+    def remind(self) -> None:
+        reminded.set()
+
+@quorate.every(1)
+async def tick():
+    ticked.set()
+
+async def main(**options):
+    async with quorate.Node(exports=[Counter, tick], **options) as node:
+        before = set(sys.modules)
+        await node.ready()
+        await node.entity(Counter, 1).within(60).once("key").call(Counter.add, [1])
+        await reminded.wait(), await ticked.wait(), node.health()
+    assert not (late := [name for name in sys.modules.keys() - before if name.startswith("quorate")]), late
+
+typing.get_type_hints(Counter), typing.get_type_hints(tick), typing.get_type_hints(quorate.Node)
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("store", ["memory", "sqlite://{}/quorate.db"])
+def test_messages_and_jobs_load_nothing_once_the_node_is_open(store, tmp_path):
+    assert "quorate.node" in fresh(f"{BUSY}quorate.run(main(store={store.format(tmp_path)!r}))")
+
+
+@pytest.mark.long
+def test_a_simulation_begins_with_all_that_its_nodes_may_load():
+    modules, loaded = sources(), ours(fresh("import quorate.jepsen_like"))
+    library = [name for name in loaded - {"quorate"} if "jepsen_like" not in name]
+    left = {
+        one for name in library for one in imports(name, modules[name], modules) if one in modules
+    } - loaded
+    drivers = ("etcd", "postgres", "redis", "sqlite", "pysyncobj")
+    assert not sorted(name for name in left if not any(driver in name for driver in drivers))
+
+
+@pytest.mark.parametrize("name", ["core", "hashing", "consensus", "consensus.raft", "registry", "pools"])
+def test_the_late_names_of_a_package_are_what_type_checkers_take_them_for(name):
+    package = importlib.import_module(f"quorate.{name}")
+    typed = next(one for one in ast.parse(Path(package.__file__).read_text()).body if isinstance(one, ast.If))
+    for line in typed.body:
+        home = importlib.import_module(f"quorate.{name}.{line.module}")
+        for alias in line.names:
+            assert alias.name in dir(package)
+            assert getattr(package, alias.name) is getattr(home, alias.name)

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
 
+from quorate import aliases as _aliases
 from quorate.consensus.engines.client.applier import Applied
 from quorate.consensus.engines.client.leader_client import Reply
 from quorate.consensus.engines.client.protocol import (
@@ -613,3 +614,6 @@ class RaftStore(StoreClient):
             self._voters.stop()
             super()._end(reason)
             self._leadership_transfer.notice()
+
+
+_aliases.install_in_module(__name__)
