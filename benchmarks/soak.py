@@ -162,7 +162,7 @@ class Soak:
     async def round(self, number: int, keys: list[int], seconds: float) -> None:
         began = time.monotonic()
         for client in range(CLIENTS):
-            await asyncio.sleep(began + seconds * client / CLIENTS - time.monotonic())
+            await asyncio.sleep(began + (seconds - SETTLE_S) * client / CLIENTS - time.monotonic())
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._write(keys[client::CLIENTS]))
                 if client == 1:
