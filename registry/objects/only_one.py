@@ -58,10 +58,10 @@ def only_one(
     def make(function: Callable[[Any], object]) -> type[Singleton[Any]]:
         if not iscoroutinefunction(function):
             require_plain(function)
-            try:
-                signature(function, follow_wrapped=False).bind(None)
-            except TypeError:
-                raise TypeError(f"{function.__qualname__} must take one argument, `own`") from None
+        try:
+            signature(function, follow_wrapped=False).bind(None)
+        except TypeError:
+            raise TypeError(f"{function.__qualname__} must take one argument, `own`") from None
 
         async def run(self: Function) -> None:
             await _run(self, restart)

@@ -117,6 +117,8 @@ def test_what_cannot_run_is_refused() -> None:
         Exports().export(quorate.every(1)(needy))
     with pytest.raises(TypeError, match="must take one argument"):
         quorate.only_one("name")(nested)  # type: ignore[arg-type]
+    with pytest.raises(TypeError, match="must take one argument"):
+        quorate.only_one("name")(asyncio.Event().wait)
     with pytest.raises(TypeError, match="without `yield`"):
         quorate.every(1)(generator)
     with pytest.raises(TypeError, match="leave out name="):
