@@ -1,5 +1,6 @@
 """What is exported runs, or the node says why it does not."""
 
+import asyncio
 import functools
 import sys
 from dataclasses import replace
