@@ -166,7 +166,7 @@ class Mirror:
                 await stream.write(rpc.WatchRequest(create_request=request))
                 response = await stream.read()
             while True:
-                if response is grpc.aio.EOF:
+                if response is grpc.aio.EOF:  # pyright: ignore[reportAttributeAccessIssue]  # its stubs lack it
                     return True
                 self._connection.revision = max(self._connection.revision, response.header.revision)
                 if response.canceled:

@@ -49,7 +49,7 @@ class ThreadedStream:
 
     def _receive(self, hurry: Hurry) -> None:
         with suppress(RuntimeError):  # the loop was closed
-            end: object = grpc.aio.EOF
+            end: object = grpc.aio.EOF  # pyright: ignore[reportAttributeAccessIssue]  # its stubs lack it
             try:
                 for response in self._call:
                     self._room.acquire()
