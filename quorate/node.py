@@ -102,6 +102,7 @@ class Node(ProcessNode):
       A list of two while it is rotated. Without it, the node reads the cookie as the `quorate` command does: from
       `cookie_file`, else from `QUORATE_COOKIE`, else from `~/.quorate.cookie`, which is created on first use. With a
       database as the store, the last is replaced by a random cookie that is kept there.
+    * `cookie_file`: a file that has the cookie.
     * `tls`: a `quorate.TLS`, or a server's and a client's `ssl.SSLContext`, to encrypt and authenticate all connections.
     * `voters`: the nodes that keep the store and decide by majority: 3 or 5 names, the same list on each node. They found
       the cluster together; all are needed for that. Or only their number: then the cluster chooses them, from all nodes
@@ -115,7 +116,7 @@ class Node(ProcessNode):
       memory.
     * `moved`: if the addresses of all voters have changed, their new names by their old ones, the same on each node. They
       then start from their directories. Afterwards, it has no effect. See `docs/stores.md`.
-    * `role`: a `"voter"` has a data directory, keeps the log and may get a vote. A `"member"` has none, and joins a cluster.
+    * `role`: a `"voter"` has a data directory, keeps the log and may get a vote; a `"member"` has none, and joins a cluster.
       The default follows from `data_dir`. With a role, arguments that do not fit it are an error.
     * `store`: what keeps names, sessions and checkpoints. `"raft"` is built in. `"memory"` is for a single node. All nodes with
       the same address share a store: `"postgresql://db/app"`, `"sqlite://quorate.db"` (on one machine), or
@@ -139,8 +140,8 @@ class Node(ProcessNode):
       a `Topology`, or a function `allows(here, there)`. With `"none"`, it opens no port, and its name gets a suffix and the port 0.
       See `docs/deploy.md`.
     * `listen_host`: where to listen, if not on the host in `name` (`"0.0.0.0"` in a container).
-    * `preset`: how fast failures are detected: `"local"`, `"lan"` (the default) or `"wan"`. `timing` and `links`
-      override the two parts of a preset.
+    * `preset`: how fast failures are detected: `"local"`, `"lan"` (the default) or `"wan"`.
+    * `timing`, `links`: override the two parts of a preset.
     * `watchdog`: start a second process that reports the death of this one, so that its singletons move immediately, and not
       when its session has expired (`docs/deploy.md`). SQLite needs none, so none is started.
     * `processes`: settings for processes, such as the limit of their mailboxes.
@@ -148,7 +149,7 @@ class Node(ProcessNode):
       entries before it.
     * `tune_gc` (on by default): once the node is large, let Python's garbage collector examine old objects only when there are many more
       of them, because that blocks the event loop. Files and sockets in old reference cycles stay open until then.
-    * `dev`: for development only. A breakpoint may stop the node, or a plain `def` job, for any time. The default is
+    * `dev`: let a breakpoint stop the node, or a plain `def` job, for any time. For development only. The default is
       `QUORATE_DEV`. It needs a store in SQLite, PostgreSQL or memory, or a cluster of one voter. See `docs/debugging.md`.
     * `runtime`: the clock, network, disk and random numbers, for tests.
 

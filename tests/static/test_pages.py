@@ -19,6 +19,7 @@ import quorate
 from benchmarks.__main__ import COUNTS, GROUPS, chosen
 from quorate.cli.app import app
 from tests.docs.pages import DOCS, FENCED, PAGES, ROOT, blocks
+from website import options
 from website.__main__ import listed_names
 
 each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
@@ -142,6 +143,10 @@ def test_the_reference_opens_with_twelve_names_and_lists_every_other_public_name
             with suppress(DeprecationWarning):
                 value = getattr(quorate, name)
                 assert isinstance(value, type) and issubclass(value, quorate.QuorateError), name
+
+
+def test_the_page_of_options_is_current() -> None:
+    assert options.PAGE.read_text() == options.page(), "run `python -m website.options`"
 
 
 def test_the_reference_lists_every_command() -> None:
