@@ -81,7 +81,7 @@ def rows() -> list[Row]:
         Row(
             "postgres-transactions",
             [Figure("PostgreSQL: transactions of three idle workers", "/s", Target(most=10, absolute=True))],
-            f"As `pg_stat_database` counts them in {IDLE_S:g} s.",
+            f"according to `pg_stat_database` in {IDLE_S:g} s.",
             _idle,
             rounds=1,
         ),

@@ -13,7 +13,7 @@ from opentelemetry.sdk.trace import ReadableSpan, TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 from opentelemetry.sdk.trace.id_generator import IdGenerator
-from opentelemetry.semconv.attributes.rpc_attributes import RPC_METHOD, RPC_METHOD_ORIGINAL
+from opentelemetry.semconv._incubating.attributes.rpc_attributes import RPC_METHOD, RPC_METHOD_ORIGINAL
 from opentelemetry.trace import NonRecordingSpan, SpanContext, SpanKind, StatusCode, TraceFlags, TraceState
 
 import quorate
