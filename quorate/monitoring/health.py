@@ -24,7 +24,7 @@ class Health:
 
     It is `ready` while it has a session, its copy of the store is current, and it is neither draining nor isolated, whichever node
     leads. With `states="voters"`, a node that keeps the log also needs a current replica of the states. With
-    a database as `states`, the node must be able to use it.
+    a database as `store` or `states`, the node must be able to write to it.
     """
 
     live: bool
@@ -70,6 +70,8 @@ def health_of(
         )
     elif is_replica(store) and (waited_s := store.commit_wait_s()) > 2 * timing.busy_ttl_s:
         why = f"the voters have committed nothing for {waited_s:.0f} s, although writes wait. Look at their disks"
+    elif isinstance(store, SqlStore) and (refusal := store.why_no_writes()):
+        why = refusal
     else:
         why = _why_behind(store, timing) or singletons.why_no_states()
     if not why and states is not None:

@@ -47,6 +47,8 @@ CLIENT = "client-"  # begins the names of `connect` and the commands, which lead
 IDLE_READ_S = 0.35  # between reads while nothing happens
 BUSY_READ_S = 0.005  # after a change, if the database does not notify. It then doubles
 FRESH = 2 / 3  # with less of its lease left, a node ticks often, to notice a busy loop
+PROBE_S = 2.0  # after a failed append, a node with nothing to write tries an empty row
+UNWRITABLE_S = 4.0  # for which all appends must fail before the node is not ready
 ROW_BYTES = 256 * 1024  # a row ends with the command that reaches this size
 REPLAY_BYTES = 1 << 20  # the weight of the rows that a starting node applies, unless the snapshot is larger
 
@@ -92,6 +94,7 @@ class SqlStore(StoreClient):
         self._cluster = b""
         self._in_step = False  # the last exchange has worked, so requests are accepted
         self._problems: dict[str, DatabaseProblem] = {}  # by kind of work, until that works again
+        self._failing_since = self._failed_at = inf  # the first and last append since one has worked
         self._proposals: deque[Propose] = deque()
         self._readers: list[int] = []  # ids of barriers
         self._keepalive: Keepalive | None = None
@@ -129,6 +132,13 @@ class SqlStore(StoreClient):
     def why_restart(self) -> str:
         """The present problem that only a restart can cure, or ""."""
         return next((self._described(one) for one in self._problems.values() if one.needs_restart), "")
+
+    def why_no_writes(self) -> str:
+        """Why appends keep failing, or "". A full database may still renew the session, which needs no new room."""
+        problem = self._problems.get("append")
+        if problem is None or self._failed_at < self._failing_since + UNWRITABLE_S:
+            return ""
+        return self._described(problem)
 
     def warn_of_exposed_cookie(self) -> None:
         """For a node that has joined, and uses the database's cookie."""
@@ -256,6 +266,7 @@ class SqlStore(StoreClient):
         began_at, before = self._clock.monotonic(), self._follower.copy.n
         # A deposed primary still replies to reads. A valid session shows that no new era is open, and so does a write.
         appends = bool(self._proposals or (readers and not self.session.valid()))
+        appends |= self._in_step and began_at >= self._failed_at + PROBE_S and self.session.valid()
         if not (appends and await self._append()) or began_at >= self._read_due:
             await self._read()
         now = self._clock.monotonic()
@@ -283,13 +294,17 @@ class SqlStore(StoreClient):
         begins = not self.database.detects_restores and not self.session.valid()
         try:
             with self._doing("append"):
-                return await self._follower.append(
+                applied = await self._follower.append(
                     [one.command for one in sent], self._follower.clock_us if begins else 0
                 )
         except DatabaseProblem as problem:
             if not problem.in_doubt:
                 self._proposals += sent
+            self._failed_at = self._clock.monotonic()
+            self._failing_since = min(self._failing_since, self._failed_at)
             raise
+        self._failing_since = self._failed_at = inf
+        return applied
 
     async def _read(self) -> None:
         with self._doing("read"):

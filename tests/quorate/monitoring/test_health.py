@@ -139,3 +139,25 @@ def test_the_watchdog_of_systemd_is_fed_only_while_the_node_is_live(monkeypatch:
     simulate(main)
     fed = ("WATCHDOG=1", "STATUS=names and singletons are available")
     assert told == [("READY=1",), fed, fed, ("STATUS=the disk is full",), ("STOPPING=1",)]
+
+
+@pytest.mark.long
+def test_a_node_is_not_ready_while_its_log_has_no_room_and_recovers_without_traffic() -> None:
+    async def main() -> None:
+        async with Simulation(nodes=1, store="sql", seed=1) as sim:
+            node = await sim.up("n1")
+            await node.ready()
+            await sim.run_for(5.0)
+            session = node.store.session.id
+            with sim.database.trouble("full", calls=["append"]):
+                with pytest.raises(quorate.NoQuorum):
+                    await sim.start("n1", node.store.txn([], [Put(b"key", b"")], timeout_s=1.0))
+                assert node.health() == READY
+                for _ in range(3):
+                    await sim.run_for(10.0)
+                    assert node.health().live and "is full" in node.health().why
+                    assert await sim.start("n1", node.store.get(b"key")) is None
+            await sim.run_for(5.0)
+            assert node.health() == READY and node.store.session.id == session
+
+    simulate(main)
