@@ -15,7 +15,7 @@ from .state_tables import COLUMN, NAMES
 
 TRIM_PARTS = 16  # of snapshots, that one call deletes
 LOCK_TIMEOUT = "5s"  # a server does not notice that the client of a waiting statement has left
-REVISION = 2  # of the routines. Within a format, all revisions have the same arguments and effects
+REVISION = 3  # of the routines. Within a format, all revisions have the same arguments and effects
 
 _PATH = "coalesce(nullif($1::text[], '{}'), current_schemas(false)::text[])"
 # NULL stands for the value at the login.
@@ -103,12 +103,16 @@ END $body$;
 """
 
 
-def _procedure(name: str, arguments: str, body: str, variables: str = "") -> str:
+def _procedure(name: str, arguments: str, body: str, variables: str = "", *, commits: bool = True) -> str:
     """A procedure commits by itself, so that its locks wait for no further byte from the node.
 
     But a `statement_timeout` would end that commit's wait for a synchronous standby, and show a row that the standby lacks.
     With one, the commit is left to the protocol's Sync message, which is sent with the call and is not timed.
+
+    Unless it `commits`, that is always so. This saves the empty transaction that follows a COMMIT. It suits only a call that
+    is small enough to share one packet with its Sync.
     """
+    commit = "IF current_setting('statement_timeout') = '0' THEN COMMIT; END IF;" if commits else ""
     return f"""
 CREATE OR REPLACE PROCEDURE quorate_{name}(_schema text, {arguments}, INOUT _result bigint) LANGUAGE plpgsql AS $body$
 DECLARE{variables}
@@ -120,7 +124,7 @@ BEGIN
     PERFORM {_PLANS},
         {DURABLY};
     {body.strip()}
-    IF current_setting('statement_timeout') = '0' THEN COMMIT; END IF;
+    {commit}
 END $body$;
 """
 
@@ -185,7 +189,7 @@ _TRIM = f"""
 _ROUTINES = (
     _READ,
     _procedure("append", "_era bigint, _mark bigint, _batch bytea", _APPEND),
-    _procedure("sign", "_era bigint, _session bigint, _beat bigint", _SIGN),
+    _procedure("sign", "_era bigint, _session bigint, _beat bigint", _SIGN, commits=False),
     _procedure("begin_era", "_before bigint, _era bigint", _BEGIN_ERA),
     _procedure("put_part", "_n bigint, _token bigint, _part bigint, _data bytea", _PUT_PART),
     _procedure("set_snapshot", "_era bigint, _n bigint, _token bigint, _bytes bigint", _SET_SNAPSHOT),

@@ -294,6 +294,27 @@ def test_a_sign_does_not_wait_for_an_append_or_a_silent_hint(place):
     place.run(main)
 
 
+def test_a_sign_and_a_read_are_one_transaction_each(place):
+    async def transactions(line, call):
+        """A process numbers its transactions. Now and then it runs one of its own, to refresh its caches."""
+        number = (
+            "SELECT split_part(virtualtransaction, '/', 2)::int FROM pg_locks WHERE pid = pg_backend_pid()"
+        )
+        counts = []
+        for _ in range(10):
+            before = (await line.fetch(number))[0][0]
+            assert await call()
+            counts.append((await line.fetch(number))[0][0] - before - 1)
+        return min(counts)
+
+    async def main():
+        log, era = await place.opened()
+        assert await transactions(log.lines.main, lambda: log.read(1, SESSIONS)) == 1
+        assert await transactions(log.lines.signs, lambda: log.sign(era, 1, 1)) == 1
+
+    place.run(main)
+
+
 def test_the_cost_does_not_grow_beside_a_long_transaction(place):
     async def rows_visited():
         await until(
