@@ -100,6 +100,27 @@ class Types:
                 return adapter.dump_python([value], mode="json", warnings="error")[0]
         raise TypeError(f"no serializer for {kind}")
 
+    def members(self, nodes: list[Node], key: str) -> list[Node]:
+        """The schemas for one key of a stored dict, which `nodes` describe or contain in lists. Empty for an unknown field."""
+        found, waiting, seen = list[Node](), list(nodes), set[int]()
+        while waiting:
+            node = waiting.pop()
+            if id(node) in seen:
+                continue
+            seen.add(id(node))
+            if (kind := node.get("type")) == "definition-ref":
+                waiting.append(self._resolved(node))
+            elif kind in ("model", "dataclass") and node["cls"] in self.records:
+                declared = self.records[node["cls"]].values()
+                found += [one.node for one in declared if any(path[0] == key for path in one.paths)]
+            elif kind == "typed-dict":
+                found += [node["fields"][key]] if key in node["fields"] else []
+            elif kind == "any" or "values_schema" in node:
+                found.append(node.get("values_schema", node))
+            else:
+                waiting += _inner(node)
+        return list({id(one): one for one in found}.values())
+
     def _resolved(self, node: Node) -> Node:
         return self._by_ref[node["schema_ref"]] if node["type"] == "definition-ref" else node
 

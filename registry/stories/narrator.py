@@ -66,7 +66,7 @@ class Narrator:
     def __init__(self, story: Story, clock: Clock, node: str, kind: type, types: MessageTypes) -> None:
         schema = getattr(kind, "_quorate_schema", None)
         self.story = story
-        self.mask = Mask(types, frozenset() if schema is None else secret_names(schema.types))
+        self.mask = Mask(types) if schema is None else Mask(types, secret_names(schema.types), schema.types)
         self.current: Turn | None = None
         self.aside: dict[Request, Turn | None] = {}
         self._clock = clock

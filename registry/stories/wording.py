@@ -180,14 +180,14 @@ def of_changes(mask: Mask, changes: Iterable[tuple[bytes, bytes | None]]) -> Wor
     for part, data in parts[:VALUES]:
         field, is_row, key = part.partition(b"\0")
         names[name := field[:VALUE_CHARS].decode(errors="replace")] = None
-        hidden = name in mask.names
+        path = [name]
         if is_row:  # of a table or a dict, whose keys may be the secrets; or a field of a record
-            row = HIDDEN if hidden else text_of_key(key)[:VALUE_CHARS]
-            name, hidden = f"{name}[{row}]", hidden or row in mask.names
+            path.append(HIDDEN if mask.hides(name) else text_of_key(key)[:VALUE_CHARS])
+            name = f"{name}[{path[1]}]"
         if data is None:
             values.append(f"{name} as deleted")
         else:
-            values.append(f"{name} = {repr(STARS) if hidden else _saved(mask, data)}")
+            values.append(f"{name} = {repr(STARS) if mask.hides(*path) else _saved(mask, data, *path)}")
     return Words(", ".join(names), ", ".join(values)).within("", ", and more" * (len(parts) > VALUES))
 
 
@@ -198,9 +198,9 @@ def of_state(mask: Mask, parts: Parts) -> Words | None:
     return of_changes(mask, chain(parts.values.items(), rows))
 
 
-def _saved(mask: Mask, data: bytes) -> str:
+def _saved(mask: Mask, data: bytes, *path: str) -> str:
     """A list usually changes at its end, so that is the part to show of a long one."""
-    text = safe_repr(value := _decoded(mask, data), VALUE_CHARS)
+    text = safe_repr(value := _decoded(mask, data, *path), VALUE_CHARS)
     if isinstance(value, list) and len(value) > LAST_ITEMS and text.endswith(HIDDEN):
         return f"[<{len(value) - LAST_ITEMS:,} more>, {safe_repr(value[-LAST_ITEMS:], VALUE_CHARS)[1:]}"
     return text
@@ -211,5 +211,5 @@ class _Large(int):
         return f"<{self:,} bytes>"
 
 
-def _decoded(mask: Mask, data: bytes) -> Any:
-    return mask.decode(data) if len(data) <= DECODED_BYTES else _Large(len(data))
+def _decoded(mask: Mask, data: bytes, *path: str) -> Any:
+    return mask.decode(data, *path) if len(data) <= DECODED_BYTES else _Large(len(data))

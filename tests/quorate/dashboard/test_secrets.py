@@ -1,15 +1,20 @@
 """A story and the list of an outbox hide what a `repr` hides."""
 
 from dataclasses import dataclass, field, make_dataclass
-from typing import NamedTuple, NewType
+from typing import Any, NamedTuple, NewType
 
 import pytest
 from pydantic import BaseModel, RootModel, Secret, SecretBytes, SecretStr
+from typing_extensions import TypedDict
 
 import quorate
+from quorate.core.values.message_types import NoMessages
 from quorate.jepsen_like import Simulation, simulate
+from quorate.registry.entities.mask import Mask
 from quorate.registry.models.declared import Types
 from quorate.registry.models.mentions import secret_names
+from quorate.registry.stories.wording import of_state
+from tests.registry.models.support import Stored
 
 from .support import VIEWER, Operator, operating
 from .test_entities import opened
@@ -96,3 +101,32 @@ class Pair(NamedTuple):
 def test_a_secret_is_found_inside_of_other_types(hint):
     model = make_dataclass("Model", [("hidden", hint), ("login", Login), ("shown", str)])
     assert secret_names(Types(model)) == {"hidden", "password"}
+
+
+@dataclass
+class Label:
+    label: str = ""
+    below: "list[Label] | None" = None
+
+
+@pytest.mark.parametrize("inner", [Label, TypedDict("Typed", {"label": str})])
+def test_stored_fields_that_the_model_lacks_are_hidden_at_any_depth(inner):
+    class Before(Keys):
+        named: quorate.Table[str, dict[str, Key]]
+        free: dict[str, Any] = {}
+
+    class After(BaseModel):
+        main: inner | None = None
+        more: list[inner] = []
+        named: quorate.Table[str, dict[str, inner]]
+        free: dict[str, Any] = {}
+
+    with (stored := Stored(Before)).message() as state:
+        state.token = state.rows[4711] = secret = SecretStr("sesame")
+        state.main = Key(label="front", content=secret)
+        state.more = [Key(label="back", content=secret)]
+        state.named["a"] = {"b": Key(label="side", content=secret)}
+        state.free = {"c": {"d": [{"e": "open"}]}}
+    shown = of_state(Mask(NoMessages(), model=Types(After)), stored.parts).with_values
+    assert "sesame" not in shown and "4711" not in shown
+    assert all(part in shown for part in ("token = '****", "front", "back", "side", "open"))
