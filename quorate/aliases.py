@@ -358,7 +358,7 @@ def _behind(kind: type, part: str, part_kind: type, names: str) -> None:
     """Keep methods that have moved to the attribute `part`. They do not warn: `Links(listener=node)` calls them."""
 
     def forwarder(name: str) -> Function:
-        @functools.wraps(getattr(part_kind, name), assigned=("__name__",))
+        @functools.wraps(getattr(part_kind, name), assigned=("__name__", "__annotations__"))
         def method(self: object, *args: Any, **kwargs: Any) -> Any:
             return getattr(getattr(self, part), name)(*args, **kwargs)
 

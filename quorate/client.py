@@ -26,8 +26,9 @@ from collections.abc import (
 from concurrent.futures import CancelledError, Future
 from contextlib import contextmanager, suppress
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
+import quorate
 from quorate.consensus.engines.sql.port import Password
 from quorate.core import ConfigError, Entropy, GenServer, RealEntropy, Ref, ReplyStream, resolve_cookie
 from quorate.core.authentication.cookie import Cookie
@@ -43,11 +44,6 @@ from .loop import loop_factory
 from .node import Node
 from .pools import PoolStatus
 from .presets import Preset
-
-if TYPE_CHECKING:
-    from quorate.registry.entities.entities import Entities, EntityInfo, EntityResult
-
-    from .pools import Pool, PoolRef
 
 log = logging.getLogger("quorate.node")
 
@@ -200,7 +196,7 @@ class SyncStream(Generic[R_co]):
 class SyncEntities(Generic[One]):
     """`Entities` for code without an event loop. Its methods also raise the errors of `Node.entities`."""
 
-    def __init__(self, client: "SyncClient", find: "Callable[[Node], Entities[One]]") -> None:
+    def __init__(self, client: "SyncClient", find: "Callable[[Node], quorate.Entities[One]]") -> None:
         self._client = client
         self._find = find
 
@@ -215,7 +211,7 @@ class SyncEntities(Generic[One]):
         """The number of `keys`. See `Entities.count`."""
         return self._run(lambda entities: entities.count(prefix))
 
-    def show(self, key: object) -> "EntityInfo | None":
+    def show(self, key: object) -> "quorate.EntityInfo | None":
         """Describe one entity without starting it, or return None. See `Entities.show`."""
         return self._run(lambda entities: entities.show(key))
 
@@ -230,31 +226,31 @@ class SyncEntities(Generic[One]):
         /,
         *args: P.args,
         **kwargs: P.kwargs,
-    ) -> "Iterator[EntityResult[R]]": ...
+    ) -> "Iterator[quorate.EntityResult[R]]": ...
     @overload
     def each(
         self, method: Callable[Concatenate[One, P], R], /, *args: P.args, **kwargs: P.kwargs
-    ) -> "Iterator[EntityResult[R]]": ...
+    ) -> "Iterator[quorate.EntityResult[R]]": ...
     def each(
         self, method: Callable[Concatenate[One, P], Any], /, *args: P.args, **kwargs: P.kwargs
-    ) -> "Iterator[EntityResult[Any]]":
+    ) -> "Iterator[quorate.EntityResult[Any]]":
         """Call a method of each entity, and iterate over the outcomes. See `Entities.each`."""
         return self._iterate(lambda entities: entities.each(method, *args, **kwargs))
 
-    def _run(self, work: "Callable[[Entities[One]], Awaitable[R]]") -> R:
+    def _run(self, work: "Callable[[quorate.Entities[One]], Awaitable[R]]") -> R:
         async def run(node: Node) -> R:
             return await work(self._find(node))
 
         return self._client._with_node(run)
 
-    def _iterate(self, begin: "Callable[[Entities[One]], AsyncGenerator[R, None]]") -> Iterator[R]:
+    def _iterate(self, begin: "Callable[[quorate.Entities[One]], AsyncGenerator[R, None]]") -> Iterator[R]:
         return self._client._iterate(lambda node: begin(self._find(node)))
 
 
 class SyncPool:
     """A `PoolRef` for code without an event loop. Its methods also raise the errors of `Node.pool`."""
 
-    def __init__(self, client: "SyncClient", pool: "Pool") -> None:
+    def __init__(self, client: "SyncClient", pool: "quorate.Pool") -> None:
         self._client = client
         self._pool = pool
 
@@ -290,7 +286,7 @@ class SyncPool:
 
         return self._with_pool(PoolRef.status)
 
-    def _with_pool(self, work: "Callable[[PoolRef], Awaitable[R]]") -> R:
+    def _with_pool(self, work: "Callable[[quorate.PoolRef], Awaitable[R]]") -> R:
         async def run(node: Node) -> R:
             return await work(node.pool(self._pool))
 
@@ -469,7 +465,7 @@ class SyncClient:
             self, lambda node: node.entities(kind, concurrency=concurrency, timeout_s=timeout_s)
         )
 
-    def pool(self, pool: "Pool") -> SyncPool:
+    def pool(self, pool: "quorate.Pool") -> SyncPool:
         """Return a reference to an exported pool immediately. See `Node.pool`."""
         return SyncPool(self, pool)
 

@@ -4,6 +4,8 @@ The rest of the library imports such a module inside the function that uses it, 
 A large import would hold up the event loop. So each group below is loaded as soon as the program shows that it needs it: when it
 defines a class, or creates a node. The import in the function then finds its module loaded.
 
+A public signature names such a class as `"quorate.Pool"`, after `import quorate`. Then `typing.get_type_hints` loads it.
+
 No module registers a type of message or error by being imported. So what a node can receive does not depend on what it has loaded.
 """
 

@@ -14,8 +14,9 @@ from copy import copy
 from dataclasses import dataclass
 from functools import partial
 from itertools import chain
-from typing import TYPE_CHECKING, Any, Self, TypeVar, TypeVarTuple, get_args, overload
+from typing import Any, Self, TypeVar, TypeVarTuple, get_args, overload
 
+import quorate
 from quorate.core import (
     BackgroundTasks,
     ConfigError,
@@ -38,9 +39,6 @@ from .fanout import LOAD, Fanout, Receiver, WhenBehind
 from .group_machine import Row, Rows
 from .replicator import PATIENCE_S, Replicator
 from .topic import GroupName, Subscriber, Topic
-
-if TYPE_CHECKING:
-    from quorate.core import Results
 
 R = TypeVar("R")
 S = TypeVar("S", bound=GenServer)
@@ -258,14 +256,14 @@ class Groups:
         /,
         *args: *Ts,
         timeout_s: float | None = 5.0,
-    ) -> "Results[Pid, R]": ...
+    ) -> "quorate.Results[Pid, R]": ...
     @overload
     async def multi_call(
         self, group: Group, method: Callable[[Any, *Ts], R], /, *args: *Ts, timeout_s: float | None = 5.0
-    ) -> "Results[Pid, R]": ...
+    ) -> "quorate.Results[Pid, R]": ...
     async def multi_call(
         self, group: Group, method: Callable[[Any, *Ts], Any], /, *args: *Ts, timeout_s: float | None = 5.0
-    ) -> "Results[Pid, Any]":
+    ) -> "quorate.Results[Pid, Any]":
         """Call a method of all members concurrently. Returns what each has answered within `timeout_s` seconds, or why not."""
         from quorate.core import Results, call_all
 

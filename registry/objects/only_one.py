@@ -3,8 +3,9 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from inspect import iscoroutinefunction
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
+import quorate
 from quorate.core import Backoff, current_log, sleep
 from quorate.core.runtime.program import Origin
 from quorate.core.runtime.signatures import signature
@@ -15,9 +16,6 @@ from .functions import Function, class_of
 from .jobs import require_plain
 from .singleton import Singleton
 
-if TYPE_CHECKING:
-    from .blocking import Own
-
 FIRST_DELAY_S, MAX_DELAY_S = 0.1, 30.0  # before a loop that has returned starts again
 RETIRED = "_quorate_has_retired"
 
@@ -26,7 +24,7 @@ def only_one(
     name: object,
     *,
     restart: bool | None = None,
-) -> "Callable[[Callable[[Singleton[Any]], Awaitable[None]] | Callable[[Own], None]], type[Singleton[Any]]]":
+) -> "Callable[[Callable[[Singleton[Any]], Awaitable[None]] | Callable[[quorate.Own], None]], type[Singleton[Any]]]":
     """Run a function on exactly one of the nodes that export it. It is started with the first of them.
 
         @quorate.only_one("mail/poller")

@@ -4,8 +4,8 @@ import asyncio
 import builtins
 from collections.abc import Callable
 from dataclasses import replace
-from typing import TYPE_CHECKING
 
+import quorate
 from quorate.consensus import Delete, Get, KeyValue, Op, Put, Store, unchanged
 from quorate.core import Clock
 from quorate.registry.errors import SingletonError
@@ -22,9 +22,6 @@ from quorate.registry.records.job_records import (
 from quorate.registry.records.keys import COMMANDS, JOBS, SCHEDULED, encode_name, encode_prefix
 
 from .service import Singletons
-
-if TYPE_CHECKING:
-    from quorate.registry.records.job_statuses import JobStatus
 
 PAGE = 100  # keys that `page` describes: a few milliseconds
 NAMED = 10  # jobs in an error message
@@ -43,7 +40,7 @@ class Jobs:
         self._directory = singletons.survey.directory
         self._clock = clock
 
-    async def list(self, prefix: str = "") -> "builtins.list[JobStatus]":
+    async def list(self, prefix: str = "") -> "builtins.list[quorate.JobStatus]":
         """The jobs of the singletons, and then of the schedulers, whose names begin with `prefix`. Raises `NoQuorum`."""
         found, after = await self.page(prefix)
         while after:
@@ -52,7 +49,9 @@ class Jobs:
             found += more
         return found
 
-    async def page(self, prefix: str = "", after: bytes = b"") -> "tuple[builtins.list[JobStatus], bytes]":
+    async def page(
+        self, prefix: str = "", after: bytes = b""
+    ) -> "tuple[builtins.list[quorate.JobStatus], bytes]":
         """Return a part of `list(prefix)`, and `after` for the next part (b"": there is none)."""
         begin, items = encode_prefix(prefix), []
         if not after.startswith(SCHEDULED):
@@ -61,25 +60,25 @@ class Jobs:
             items = [*items, *await self._store.page(SCHEDULED + begin, after, PAGE - len(items))]
         return self.described(items), items[-1].key if len(items) == PAGE else b""
 
-    def described(self, items: builtins.list[KeyValue]) -> "builtins.list[JobStatus]":
+    def described(self, items: builtins.list[KeyValue]) -> "builtins.list[quorate.JobStatus]":
         """The jobs in these records of the store."""
         from quorate.registry.records.job_statuses import statuses_in
 
         now = self._clock.wall()
         return [status for item in items for status in statuses_in(self._directory, item, now)]
 
-    async def run_now(self, singleton: object, job: str | None = None) -> "builtins.list[JobStatus]":
+    async def run_now(self, singleton: object, job: str | None = None) -> "builtins.list[quorate.JobStatus]":
         """Have one job run once more, even if it is paused. Its `at` is the present time, and its schedule is not affected.
 
         A run in progress ends first. If a run waits to be repeated, that one is made now instead.
         """
         return await self._change(singleton, job, lambda record: replace(record, asked=True), several=False)
 
-    async def pause(self, singleton: object, job: str | None = None) -> "builtins.list[JobStatus]":
+    async def pause(self, singleton: object, job: str | None = None) -> "builtins.list[quorate.JobStatus]":
         """Begin no run until `resume`, also after a move or a deploy. A run in progress goes on, and so does the singleton."""
         return await self._change(singleton, job, lambda record: replace(record, paused=True))
 
-    async def resume(self, singleton: object, job: str | None = None) -> "builtins.list[JobStatus]":
+    async def resume(self, singleton: object, job: str | None = None) -> "builtins.list[quorate.JobStatus]":
         """Go on with the next time. Only a job with `missed="all"` makes up for the times of its pause."""
         return await self._change(
             singleton,
@@ -87,7 +86,7 @@ class Jobs:
             lambda record: replace(record, paused=False, restart=record.restart or record.paused),
         )
 
-    async def reset(self, singleton: object, job: str | None = None) -> "builtins.list[JobStatus]":
+    async def reset(self, singleton: object, job: str | None = None) -> "builtins.list[quorate.JobStatus]":
         """Begin with the next time, as a new job does. Forget missed times, a failure, and a run that waits to be repeated.
 
         If the record was ahead of the clock, the job runs again for times for which it has run. A paused job stays paused.
@@ -106,7 +105,7 @@ class Jobs:
         change: Callable[[JobRecord], JobRecord],
         *,
         several: bool = True,
-    ) -> "builtins.list[JobStatus]":
+    ) -> "builtins.list[quorate.JobStatus]":
         term = term_of(singleton)
         items = await self._items(encode_name(term))
         names = {item.key: _declared(item) for item in items}

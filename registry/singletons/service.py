@@ -8,8 +8,9 @@ from functools import partial
 from heapq import nsmallest
 from itertools import chain
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
+import quorate
 from quorate.consensus import (
     Store,
 )
@@ -55,9 +56,6 @@ from quorate.registry.survey import Survey
 from .drain import drain, give_up
 from .member_record import MemberRecord
 from .parts import Parts
-
-if TYPE_CHECKING:
-    from quorate.registry.entities.entities import Entities
 
 S = TypeVar("S", bound=Singleton[Any])
 FOUND_AT_ONCE = 100  # references that `get` returns without a pause: about a millisecond
@@ -223,7 +221,7 @@ class Singletons:
 
     def entities(
         self, kind: type[S], *, concurrency: int = CONCURRENCY, timeout_s: float = PATIENCE_S
-    ) -> "Entities[S]":
+    ) -> "quorate.Entities[S]":
         """Return all entities of a class. See `Node.entities`."""
         from quorate.registry.entities.entities import Entities
 
@@ -231,7 +229,7 @@ class Singletons:
         known = partial(self._identity_of, kind)
         return Entities(self.catalog, self._router, known, self.confirmed_identity, concurrency, timeout_s)
 
-    def entities_named(self, identity: str) -> "Entities[Any]":
+    def entities_named(self, identity: str) -> "quorate.Entities[Any]":
         """`entities` for the command line, with the name under which the entities of a class are stored."""
         from quorate.registry.entities.entities import Entities
 

@@ -8,6 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, TypeVar, TypeVarTuple, cast, overload
 from weakref import WeakValueDictionary
 
+import quorate
 from quorate.core.errors import CalleeExited, CallTimeout, DecodeError, NotCallable, QuorateError, RemoteError
 from quorate.core.processes.calls import Origin, PendingCall, Request
 from quorate.core.processes.kernel import Kernel
@@ -21,7 +22,6 @@ from quorate.core.values.text import exception_parts
 from .task import Task, TaskCell, TaskResult, _label, start_task
 
 if TYPE_CHECKING:
-    from .multicall import NodeResults
     from .task_stream import Window
 
 P = ParamSpec("P")
@@ -153,7 +153,7 @@ class Tasks:
         /,
         *args: *Ts,
         timeout_s: float | None = 5.0,
-    ) -> "NodeResults[R]":
+    ) -> "quorate.NodeResults[R]":
         """Run `await fn(*args)` as a task on each of these nodes, and return their `NodeResults` within `timeout_s` seconds.
 
         The nodes may include this one; one that is named twice is called once. A task is shut down if its result is late,
