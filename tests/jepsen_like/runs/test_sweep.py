@@ -1,10 +1,11 @@
-"""The sweep of `make long`: every workload keeps its promises on Raft and on SQL, under faults that are drawn from all kinds.
+"""The sweep of `make long`: every workload keeps its promises on Raft and on SQL, under faults of each group that can hit it.
 
-Faults follow from the seed alone, so each case has a seed of its own. A failure prints the command that repeats it.
+Faults follow from the seed alone, so each case takes the few seeds whose plans have all groups. A failure prints the command that repeats it.
 `make sim` runs many more.
 """
 
 from dataclasses import replace
+from functools import cache
 from zlib import crc32
 
 import pytest
@@ -17,32 +18,59 @@ from quorate.jepsen_like.workloads import WORKLOADS
 pytestmark = pytest.mark.long
 
 STORES = ("raft", "sql")
-TRIES = 3  # a run with the outcome "unknown" proves nothing, so the next seed follows
+CANDIDATES = 100  # seeds of a case
 
 
-def spec_of(workload: str, store: str) -> RunSpec:
-    """A third of the clusters have five nodes. On Raft, these include a member and a spare voter."""
-    seed = crc32(f"{workload} {store}".encode()) % 100_000
-    if seed % 3 or workload == "crowd":
-        return RunSpec(workload, nodes=3, seed=seed, store=store)
-    extra = int(store == "raft")
-    return RunSpec(workload, nodes=5, members=extra, spares=extra, seed=seed, store=store)
+@cache
+def plans_of(workload: str, store: str) -> dict[RunSpec, set[str]]:
+    """The kinds of fault in each candidate. A third have five nodes; on Raft, these include a member and a spare voter."""
+    first, plans = crc32(f"{workload} {store}".encode()) % 100_000, {}
+    for seed in range(first, first + CANDIDATES):
+        spec = RunSpec(workload, nodes=3, seed=seed, store=store)
+        if seed % 3 == 0 and workload != "crowd":
+            spec = replace(spec, nodes=5, members=int(store == "raft"), spares=int(store == "raft"))
+        plans[spec] = {fault.kind for fault in replace(spec, operations=()).settled().plan}
+    return plans
+
+
+def groups(kinds: set[str]) -> set[str]:
+    return {SIM_KINDS[kind].group for kind in kinds}
+
+
+def cover(plans: dict[RunSpec, set[str]], proves=lambda spec: True) -> list[RunSpec]:
+    """Choose few runs that together have all the faults of these plans."""
+    left, missing, chosen = dict(plans), set().union(*plans.values()), []
+    while missing:
+        spec = max(left, key=lambda one: len(left[one] & missing))
+        assert left.pop(spec) & missing, f"no run has a verdict on {missing}"
+        if proves(spec):
+            chosen.append(spec)
+            missing -= plans[spec]
+    return chosen
+
+
+def groups_of(workload: str, store: str) -> dict[RunSpec, set[str]]:
+    return {spec: groups(kinds) for spec, kinds in plans_of(workload, store).items()}
+
+
+def is_valid(spec: RunSpec) -> bool:
+    """A run with the outcome "unknown" proves nothing, so another takes its place."""
+    with quiet():
+        record = run(spec)
+    problems = [str(verdict) for verdict in record.verdicts if not verdict]
+    assert record.outcome != "invalid", "\n".join([*problems, spec.command()])
+    return record.outcome == "valid"
 
 
 @pytest.mark.parametrize("store", STORES)
 @pytest.mark.parametrize("workload", WORKLOADS)
 def test_a_workload_keeps_its_promises_under_faults(workload: str, store: str) -> None:
-    first = spec_of(workload, store)
-    for seed in range(first.seed, first.seed + TRIES):
-        with quiet():
-            record = run(spec := replace(first, seed=seed))
-        if record.outcome != "unknown":
-            break
-    problems = [str(verdict) for verdict in record.verdicts if not verdict]
-    assert record.outcome == "valid", "\n".join([*problems, spec.command()])
+    assert cover(groups_of(workload, store), is_valid)
 
 
-def test_the_sweep_plans_faults_of_every_group() -> None:
-    plans = [spec_of(workload, store).settled().plan for workload in WORKLOADS for store in STORES]
-    planned = {SIM_KINDS[fault.kind].group for plan in plans for fault in plan}
-    assert planned == {kind.group for kind in SIM_KINDS.values()}
+def test_the_promises_hold_under_each_kind_of_fault_that_those_runs_lack() -> None:
+    cases = [(workload, store) for workload in WORKLOADS for store in STORES]
+    plans = {spec: kinds for case in cases for spec, kinds in plans_of(*case).items()}
+    tried = {kind for case in cases for spec in cover(groups_of(*case)) for kind in plans[spec]}
+    more = cover({spec: kinds - tried for spec, kinds in plans.items()}, is_valid)
+    assert tried.union(*(plans[spec] for spec in more)) == set(SIM_KINDS)
