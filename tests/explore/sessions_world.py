@@ -54,7 +54,7 @@ class Log(NamedTuple):
         return tuple(session for outcome in self.outcomes() for session in outcome.closed)
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class Round:
     """The future of `read_index`. `index` is None if no quorum will answer."""
 

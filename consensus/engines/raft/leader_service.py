@@ -53,9 +53,7 @@ class LeaderService:
         # The time and the commit index at each `tick`, until everything up to that index is applied.
         self._ticks: deque[tuple[float, int]] = deque()
         self._late: dict[int, SessionInfo] = {}  # the sessions whose expiry was proposed
-        self._rounds: dict[
-            asyncio.Future[int], Callable[[asyncio.Future[int]], None]
-        ] = {}  # with what follows
+        self._rounds: dict[asyncio.Future[int], Callable[[asyncio.Future[int]], None]] = {}
         self._early: list[tuple[Keepalive | Renew, Reply]] = []  # arrived before this leader was ready
 
     def ask(self, question: LeaderRequest, reply: Reply) -> None:
