@@ -67,7 +67,7 @@ def _labels(row: dict[str, Any]) -> str:
 def _state(row: dict[str, Any]) -> str:
     if not row["running"]:
         return "not reached" if row["running"] is None else "not running"
-    state = "running, cordoned" if row.get("cordoned") else "running"
+    state = ", ".join(word for word in ("running", "cordoned", "draining") if row.get(word))
     return f"{state}, {row['behind']:,} entries behind" if row["behind"] else state
 
 

@@ -103,7 +103,7 @@ def labels(found: Member | None) -> dict[str, Any]:
         "tags": dict(found.tags),
         "cordoned": found.cordoned,
         "library": found.library,
-    }
+    } | ({"draining": True} if found.draining else {})
 
 
 def singleton(found: SingletonStatus) -> dict[str, Any]:
