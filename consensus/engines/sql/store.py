@@ -45,6 +45,7 @@ log = logging.getLogger("quorate.consensus")
 
 CLIENT = "client-"  # begins the names of `connect` and the commands, which lead only if no other node runs
 IDLE_READ_S = 0.35  # between reads while nothing happens
+NOTIFIED_READS = 2.25  # times as long, while the database notifies. Reads then only watch the sessions
 BUSY_READ_S = 0.005  # after a change, if the database does not notify. It then doubles
 FRESH = 2 / 3  # with less of its lease left, a node ticks often, to notice a busy loop
 PROBE_S = 2.0  # after a failed append, a node with nothing to write tries an empty row
@@ -310,7 +311,8 @@ class SqlStore(StoreClient):
         with self._doing("read"):
             if not self._cluster:
                 await self._join()
-            self._read_due = self._clock.monotonic() + self._idle_s
+            is_calm = self.database.notifies and self.session.valid() and not self._follower.beats.silent
+            self._read_due = self._clock.monotonic() + self._idle_s * (NOTIFIED_READS if is_calm else 1)
             ended = await self._follower.read(self._cluster, self.session.id)
         self._read_at = self._clock.monotonic()
         self._read_due = min(self._read_due, self._follower.beats.due)

@@ -157,12 +157,12 @@ async def test_concurrent_writes_share_rows(c):
 
 
 @on(3, timing=Timing.lan())
-async def test_an_idle_node_runs_at_most_five_statements_a_second(c):
-    for c.server.notifies in (True, False):
+async def test_three_idle_nodes_run_few_statements_a_second(c):
+    for c.server.notifies, most in ((True, 10), (False, 15)):
         await c.pass_time(1)
         before = c.server.statements
         await c.pass_time(10)
-        assert c.server.statements - before <= 3 * 10 * 5
+        assert c.server.statements - before <= 10 * most
 
 
 @on(1)
