@@ -164,8 +164,7 @@ def cluster(monkeypatch):
     async def make(states=OLD, **options):
         async with Simulation(**{"nodes": 3, **options}, exports=[Counter, Rows], start=False) as sim:
             made = Cluster(sim)
-            for module in ("configuration.config", "state_stores"):
-                monkeypatch.setattr(f"quorate.{module}.state_store", made.open)
+            monkeypatch.setattr("quorate.registry.state_store", made.open)
             for name in sim.names:
                 sim.configure(name, states=states)
                 sim.restart(name)
