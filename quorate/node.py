@@ -147,7 +147,7 @@ class Node(ProcessNode):
     * `processes`: settings for processes, such as the limit of their mailboxes.
     * `snapshot_after_bytes`: the size of the log (default 16 MiB) at which a voter writes a snapshot and discards the
       entries before it.
-    * `tune_gc` (on by default): once the node is large, let Python's garbage collector examine old objects only when there are many more
+    * `tune_gc` (on by default): once the node is large or busy, let Python's garbage collector examine old objects only when there are many more
       of them, because that blocks the event loop. Files and sockets in old reference cycles stay open until then.
     * `dev`: let a breakpoint stop the node, or a plain `def` job, for any time. For development only. The default is
       `QUORATE_DEV`. It needs a store in SQLite, PostgreSQL or memory, or a cluster of one voter. See `docs/debugging.md`.
@@ -388,7 +388,7 @@ class Node(ProcessNode):
             )
         self._failure = asyncio.Event()
         if self._settings.tune_gc:
-            self._tuning = Tuning(self.runtime.clock, self._census)
+            self._tuning = Tuning(self.runtime.clock, self._census, self._steps)
         try:
             await self._open()
         except BaseException:
@@ -774,6 +774,9 @@ class Node(ProcessNode):
         processes = 0 if self._kernel is None else len(self._kernel.cells) + len(self._kernel.deadlines)
         rows = 0 if self._registry is None else self._registry.row_count()
         return processes, rows if self._store is None else rows + self._store.status().keys
+
+    def _steps(self) -> int:
+        return 0 if self._kernel is None else self._kernel.deadlines.begun + self._kernel.scheduler.steps
 
     def _part(self, part: T | None) -> T:
         if part is None:

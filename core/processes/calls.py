@@ -251,6 +251,7 @@ class Deadlines:
         "_overload",
         "_timers",
         "_waiting",
+        "begun",
         "last_number",
         "of_processes",
         "on_next_call",
@@ -267,6 +268,7 @@ class Deadlines:
         """By serial, the processes with a reply that their code has not seen yet. Each has its latest such call."""
         self.of_processes: dict[int, PendingCall] = {}  # the calls that processes have made, oldest first
         self.last_number = 0
+        self.begun = 0  # calls
         self.on_next_call: Callable[[], object] | None = None  # called once, at the next such call
 
     def __len__(self) -> int:
@@ -283,6 +285,7 @@ class Deadlines:
 
         `passage` is from `Overload.admit`. Raises `ValueError` if `timeout_s` is NaN.
         """
+        self.begun += 1
         if timeout_s is not None:
             if timeout_s not in self._timers:
                 self._start_timer(timeout_s)

@@ -1,6 +1,6 @@
 """Keeps Python's garbage collector from blocking the event loop of a large node.
 
-The collector belongs to the application, so nothing is changed until the nodes of the process have `MANY` processes and records.
+The collector belongs to the application, so its settings stay until the nodes of the process have `MANY` processes and records.
 Python examines all objects whenever their number has grown by a quarter. With 100,000 names or singletons, that takes a second or
 more, so elections time out and sessions are lost. Almost nothing of that is garbage, because reference counting has freed the rest.
 
@@ -10,6 +10,9 @@ garbage. Both use the *excess*: the growth of the heap that new processes and re
 
 1. The limit rises with the excess. Soon the objects of running requests fit under it, and are no longer set aside.
 2. All objects are examined when the excess has doubled the heap. While that finds mostly garbage, a quarter is enough.
+
+A small node that is busy causes full collections too, and each takes about 60 ms for the loaded code alone. So after `MANY_STEPS`,
+the objects of that moment are set aside. That happens only once, so the garbage among them cannot grow.
 
 All nodes of a process share `COLLECTOR`. A free-threaded build keeps its own settings. Its collector has no generations, so these
 would make it examine all objects again and again.
@@ -38,6 +41,7 @@ PROCESS_BLOCKS = 60  # the most allocated blocks that a process explains; a smal
 RECORD_BLOCKS = 20  # the same for a record; a partition takes about 170, with one process and six records
 BLOCK_BYTES = 100  # that each of those blocks explains
 MANY = 60_000  # explained blocks, at which the settings are changed
+MANY_STEPS, STEPS_S = 2_000, 5.0  # calls, messages and turns of processes that make a node busy
 RECENT_LIMIT, HIGHEST_LIMIT = 5_000, 40_000  # objects; examining them takes some milliseconds
 EXCESS_PER_OBJECT = 8  # blocks, that raise the limit by one
 COLLECTOR_S, BUSY_S = 0.2, 0.02  # between two calls of `Collector.look`; the same while the process is busy
@@ -122,10 +126,11 @@ class Heap:
 
 
 class Collector:
-    """Changes how the process collects garbage, from when its nodes are large until the last one closes."""
+    """Changes how the process collects garbage, from when its nodes are large or busy until the last one closes."""
 
     def __init__(self) -> None:
         self.applied = False
+        self._froze = self._froze_before = False  # for the open nodes, and for earlier ones
         self._nodes: list[Census] = []
         self._lock = ProcessLock()  # nodes may run in several threads
         self._heap: Heap | None = None  # outlasts `_undo`, as garbage may
@@ -155,7 +160,7 @@ class Collector:
         finally:
             self._loads.remove(records)
 
-    def look(self, now: float) -> None:
+    def look(self, now: float, *, many_steps: bool = False) -> None:
         """Change the settings if the nodes have become large, and then collect what is due. Nodes call this regularly."""
         if not gc.isenabled() or not gc.get_threshold()[0]:  # the program has turned collections off
             return
@@ -164,23 +169,32 @@ class Collector:
             explained = sum(PROCESS_BLOCKS * some + RECORD_BLOCKS * records for some, records in counts)
             if not self.applied and explained >= MANY:
                 self._apply(explained)
+            elif many_steps and not self._froze:
+                self._freeze()
             if self.applied and self._heap is not None:
                 self._collect(self._heap, explained, now)
 
     def _apply(self, explained: int) -> None:
         if self._heap is None:
             self._heap = Heap(_blocks(), peak_bytes(), explained)
-        else:
-            gc.collect()  # or the remains of earlier nodes would be set aside
         self.applied = True
-        self._program_froze = gc.get_freeze_count() > FROZEN_BY_PYTHON
-        self._set_aside()
-        self._patches.on_undo(self._undo)
+        self._freeze()
         self._patches.set_thresholds(THRESHOLDS)
         self._patches.on_collection(self._collected)
 
+    def _freeze(self) -> None:
+        if self._froze:
+            self._program_froze = self._has_program_frozen()
+        else:
+            if self._froze_before:
+                gc.collect()  # or the remains of earlier nodes would be set aside
+            self._froze = self._froze_before = True
+            self._program_froze = gc.get_freeze_count() > FROZEN_BY_PYTHON
+            self._patches.on_undo(self._undo)
+        self._set_aside()
+
     def _undo(self) -> None:
-        self.applied = False
+        self.applied = self._froze = False
         if not self._has_program_frozen():  # Python can only unfreeze all objects together
             gc.unfreeze()
 
@@ -230,9 +244,11 @@ class Tuning:
     On a free-threaded build, it does nothing.
     """
 
-    def __init__(self, clock: Clock, census: Census) -> None:
+    def __init__(self, clock: Clock, census: Census, steps: Callable[[], int]) -> None:
         self._clock = clock
         self._census = census
+        self._steps = steps
+        self._earlier_steps, self._earlier_at = 0, -inf
         self._used_s = -inf
         if not FREE_THREADED:
             COLLECTOR.add(census)
@@ -248,7 +264,10 @@ class Tuning:
         busy = used_s - self._used_s > BUSY_S / 4
         if used_s > self._used_s:  # it counts in steps of 10 ms, so an idle process is seldom examined
             self._used_s = used_s
-            COLLECTOR.look(self._clock.monotonic())
+            now, steps = self._clock.monotonic(), self._steps()
+            COLLECTOR.look(now, many_steps=steps - self._earlier_steps >= MANY_STEPS)
+            if now - self._earlier_at > STEPS_S:
+                self._earlier_steps, self._earlier_at = steps, now
         self._timer = self._clock.call_later(
             BUSY_S if busy and COLLECTOR.applied else COLLECTOR_S, self._look
         )

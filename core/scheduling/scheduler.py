@@ -124,6 +124,7 @@ class Scheduler:
         self.suspended: dict[Pid, list[asyncio.Future[None]]] = {}
         """Processes that wait for room in a send queue, with the futures that their tasks wait for."""
         self.slow_reports = 0
+        self.steps = 0  # turns of processes, and the messages in them
         self.depth = 0  # of nested calls that are handled in their callers' turns
 
     def wake(self, process: Runnable) -> None:
@@ -186,6 +187,7 @@ class Scheduler:
             now = self._clock.monotonic()
             if now - self._turned > SLICE_S and not self.overtime.allows(self._turned, now):
                 break
+        self.steps += self._turn_messages - budget
         if ready and not self._armed:
             self.arm()
 

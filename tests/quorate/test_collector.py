@@ -329,6 +329,43 @@ def test_a_small_node_and_its_client_leave_the_collector_alone(tmp_path: Path) -
     run(main())
 
 
+@pytest.mark.parametrize("grows", [False, True])
+def test_a_small_busy_node_sets_objects_aside_only_once(grows: bool) -> None:
+    collector, processes = Collector(), 0
+    collector.add(census := lambda: (processes, 0))
+    try:
+        collector.look(0.0, many_steps=True)
+        assert settings() == (OWN, True)
+        gone = weakref.ref(request := Link())
+        collector.look(0.0, many_steps=True)
+        del request
+        gc.collect()
+        assert gone() is None
+        processes = 30_000 * grows
+        collector.look(0.0)
+        assert collector.applied == grows
+    finally:
+        collector.remove(census)
+    assert settings() == (OWN, False)
+
+
+@pytest.mark.long
+def test_many_calls_make_a_node_busy() -> None:
+    class Echo(quorate.GenServer):
+        async def echo(self) -> None:
+            await asyncio.sleep(0)
+
+    async def main() -> None:
+        (a,) = await names("a")
+        async with node(a) as one, asyncio.timeout(60):
+            server = await one.start(Echo)
+            while settings() != (OWN, True):
+                await server.call(Echo.echo)
+        assert settings() == (OWN, False)
+
+    run(main())
+
+
 def test_a_node_is_large_before_it_has_loaded_all_of_a_large_snapshot() -> None:
     keys = KeySpace(KeyValue(b"%d" % number, b"", 1, 1, 1, 0) for number in range(MANY // RECORD_BLOCKS))
     data = b"".join(StateSnapshot.of(1, 1, (), keys.frozen()).chunks())
