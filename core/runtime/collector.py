@@ -11,8 +11,11 @@ garbage. Both use the *excess*: the growth of the heap that new processes and re
 1. The limit rises with the excess. Soon the objects of running requests fit under it, and are no longer set aside.
 2. All objects are examined when the excess has doubled the heap. While that finds mostly garbage, a quarter is enough.
 
+Objects that pile up in a thread of the application probably belong to a request, and are garbage soon. So the next request gets
+*room* for twice as many, and collections become rarer, so that it is not examined again and again. The nodes' threads halve the room.
+
 A small node that is busy causes full collections too, and each takes about 60 ms for the loaded code alone. So after `MANY_STEPS`,
-the objects of that moment are set aside. That happens only once, so the garbage among them cannot grow.
+the objects of that moment are set aside. That happens only once in a process, so the garbage among them cannot grow.
 
 All nodes of a process share `COLLECTOR`. A free-threaded build keeps its own settings. Its collector has no generations, so these
 would make it examine all objects again and again.
@@ -22,6 +25,7 @@ import gc
 import os
 import sys
 import sysconfig
+import threading
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from itertools import chain
@@ -41,8 +45,9 @@ PROCESS_BLOCKS = 60  # the most allocated blocks that a process explains; a smal
 RECORD_BLOCKS = 20  # the same for a record; a partition takes about 170, with one process and six records
 BLOCK_BYTES = 100  # that each of those blocks explains
 MANY = 60_000  # explained blocks, at which the settings are changed
-MANY_STEPS, STEPS_S = 2_000, 5.0  # calls, messages and turns of processes that make a node busy
+MANY_STEPS, STEPS_S = 500, 5.0  # calls, messages and turns of processes that make a node busy
 RECENT_LIMIT, HIGHEST_LIMIT = 5_000, 40_000  # objects; examining them takes some milliseconds
+HIGHEST_ROOM, HIGHEST_THRESHOLD = 250_000, 10_000  # objects
 EXCESS_PER_OBJECT = 8  # blocks, that raise the limit by one
 COLLECTOR_S, BUSY_S = 0.2, 0.02  # between two calls of `Collector.look`; the same while the process is busy
 COUNT_S = 5.0  # between two counts of the allocated blocks, which take longer the more there are
@@ -130,12 +135,16 @@ class Collector:
 
     def __init__(self) -> None:
         self.applied = False
-        self._froze = self._froze_before = False  # for the open nodes, and for earlier ones
+        self._froze = self._froze_before = False  # for the open nodes, and at any time
         self._nodes: list[Census] = []
         self._lock = ProcessLock()  # nodes may run in several threads
         self._heap: Heap | None = None  # outlasts `_undo`, as garbage may
         self._loads: list[Callable[[], int]] = []
         self._patches = Patches()
+        self._thresholds: tuple[int, int, int] = THRESHOLDS
+        self._threshold_patches = Patches()
+        self._threads: set[int | None] = set()  # of the nodes
+        self._room = 0
         self._program_froze = False
         self._recent: list[None] = []  # if this is frozen, the program has done it
         self._count_at = -inf
@@ -169,9 +178,10 @@ class Collector:
             explained = sum(PROCESS_BLOCKS * some + RECORD_BLOCKS * records for some, records in counts)
             if not self.applied and explained >= MANY:
                 self._apply(explained)
-            elif many_steps and not self._froze:
+            elif many_steps and not self._froze_before:
                 self._freeze()
             if self.applied and self._heap is not None:
+                self._follow_room()
                 self._collect(self._heap, explained, now)
 
     def _apply(self, explained: int) -> None:
@@ -179,8 +189,23 @@ class Collector:
             self._heap = Heap(_blocks(), peak_bytes(), explained)
         self.applied = True
         self._freeze()
-        self._patches.set_thresholds(THRESHOLDS)
+        self._room = 0
+        self._threads = {threading.get_ident()}
+        self._set_thresholds(THRESHOLDS)
+        self._patches.on_undo(self._threshold_patches.undo)
         self._patches.on_collection(self._collected)
+
+    def _set_thresholds(self, thresholds: tuple[int, int, int]) -> None:
+        self._threshold_patches.undo()
+        self._threshold_patches.set_thresholds(thresholds)
+        self._thresholds = thresholds
+
+    def _follow_room(self) -> None:
+        self._threads.add(threading.get_ident())
+        self._threads.update(one.ident for one in threading.enumerate() if one.name.startswith("quorate"))
+        young = max(THRESHOLDS[0], min(2 * self._room // 3, HIGHEST_THRESHOLD))
+        if young != self._thresholds[0] and gc.get_threshold() == self._thresholds:  # not the program's own
+            self._set_thresholds((young, *THRESHOLDS[1:]))
 
     def _freeze(self) -> None:
         if self._froze:
@@ -201,8 +226,8 @@ class Collector:
     def _collect(self, heap: Heap, explained: int, now: float) -> None:
         # Python collects only when more objects were created than freed. While new objects replace old ones, as when
         # singletons move, it would let any number pile up for the next collection.
-        if (young := _count(0)) > THRESHOLDS[0]:
-            gc.collect(2 if young + _count(1) + _count(2) > heap.limit else 1)
+        if (young := _count(0)) > self._thresholds[0]:
+            gc.collect(2 if young + _count(1) + _count(2) > max(heap.limit, self._room) else 1)
         if now < self._count_at and self._uncounted < COUNT_OBJECTS:
             return
         self._count_at, self._uncounted = now + COUNT_S, 0
@@ -228,7 +253,9 @@ class Collector:
         if self._uncounted > 3 * COUNT_OBJECTS:  # no node is counting: its loop is blocked, or this is a fork
             return
         survivors = _count(min(info["generation"] + 1, 2))  # in the generation to which they move
-        if survivors > self._heap.limit:
+        if survivors > max(self._heap.limit, self._room):
+            own = threading.get_ident() in self._threads
+            self._room = self._room // 2 if own else min(2 * survivors, HIGHEST_ROOM)
             self._uncounted += survivors
             self._program_froze = self._has_program_frozen()
             gc.freeze()

@@ -5,6 +5,7 @@ import gc
 import sys
 import weakref
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -20,6 +21,8 @@ from quorate.core.runtime.collector import (
     COLLECTOR,
     COUNT_S,
     GROWTH_BYTES,
+    HIGHEST_LIMIT,
+    HIGHEST_THRESHOLD,
     MANY,
     RECENT_LIMIT,
     RECORD_BLOCKS,
@@ -290,6 +293,31 @@ def test_requests_soon_leave_no_more_garbage_in_a_large_node() -> None:
         collector.remove(large)
 
 
+@pytest.mark.long
+def test_large_requests_in_threads_get_room_until_the_node_grows() -> None:
+    def request() -> weakref.ref[Link]:
+        rows = [Link() for _ in range(2 * HIGHEST_LIMIT)]
+        return weakref.ref(rows[0])
+
+    collector, requests, kept = tuned(), list[weakref.ref[Link]](), list[object]()
+    try:
+        with ThreadPoolExecutor(1) as thread:
+            for _ in range(6):
+                requests.append(thread.submit(request).result())
+                collector.look(0.0)
+        gc.collect()
+        assert not any(one() for one in requests[4:])
+        assert gc.get_threshold()[0] == HIGHEST_THRESHOLD
+        while gc.get_threshold() != THRESHOLDS:
+            assert len(kept) < 50
+            kept.append([list[int]() for _ in range(HIGHEST_LIMIT)])
+            gc.collect()
+            collector.look(0.0)
+    finally:
+        collector.remove(large)
+    assert settings() == (OWN, False)
+
+
 @pytest.mark.parametrize("early", [True, False])
 def test_what_the_program_has_frozen_stays_frozen(early: bool) -> None:
     if early:
@@ -350,7 +378,9 @@ def test_a_small_busy_node_sets_objects_aside_only_once(grows: bool) -> None:
 
 
 @pytest.mark.long
-def test_many_calls_make_a_node_busy() -> None:
+def test_many_calls_make_a_node_busy(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("quorate.core.runtime.collector.COLLECTOR", Collector())
+
     class Echo(quorate.GenServer):
         async def echo(self) -> None:
             await asyncio.sleep(0)
