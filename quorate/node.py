@@ -17,6 +17,7 @@ from dataclasses import asdict, replace
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, Unpack
 
+import quorate
 from quorate import lazy
 from quorate.consensus import LogCorrupt, NoQuorum, Store, Watch
 from quorate.consensus.engines.client.store_client import StoreClient
@@ -75,14 +76,10 @@ from .topology.policy import NodeInfo
 
 if TYPE_CHECKING:
     from quorate.consensus import DataDir
-    from quorate.core import AdminClient
-    from quorate.registry import Entities, Namespace
     from quorate.registry.states.replica import Database
     from quorate.registry.states.voters import VoterStates
 
     from .configuration.rejoining import SecondCluster
-    from .monitoring.vitals import Vitals
-    from .pools import Pool, PoolRef
     from .watchdog.keeper import WatchdogKeeper
 
 log = logging.getLogger("quorate.node")
@@ -235,7 +232,7 @@ class Node(ProcessNode):
         """Return a reference that follows the owner of a registered name. See `Registry.named`."""
         return self.registry.named(name)
 
-    def namespace(self, name: str) -> "Namespace":
+    def namespace(self, name: str) -> "quorate.Namespace":
         """The names, groups and singletons of one application, which other namespaces do not see."""
         from quorate.registry import Namespace
 
@@ -269,7 +266,7 @@ class Node(ProcessNode):
         """The members that this node has failed to link with, directly and through others."""
         return self._part(self._layer).cut()
 
-    def admin_client(self, address: str) -> "AdminClient":
+    def admin_client(self, address: str) -> "quorate.core.AdminClient":
         """A client with this node's credentials, which asks the node at `address` as the command line does.
 
         Raises `LinkError` while the node has no cookie.
@@ -320,14 +317,16 @@ class Node(ProcessNode):
         """
         return self.singletons.entity(kind, key)
 
-    def entities(self, kind: type[S], *, concurrency: int = 32, timeout_s: float = 10.0) -> "Entities[S]":
+    def entities(
+        self, kind: type[S], *, concurrency: int = 32, timeout_s: float = 10.0
+    ) -> "quorate.Entities[S]":
         """Return all entities of a class, to list, count, show, delete or call them. See `Entities`.
 
         `concurrency` limits the calls of `each`. `timeout_s` is for each partition, call and deletion. Raises `NotASingleton`, `ConfigError`.
         """
         return self.singletons.entities(kind, concurrency=concurrency, timeout_s=timeout_s)
 
-    def pool(self, pool: "Pool") -> "PoolRef":
+    def pool(self, pool: "quorate.Pool") -> "quorate.PoolRef":
         """Return a reference to an exported pool, immediately: `await node.pool(video).run(make_thumbnail, path)`.
 
         Raises `ConfigError` if this node does not export the pool, or if no runner could join its cluster.
@@ -441,7 +440,7 @@ class Node(ProcessNode):
             return replace(health, ready=False, why=why)
         return health
 
-    def vitals(self) -> "Vitals":
+    def vitals(self) -> "quorate.Vitals":
         """Return the delay of the event loop, the speed and size of the log, and more. Cheap enough for every scrape."""
         from .monitoring.vitals import vitals_of
 
