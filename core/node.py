@@ -51,7 +51,7 @@ from .scheduling.output_gate import OUTPUT_GATE
 from .scheduling.tracing import Tracer
 from .servers.dependents import release_loop
 from .servers.gen_server import GenServer
-from .servers.offshoots import ORM_WATCH
+from .servers.offshoots import watch_orm
 from .servers.ref import Ref
 from .servers.server_cell import ServerCell
 from .servers.start import start
@@ -156,7 +156,7 @@ class ProcessNode:
             check_internals()
             FORK_GUARD.install(self._patches)
         if self._watches_orm:
-            self._patches.share(ORM_WATCH)
+            watch_orm(kernel, self._patches)
         if self.runtime.monitor_loop is not None and self._config.slow_s < math.inf:
             kernel.scheduler.monitor = self.runtime.monitor_loop(self._config.slow_s)
         codec.extend(Ref, Code.REF, lambda ref: ref.pid, lambda pid: _ref(kernel, pid))

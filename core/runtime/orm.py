@@ -14,6 +14,7 @@ PostgreSQL: its statements fail until the code ends it. No statement is repeated
 import logging
 import re
 import sys
+import threading
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
@@ -24,6 +25,7 @@ from typing import Any
 from weakref import WeakKeyDictionary, WeakSet, ref
 
 from .internals import expect
+from .orm_pool import Borrower, Loans
 from .patches import Patches
 
 log = logging.getLogger("quorate.node")
@@ -35,6 +37,14 @@ _ENDING = re.compile(
     re.IGNORECASE | re.DOTALL,
 )
 _CHECKS: WeakKeyDictionary[Any, "_Check"] = WeakKeyDictionary()  # of the connections that nodes have used
+_LOANS = Loans()
+
+
+class _Thread(threading.local):
+    borrower: Borrower | None = None
+
+
+_THREAD = _Thread()
 
 
 def can_watch() -> bool:
@@ -57,12 +67,24 @@ def _classes() -> tuple[type, type]:
     return base.BaseDatabaseWrapper, utils.CursorWrapper
 
 
-def return_connections() -> None:
-    """Return the connections that a node's code has used in this thread to Django's pool."""
-    if _CHECKS:
-        for connection in sys.modules["django.db"].connections.all(initialized_only=True):
-            if (check := _CHECKS.get(connection)) is not None:
-                check.give_back()
+def borrowing(borrower: Borrower, function: Callable[..., Any], *args: Any) -> Any:
+    """Call a function in an executor's thread. The connections that it takes from Django's pool stay with `borrower`."""
+    outer, _THREAD.borrower = _THREAD.borrower, borrower
+    with Patches() as patches:
+        patches.share(Watch(lambda: None), if_applied=True)  # the thread may outlive its node
+        try:
+            return function(*args)
+        finally:
+            _THREAD.borrower = outer
+            if _CHECKS:
+                for connection in sys.modules["django.db"].connections.all(initialized_only=True):
+                    if (check := _CHECKS.get(connection)) is not None and check.may_leave_thread():
+                        _LOANS.keep(borrower, connection)
+
+
+def borrowing_work() -> object:
+    """The work for which this thread is `borrowing`, or None."""
+    return None if _THREAD.borrower is None else _THREAD.borrower.work
 
 
 @dataclass(frozen=True)
@@ -77,6 +99,7 @@ class Watch:
     def __call__(self, patches: Patches) -> None:
         connection, cursor = _classes()
         patches.on_undo(_CHECKS.clear)
+        patches.wrap(connection, "connect", self._connect)
         patches.wrap(connection, "_cursor", self._cursor)
         patches.wrap(connection, "set_autocommit", self._set_autocommit)
         patches.wrap(connection, "commit", partial(_end, commits=True))
@@ -88,6 +111,13 @@ class Watch:
         if check is None and self.work() is not None:
             check = _CHECKS[connection] = _Check(connection, self.work)
         return check
+
+    def _connect(self, connect: Callable[..., Any], connection: Any) -> None:
+        borrower = _THREAD.borrower
+        if borrower is None or connection.in_atomic_block or not _LOANS.resume(borrower, connection):
+            connect(connection)
+        else:
+            self._check_of(connection)
 
     def _cursor(self, make: Callable[..., Any], connection: Any, *args: Any, **kwargs: Any) -> Any:
         if (check := self._check_of(connection)) is None:
@@ -202,12 +232,12 @@ class _Check:
             raise self._refusal()
         return end()
 
-    def give_back(self) -> None:
-        """Return a connection to its pool, unless a transaction, a cursor or another thread may still use it."""
+    def may_leave_thread(self) -> bool:
+        """Whether the connection is from a pool, and no transaction, cursor or other thread may still use it."""
         connection = self._connection
         if connection.connection is None or not getattr(connection, "pool", None):
-            return
-        if (
+            return False
+        return not (
             connection.allow_thread_sharing
             or connection.in_atomic_block
             or connection.autocommit != connection.settings_dict["AUTOCOMMIT"]
@@ -215,14 +245,7 @@ class _Check:
             or self._in_transaction
             or self._status() in _IN_TRANSACTION
             or not all(getattr(cursor, "closed", False) for cursor in self.cursors)
-        ):
-            return
-        try:
-            connection.close()
-        except Exception:  # it must not replace the result of the thread's function
-            log.exception(
-                "Django's connection to the database %r was not returned to its pool", connection.alias
-            )
+        )
 
     def _refusal(self) -> Exception:
         error: Exception = sys.modules["django.db"].OperationalError(

@@ -7,7 +7,7 @@ that is made on the loop or in such a thread. It is ended with its descendants (
 `Dependents` has the `Offshoots` of a whole process. A *part* has those of one job's run, or of one work of a pool. What is
 started in a part belongs to the process too, so a part that nobody ends needs no cleanup.
 
-`Hooks` finds them. It is on the loop for as long as the task factory is. The hook in `Popen` stays while a loop or a
+`Hooks` finds them. It is on the loop until the last node with gated processes closes. The hook in `Popen` stays while a loop or a
 thread needs it. Neither changes a call from code that belongs to no gated process.
 """
 
@@ -26,7 +26,8 @@ from typing import Any, Protocol, cast
 from quorate.core.processes.cell import DEPENDENTS
 from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.commands import Commands, Reaper, marked
-from quorate.core.runtime.orm import Watch, return_connections
+from quorate.core.runtime.orm import Watch, borrowing, borrowing_work
+from quorate.core.runtime.orm_pool import Borrower
 from quorate.core.runtime.patches import Patches
 from quorate.core.runtime.program import in_child
 from quorate.core.runtime.safe_logger import SafeLogger, SubjectLogger
@@ -47,10 +48,11 @@ class Owner(Protocol):
 class Offshoots:
     """Some threads and commands. `changed` is called when a thread has ended, or commands that were stopped."""
 
-    __slots__ = ("_commands", "_ending", "_of_threads", "changed", "threads")
+    __slots__ = ("_commands", "_ending", "_of_threads", "changed", "done", "threads")
 
     def __init__(self, changed: Callable[[], None] | None = None) -> None:
         self.changed = changed
+        self.done = False  # `end` was called
         self.threads: dict[ThreadCall, None] = {}
         self._commands: Commands | None = None
         self._of_threads: Commands | None = None  # a subset
@@ -137,6 +139,7 @@ class Offshoots:
             self.abandon(kernel, log, who, overdue=True)
             look()
 
+        self.done = True
         self.stop(kernel, log, who)
         if self.awaited:
             self.changed, timer = look, kernel.clock.call_later(kernel.config.exit_deadline_s, give_up)
@@ -191,21 +194,14 @@ class ThreadCall:
         "_finished",
         "_function",
         "_loop",
-        "_pooled",
         "abandoned",
         "homes",
         "pid",
     )
 
     def __init__(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        function: Callable[..., Any],
-        homes: list[Offshoots],
-        *,
-        pooled: bool,
+        self, loop: asyncio.AbstractEventLoop, function: Callable[..., Any], homes: list[Offshoots]
     ) -> None:
-        self._pooled = pooled  # any of several threads may run it, so no code counts on a thread's connection
         self._loop, self._function, self.homes, self.pid = loop, function, homes, os.getpid()
         self._begun = self._finished = self._cancelled = self.abandoned = False
 
@@ -222,10 +218,11 @@ class ThreadCall:
                 )
             return None if self._cancelled else self._function(*args)
         finally:
-            if self._pooled and outer is None:
-                return_connections()
             patches.undo()
             _THREAD.call, self._finished = outer, True
+            self._function = (
+                object  # the function has a copy of the owner's context, and a command keeps this call
+            )
             if self._cancelled:
                 with suppress(RuntimeError):  # the loop is closed
                     self._loop.call_soon_threadsafe(self.leave)
@@ -256,6 +253,9 @@ class ThreadCall:
         """The name of the user's function, without the wrappers of asyncio and asgiref."""
         function: Any = self._function
         while isinstance(function, partial):
+            if function.func is borrowing:
+                function = function.args[1]
+                continue
             runs = isinstance(getattr(function.func, "__self__", None), Context) and function.args
             function = function.args[0] if runs else function.func
         if getattr(function, "__module__", None) == "asgiref.sync":
@@ -281,11 +281,37 @@ _THREAD = _Thread()
 
 def current_work() -> object:
     """What stands for the job's run, the pool's work, the message or the process to which the running code belongs. None for other code."""
-    found = (PART.get(), CALL_CONTEXT.get(), _THREAD.own_call(), CURRENT_PID.get())
+    found = (PART.get(), CALL_CONTEXT.get(), _THREAD.own_call(), CURRENT_PID.get(), borrowing_work())
     return next((one for one in found if one is not None), None)
 
 
 ORM_WATCH = Watch(lambda: True if in_child() else current_work())
+
+
+def watch_orm(kernel: Kernel, patches: Patches) -> None:
+    """Look after Django's connections in the threads of all processes of a node, gated or not."""
+    patches.share(ORM_WATCH)
+    if hasattr(kernel.loop, "__dict__"):
+        patches.wrap(kernel.loop, "run_in_executor", partial(_run_borrowing, kernel))
+
+
+def _run_borrowing(
+    kernel: Kernel, run: Callable[..., Any], executor: Any, func: Callable[..., Any], *args: Any
+) -> Any:
+    """The only thread of an executor keeps its connection, because all its callers may count on that."""
+    pid, threads = CURRENT_PID.get(), executor or getattr(kernel.loop, "_default_executor", None)
+    if pid is None or getattr(threads, "_max_workers", None) == 1 or not _is_threaded(executor, func):
+        return run(executor, func, *args)
+    if (pid.node, pid.creation) != (kernel.name, kernel.creation):
+        return run(executor, func, *args)
+    work = next((one for one in (PART.get(), CALL_CONTEXT.get()) if one is not None and not one.done), None)
+    borrower = Borrower(
+        process=pid,
+        work=pid if work is None else work,
+        lives=lambda: kernel.find(pid) is not None,
+        works=lambda: work is None or not work.done,
+    )
+    return run(executor, partial(borrowing, borrower, func), *args)
 
 
 class Hooks:
@@ -334,8 +360,7 @@ class Hooks:
     ) -> "asyncio.Future[Any]":
         if DEPENDENTS.get() is None or not _is_threaded(executor, func):
             return run(executor, func, *args)
-        threads = executor or getattr(self._loop, "_default_executor", None)
-        call = ThreadCall(self._loop, func, _homes(), pooled=getattr(threads, "_max_workers", None) != 1)
+        call = ThreadCall(self._loop, func, _homes())
         future = run(executor, call, *args)
         call.follow(future)
         return future

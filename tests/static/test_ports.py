@@ -18,6 +18,7 @@ REAL_RUNTIME = {
     "core/runtime/interpreter.py",
     "core/runtime/lifelines.py",
     "core/runtime/orm.py",
+    "core/runtime/orm_pool.py",
     "core/runtime/program.py",
     "core/runtime/routes.py",
     "core/runtime/tcp_keepalive.py",

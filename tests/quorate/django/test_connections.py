@@ -255,18 +255,25 @@ class Report(quorate.Singleton[None]):
             return globals()[name]()
         run = asyncio.to_thread if name == "query" else partial(asyncio.get_running_loop().run_in_executor, threads)
         results = await asyncio.gather(*(run(work) for _ in range(4)), return_exceptions=True)
-        return [sum(isinstance(one, Exception) for one in results), connection.pool.get_stats()["pool_available"]]
+        return sum(isinstance(one, Exception) for one in results)
 
     async def lock(self):
         await sync_to_async(do)("SELECT pg_advisory_lock(1)")
         return [await sync_to_async(do)("SELECT pg_advisory_unlock(1)")]
 
+def make(name):
+    errors = report.call(Report.make, name)
+    for thread in threading.enumerate():
+        if thread.name == "quorate-django-pool":
+            thread.join(60)
+    return [errors, connection.pool.get_stats()["pool_available"]]
+
 connection.pool.open(wait=True, timeout=60)
 with quorate.start(exports=[Report], store="memory", preset="wan") as cluster:
     report = cluster.entity(Report, 1).within(60)
-    assert report.call(Report.make, "query") == [0, 4]
+    assert make("query") == [0, 4]
     for name in ("error", "begin", "commit", "stream", "finish"):
-        print(name, report.call(Report.make, name))
+        print(name, make(name))
     print("lock", report.call(Report.lock))
 connection.close_pool()
 """
@@ -284,3 +291,57 @@ def test_a_thread_returns_its_connection_to_the_pool_unless_code_counts_on_it(tm
         "finish [0, 4]",
         "lock [True]",
     ]
+
+
+BORROWED = (
+    POOLED.partition("class Report")[0]
+    + """
+def site():
+    taken = [connection.pool.getconn(60) for _ in range(4)]
+    for one in taken:
+        connection.pool.putconn(one)
+
+async def ask(statement):
+    with ThreadPoolExecutor(2) as new:
+        return await asyncio.get_running_loop().run_in_executor(new, do, statement)
+
+async def four():
+    await asyncio.gather(*(asyncio.to_thread(lambda: (together.wait(60), query())) for _ in range(4)))
+
+class Server(quorate.GenServer):
+    async def work(self):
+        await ask("SET application_name = 'kept'")
+        assert await ask("SHOW application_name") == "kept"
+        await ask("SELECT pg_advisory_lock(2)")
+        await asyncio.gather(*(ask("SELECT pg_sleep(0.02)") for _ in range(12)))
+        assert await ask("SELECT pg_advisory_unlock(2)")
+        await four()
+        await asyncio.to_thread(site)
+        await four()
+
+    async def ask(self, statement):
+        return await ask(statement)
+
+async def main():
+    async with quorate.Node(store="memory", preset="wan") as node:
+        server = (await node.start(Server)).within(60)
+        await server.call(Server.work)
+        await asyncio.to_thread(site)
+        await server.call(Server.ask, "SELECT pg_advisory_lock(2), pg_advisory_lock(3)")
+        assert await server.call(Server.ask, "SELECT pg_advisory_unlock(2)")
+
+asyncio.run(main())
+site()
+with connection.Database.connect(**connection.get_connection_params()) as other:
+    other.execute("SET lock_timeout = '60s'; SELECT pg_advisory_lock(3)")
+connection.close_pool()
+print("all is free")
+"""
+)
+
+
+def test_a_process_keeps_its_session_between_threads_and_does_not_starve_the_site(tmp_path, server):
+    pytest.importorskip("psycopg_pool")
+    settings = settings_for(server, OPTIONS={"pool": True}) + "INSTALLED_APPS = []"
+    write(tmp_path, {"script.py": SET_UP + BORROWED}, settings)
+    assert "all is free" in output_of("python script.py", tmp_path)
