@@ -92,7 +92,8 @@ class TaskFinder(Protocol):
     """The task factory that finds the tasks of gated processes. `servers/dependents.py` implements it."""
 
     installed: Any
-    kernels: dict["Kernel", None]
+    kernels: dict["Kernel", Any]
+    marks: Any
 
     def ensure(self, kernel: "Kernel") -> None: ...
 
@@ -102,7 +103,9 @@ class DependentGroup(Protocol):
 
     def adopt(self, cell: "Cell") -> None: ...
 
-    def start(self, steps: Coroutine[Any, Any, Any], create: Callable[..., Any]) -> Any: ...
+    def start(
+        self, steps: Coroutine[Any, Any, Any], create: Callable[..., Any], shares_context: bool = True
+    ) -> Any: ...
 
     def protects(self, cell: "Cell") -> bool: ...
 

@@ -9,6 +9,8 @@ stopped after the tasks, which may do that themselves, and after `hand_over` and
 A task factory finds the tasks. It is installed on the event loop while a node has gated processes there. It
 puts the gate around the coroutine, and passes that to the program's own factory, which may wrap it in turn. If the program
 sets a factory later, the next check of a `Gate` installs ours around that one.
+A timer, a socket or a thread may keep a copy of an owner's context after the node has closed. No loop lists these, so
+the factory stays until Python has freed the last copy (`_Mark`). If that is late, the factory only passes calls on for longer.
 
 A gate closes shortly before another process may act in place of this one; `lasts_s()` returns the seconds
 left until then. During this time, code that resumes gets `CancelledError`, so that it can clean up. After
@@ -25,10 +27,12 @@ what the code holds, in the same task or in one of its own (see `scheduling/clea
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from contextvars import ContextVar
 from functools import partial
 from typing import Any, cast
+from weakref import WeakSet
 
-from quorate.core.processes.cell import DEPENDENTS, Cell, Gate, subject_of
+from quorate.core.processes.cell import DEPENDENTS, Cell, Gate, TaskFinder, subject_of
 from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.patches import Patches
 from quorate.core.runtime.ports import Timer
@@ -40,6 +44,13 @@ from quorate.core.values.pid import KILLED, SHUTDOWN, MonitorRef
 from .offshoots import Hooks, Offshoots
 
 log = SafeLogger("quorate.process")
+
+
+class _Mark:
+    """Is in the contexts of a node's gated processes. After the node has closed, nothing else refers to it."""
+
+
+_MARK: ContextVar[_Mark | None] = ContextVar("quorate_mark", default=None)
 
 
 class Dependents:
@@ -161,11 +172,14 @@ class Dependents:
 
     # -- starting and stopping -----------------------------------------------------------------------------
 
-    def start(self, steps: Coroutine[Any, Any, Any], create: Callable[..., Any]) -> Any:
+    def start(
+        self, steps: Coroutine[Any, Any, Any], create: Callable[..., Any], shares_context: bool = True
+    ) -> Any:
         """Create a task that belongs to the process."""
         after = None if self.not_before is None else self.not_before()
         gate = Gate(self._gate_of_next(), self._kernel, self._pid, self._lasts_s)
         dependent = DependentSteps(gate, steps, self.program, after)
+        dependent.shares_context = shares_context
         task = create(dependent)
         self.used = True
         if not task.done():  # an eager task may be done already
@@ -243,6 +257,9 @@ class Dependents:
     def _all_ended(self) -> None:
         self._gate_now = _closed
         if self._dead:
+            if self._owner is not None:  # the program may keep the dead process
+                self._owner.context = self._owner.context.copy()
+                self._owner.context.run(_MARK.set, None)
             # These lead back to the process, and its context to this object.
             self._owner, self._gate, self._lasts_s, self._offshoots = None, _closed, _over, None
         if self._timer is not None:
@@ -334,6 +351,7 @@ class DependentSteps(Coroutine[Any, Any, Any]):
         "cancelled",
         "owed",
         "releases",
+        "shares_context",
     )
 
     def __init__(
@@ -358,6 +376,7 @@ class DependentSteps(Coroutine[Any, Any, Any]):
         self.owed = purpose is Purpose.EXIT
         self.abandoned = False
         self.cancelled = False
+        self.shares_context = True  # other code may run in the same `Context` object
 
     def send(self, value: Any = None) -> Any:
         return self._step(None)
@@ -383,6 +402,10 @@ class DependentSteps(Coroutine[Any, Any, Any]):
             return self._resume(error)
         except SystemExit as leaving:
             raise as_error(leaving) from leaving
+        except BaseException:
+            if not self.shares_context:
+                _MARK.set(None)  # the program may keep the finished task
+            raise
         finally:
             if after_step is not None:
                 after_step()
@@ -457,8 +480,10 @@ class TaskFactory:
     constructor in its closure. So for an eager factory, `installed` is another one, whose constructor finds the tasks.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, kernels: dict[Kernel, None]) -> None:
-        self._loop, self.kernels = loop, kernels
+    def __init__(self, loop: asyncio.AbstractEventLoop, earlier: TaskFinder | None) -> None:
+        self._loop = loop
+        self.kernels: dict[Kernel, _Mark] = {} if earlier is None else earlier.kernels
+        self.marks: WeakSet[_Mark] = WeakSet() if earlier is None else earlier.marks
         self.inner = cast("Any", loop.get_task_factory())
         self.installed: Any = self
         make_eager = getattr(asyncio, "create_eager_task_factory", None)  # from Python 3.12
@@ -468,7 +493,6 @@ class TaskFactory:
             self.installed._quorate_factory = self
         self.patches = Patches()
         self.patches.set_task_factory(loop, self.installed)
-        Hooks.install(loop)
 
     @staticmethod
     def of(loop: asyncio.AbstractEventLoop) -> "TaskFactory | None":
@@ -482,14 +506,22 @@ class TaskFactory:
         """Install one for a node, unless the loop has one."""
         factory, earlier = TaskFactory.of(kernel.loop), kernel.task_factory
         if factory is None:
-            factory = TaskFactory(kernel.loop, {} if earlier is None else earlier.kernels)
+            factory = TaskFactory(kernel.loop, earlier)
             if earlier is not None:
                 log.warning(
                     "the event loop's task factory was changed while objects run. Quorate has now wrapped the new one. Unless "
                     "that calls the previous factory, a task that was created in between does not stop with its owner. "
                     "Set the factory before the node opens"
                 )
-        factory.kernels[kernel], kernel.task_factory = None, factory
+        if kernel not in factory.kernels:
+            factory.kernels[kernel] = mark = _Mark()
+            factory.marks.add(mark)
+            Hooks.install(kernel.loop)
+        kernel.task_factory = factory
+
+    def leave_if_unused(self) -> None:
+        if not self.marks and self.of(self._loop) is self:
+            self.patches.undo()
 
     def __call__(self, loop: asyncio.AbstractEventLoop, steps: Any, **options: Any) -> Any:
         if self.inner is None:
@@ -499,12 +531,14 @@ class TaskFactory:
 
     def _create(self, constructor: Callable[..., Any], steps: Any, options: dict[str, Any]) -> Any:
         """Create a task. It belongs to the gated process whose context it has, if there is one."""
+        if not self.kernels:
+            self.leave_if_unused()
         context = options.get("context")
         owner = DEPENDENTS.get() if context is None else context.get(DEPENDENTS)
         # If a later one is installed, it has gated the coroutine already, and calls this one through the program's factory.
         if owner is None or type(steps) is DependentSteps or self.of(self._loop) not in (self, None):
             return constructor(steps, **options)
-        return owner.start(steps, partial(constructor, **options))
+        return owner.start(steps, partial(constructor, **options), context is not None)
 
 
 def guard(cell: Cell, gate: Callable[[], bool], lasts_s: Callable[[], float]) -> Dependents:
@@ -516,17 +550,19 @@ def guard(cell: Cell, gate: Callable[[], bool], lasts_s: Callable[[], float]) ->
     DEPENDENTS.set(dependents)
     PROGRAM.set(dependents.program)
     TaskFactory.ensure(cell.kernel)
+    assert cell.kernel.task_factory is not None
+    _MARK.set(cell.kernel.task_factory.kernels[cell.kernel])
     return dependents
 
 
 def release_loop(kernel: Kernel) -> None:
-    """Remove the task factory and the hooks from the loop when this node has no gated processes left, unless another node needs it."""
+    """Remove the hooks and the task factory from the loop of a node that has stopped, unless they are still needed."""
     installed = TaskFactory.of(kernel.loop)
     factory, kernel.task_factory = installed or kernel.task_factory, None
     if factory is not None:
         factory.kernels.pop(kernel, None)
         if not factory.kernels:
             if installed is not None:
-                installed.patches.undo()
+                installed.leave_if_unused()
             if (hooks := Hooks.of(kernel.loop)) is not None:
                 hooks.remove()

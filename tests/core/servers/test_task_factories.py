@@ -169,3 +169,23 @@ def test_a_running_task_notices_a_later_factory_which_stays_after_the_last_node(
 
     play.one(main)
     assert caplog.text.count("Set the factory before the node opens") == 1
+
+
+def test_a_callback_that_outlives_the_last_node_starts_no_task(play):
+    async def main(node, world):
+        loop, acts = asyncio.get_running_loop(), []
+        before, later = loop.get_task_factory(), loop.create_future()
+
+        async def act():
+            acts.append(1)
+
+        await held(node).run(lambda _: later.add_done_callback(lambda _: loop.create_task(act())))
+        await node.close()
+        await loop.create_task(turns())
+        later.set_result(None)
+        await turns()
+        assert not acts
+        await loop.create_task(turns())
+        assert loop.get_task_factory() is before
+
+    play.one(main)
