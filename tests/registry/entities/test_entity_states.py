@@ -454,6 +454,7 @@ def test_the_records_of_deleted_entities_are_removed_when_no_older_state_can_com
             store = singles.stores[there]
             assert [len(item.value) for item in store.peek_range(ENTITIES).value] == [FENCE_BYTES]
             await come_back(singles, owner)
+            assert await singles.soon(cart(singles, there, key).call(Cart.add, 0)) == 0  # it was released
             now = singles.owner(part)
             await singles[now].move(part, singles.full(other(now)))
             await singles.until(lambda: not store.peek_range(ENTITIES).value)
