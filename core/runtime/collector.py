@@ -156,9 +156,13 @@ class Collector:
 
     def remove(self, census: Census) -> None:
         with self._lock():
-            self._nodes.remove(census)
-            if not self._nodes:
-                self._patches.undo()
+            if census in self._nodes:  # not after a fork
+                self._nodes.remove(census)
+            if self._nodes:
+                return
+            if self._froze and self._has_program_frozen():  # what is frozen now stays so for ever
+                self._examine_all()
+            self._patches.undo()
 
     @contextmanager
     def loading(self, records: Callable[[], int]) -> Generator[None]:
@@ -216,7 +220,12 @@ class Collector:
             self._froze = self._froze_before = True
             self._program_froze = gc.get_freeze_count() > FROZEN_BY_PYTHON
             self._patches.on_undo(self._undo)
+            self._patches.in_forked_child(self._forget_parent)
         self._set_aside()
+
+    def _forget_parent(self) -> None:
+        self._patches.undo()
+        self._nodes, self._heap, self._froze_before = [], None, False
 
     def _undo(self) -> None:
         self.applied = self._froze = False
@@ -232,11 +241,14 @@ class Collector:
             return
         self._count_at, self._uncounted = now + COUNT_S, 0
         if heap.count(_blocks(), peak_bytes(), explained):
-            self._program_froze = self._has_program_frozen()
-            gc.unfreeze()
-            gc.collect()
-            self._set_aside()
+            self._examine_all()
             heap.examined(_blocks(), peak_bytes())
+
+    def _examine_all(self) -> None:
+        self._program_froze = self._has_program_frozen()
+        gc.unfreeze()
+        gc.collect()
+        self._set_aside()
 
     def _has_program_frozen(self) -> bool:
         return self._program_froze or _is_frozen(self._recent)
@@ -250,7 +262,7 @@ class Collector:
         # The survivors of generation 1 move among objects that were not examined, and may be garbage.
         if phase != "stop" or info["generation"] == 1 or self._heap is None:
             return
-        if self._uncounted > 3 * COUNT_OBJECTS:  # no node is counting: its loop is blocked, or this is a fork
+        if self._uncounted > 3 * COUNT_OBJECTS:  # no node is counting: its loop is blocked
             return
         survivors = _count(min(info["generation"] + 1, 2))  # in the generation to which they move
         if survivors > max(self._heap.limit, self._room):

@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import os
 import sys
 import weakref
 from collections.abc import Iterator
@@ -328,6 +329,28 @@ def test_what_the_program_has_frozen_stays_frozen(early: bool) -> None:
     more = [Link() for _ in range(3 * RECENT_LIMIT)]
     collector.remove(large)
     assert more and settings() == (OWN, True)
+
+
+def test_no_garbage_stays_frozen_with_the_objects_of_the_program() -> None:
+    gc.freeze()
+    gone = weakref.ref(request := Link())
+    collector = tuned()
+    del request
+    collector.remove(large)
+    assert gone() is None
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_forked_child_gets_the_collector_back() -> None:
+    callbacks, collector = [*gc.callbacks], tuned()
+    if not (child := os.fork()):
+        try:
+            collector.look(0.0)
+            os._exit((settings(), gc.callbacks) != ((OWN, False), callbacks))
+        finally:
+            os._exit(2)
+    collector.remove(large)
+    assert os.waitpid(child, 0)[1] == 0
 
 
 def test_a_program_that_has_turned_collections_off_gets_none() -> None:
