@@ -16,7 +16,9 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Self, TypeVar, TypeVarTuple, cast, overload
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar, TypeVarTuple, cast, overload
+
+import quorate
 
 from .admin.server import AdminServer
 from .deadlocks.awaiters import check_internals
@@ -62,9 +64,6 @@ from .values.address import NodeName
 from .values.codec import Code, Codec
 from .values.exports import Exports
 from .values.pid import Alias, Down, MonitorRef, NodeUp, Pid, RemoteName
-
-if TYPE_CHECKING:
-    from .processes.tasks.multicall import NodeResults
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -341,7 +340,7 @@ class ProcessNode:
         /,
         *args: *Ts,
         timeout_s: float | None = 5.0,
-    ) -> "NodeResults[R]":
+    ) -> "quorate.NodeResults[R]":
         """Run an exported function on several nodes concurrently, and return the result of each. See `Tasks.multicall`."""
         return await self.tasks.multicall(nodes, fn, *args, timeout_s=timeout_s)
 

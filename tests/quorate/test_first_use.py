@@ -2,9 +2,11 @@
 
 import ast
 import importlib
+import inspect
 import pickle
 import subprocess
 import sys
+import typing
 from pathlib import Path
 
 import pytest
@@ -161,3 +163,36 @@ def test_the_late_names_of_a_package_are_what_type_checkers_take_them_for(name):
         for alias in line.names:
             assert alias.name in dir(package)
             assert getattr(package, alias.name) is getattr(home, alias.name)
+
+
+def annotated(value):
+    """A public function, or a class with its public methods and properties."""
+    names = (
+        [one for one in dir(value) if one[0] != "_" or one.endswith("__")] if isinstance(value, type) else []
+    )
+    for one in [value, *(inspect.getattr_static(value, name, None) for name in names)]:
+        inner = next((getattr(one, name) for name in ("fget", "func", "__func__") if hasattr(one, name)), one)
+        if inspect.isfunction(inner) or (inner is value and names):
+            yield inner
+
+
+@pytest.mark.long
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+def test_the_annotations_of_all_public_names_can_be_evaluated():
+    packages = [quorate, *(importlib.import_module(f"quorate.{name}") for name in quorate._SUBMODULES)]
+    public = [getattr(package, name) for package in packages for name in getattr(package, "__all__", ())]
+    failed = set()
+    for one in {one for value in public for one in annotated(value)}:
+        try:
+            typing.get_type_hints(one)
+        except NameError:
+            failed.add(one.__qualname__)
+    internal = {
+        "Cell.__init__",
+        "Ref.__init__",
+        "Sys.__init__",
+        "Task.__init__",
+        "EventHandler",
+    }  # name the kernel's types
+    optional = {"Dns.__init__", "DnsService.__init__"}  # name a class of dnspython
+    assert failed == internal | optional
