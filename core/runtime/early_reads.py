@@ -29,15 +29,19 @@ def readers_of(loop: Any, transports: Iterable[asyncio.BaseTransport]) -> Reader
     return found
 
 
-def read_ready(readers: Readers, wait_ms: int) -> bool:
-    """Read the connections that have data. Returns whether there were any."""
+def with_data(readers: Readers, wait_ms: int) -> list[int]:
     if not ((readers or wait_ms) and hasattr(select, "poll")):
-        return False
+        return []
     poll = select.poll()
     for descriptor in readers:
         poll.register(descriptor, select.POLLIN)
-    ready = poll.poll(wait_ms)
-    for descriptor, _ in ready:
+    return [descriptor for descriptor, _ in poll.poll(wait_ms)]
+
+
+def read_ready(readers: Readers) -> bool:
+    """Read the connections that have data. Returns whether there were any."""
+    ready = with_data(readers, 0)
+    for descriptor in ready:
         readers[descriptor]()
     return bool(ready)
 

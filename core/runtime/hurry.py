@@ -10,14 +10,16 @@ loop that hangs renews nothing.
 
 import asyncio
 from asyncio import _enter_task, _leave_task
-from collections.abc import Callable, Coroutine, Generator, Iterable
+from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator
 from contextlib import suppress
 from contextvars import Context, ContextVar
 from functools import partial
+from math import inf
 from typing import Any, TypeVar, cast
+from weakref import WeakValueDictionary
 
 from .background import own_task
-from .early_reads import read_ready, readers_of
+from .early_reads import Readers, read_ready, readers_of, with_data
 from .ports import Clock, Timer
 
 T = TypeVar("T")
@@ -51,20 +53,27 @@ class Hurry:
     ) -> None:
         self._clock, self._tick, self._urgent, self._push = clock, tick, urgent, push
         self._loop = asyncio.get_running_loop()
-        self.turns = 0  # long ones in a row
-        self.blocked_s = 0.0  # the sum of the long turns
+        self._pace = _PACES.setdefault(_key(clock), _Pace(clock))
         self.awaited: list[asyncio.BaseTransport] = []  # on which its tasks expect replies
         self._tasks: dict[_Steps[Any], asyncio.Task[Any]] = {}
         self._ready: dict[Callable[[], object], None] = {}  # other threads add to it too
         self._threads = 0  # replies that they owe
         self._stopped = False
 
+    @property
+    def turns(self) -> int:
+        """The number of long turns in a row."""
+        return self._pace.turns
+
     def stop(self) -> None:
         """Leave everything to the loop from now on."""
         self._stopped = True
+        self._pace.hurries.pop(self, None)
 
     def call_later(self, delay_s: float, callback: Callable[[], object]) -> Timer:
-        """Set a timer that notices a busy loop."""
+        """Set a timer that notices a busy loop. The store is hurried from its first timer on."""
+        if not self._stopped:
+            self._pace.hurries[self] = None
         return self._clock.call_later(delay_s, self._fired, self._clock.monotonic() + delay_s, callback)
 
     def call_soon(self, callback: Callable[..., object], *args: object) -> None:
@@ -108,40 +117,8 @@ class Hurry:
     def _fired(self, due: float, callback: Callable[[], object]) -> None:
         late_s = self._clock.monotonic() - due
         callback()
-        if late_s >= LONG_S and not self.turns:
-            Context().run(self._turn, due)
-
-    def _turn(self, since: float) -> None:
-        now = self._clock.monotonic()
-        if now - since < LONG_S or self._stopped or asyncio.current_task() is not None:
-            self.turns = 0
-            return
-        self.turns += 1
-        self.blocked_s += now - since
-        _CURRENT.set(self)
-        try:
-            self._work(now + min(SHARE * (now - since), LIMIT_S if self.turns > 1 else FIRST_LIMIT_S))
-        finally:
-            # A timer of asyncio would skip a turn. One of uvloop fires right after the sockets were read.
-            if isinstance(self._loop, asyncio.BaseEventLoop):
-                self._loop.call_soon(self._turn, self._clock.monotonic(), context=Context())
-            else:
-                self._clock.call_later(LOOK_MS / 1000, self._turn, self._clock.monotonic())
-
-    def _work(self, until: float) -> None:
-        soon = self._clock.monotonic() + SPARE_S
-        self._tick()
-        for _ in range(ROUNDS):
-            if self._stopped:
-                return
-            moved = self._step()
-            readers = readers_of(self._loop, [*self._push(), *self.awaited])
-            if self._clock.monotonic() > (until if self._urgent() else soon):
-                return
-            if not (read_ready(readers, 0) or moved or self._step()):
-                if not ((readers or self._threads) and self._urgent()):
-                    return
-                read_ready(readers, LOOK_MS)
+        if late_s >= LONG_S and not self._stopped:
+            self._pace.begin(late_s)
 
     def _step(self) -> bool:
         """Run all that is ready. Returns whether there was anything."""
@@ -149,6 +126,77 @@ class Hurry:
         for call in calls:
             self._call(call)
         return sum(steps.advance(task) for steps, task in list(self._tasks.items())) + len(calls) > 0
+
+
+class _Pace:
+    """Measures the turns of one loop, and hurries all its stores within one budget. They may be waiting for each other."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock, self._loop = clock, asyncio.get_running_loop()
+        self.hurries: dict[Hurry, None] = {}
+        self.turns = 0  # long ones in a row
+        self.blocked_s = 0.0  # the sum of the long turns
+        self._since = -inf  # when the last hurry ended
+
+    def begin(self, late_s: float) -> None:
+        if not self.turns:
+            self._since = max(self._since, self._clock.monotonic() - late_s)
+            Context().run(self._turn)
+
+    def _turn(self) -> None:
+        now = self._clock.monotonic()
+        turn_s = now - self._since
+        if turn_s < LONG_S or not self.hurries or asyncio.current_task() is not None:
+            self.turns = 0
+            return
+        self.turns += 1
+        self.blocked_s += turn_s
+        try:
+            self._work(now + min(SHARE * turn_s, LIMIT_S if self.turns > 1 else FIRST_LIMIT_S))
+        finally:
+            self._since = self._clock.monotonic()
+            # A timer of asyncio would skip a turn. One of uvloop fires right after the sockets were read.
+            if isinstance(self._loop, asyncio.BaseEventLoop):
+                self._loop.call_soon(self._turn, context=Context())
+            else:
+                self._clock.call_later(LOOK_MS / 1000, self._turn)
+
+    def _each(self) -> Iterator[Hurry]:
+        for hurry in list(self.hurries):
+            if hurry in self.hurries:
+                _CURRENT.set(hurry)
+                yield hurry
+
+    def _work(self, until: float) -> None:
+        soon = self._clock.monotonic() + SPARE_S
+        for hurry in self._each():
+            hurry._tick()
+        for _ in range(ROUNDS):
+            moved = waits = False
+            awaited: dict[Hurry, list[asyncio.BaseTransport]] = {}
+            for hurry in self._each():
+                moved |= hurry._step()
+                awaited[hurry] = [*hurry._push(), *hurry.awaited]
+            if self._clock.monotonic() > (until if any(one._urgent() for one in self._each()) else soon):
+                return
+            readers: Readers = {}
+            for hurry in self._each():
+                own = readers_of(self._loop, awaited.get(hurry, ()))
+                moved = read_ready(own) or moved or hurry._step()
+                waits |= bool(own or hurry._threads) and hurry._urgent()
+                readers |= own
+            if not (moved or waits):
+                return
+            if not moved:
+                with_data(readers, LOOK_MS)
+
+
+_PACES = WeakValueDictionary[tuple[int, int], _Pace]()
+
+
+def _key(clock: Clock) -> tuple[int, int]:
+    """A simulated node has a clock of its own, and stands for a process with its own loop."""
+    return id(asyncio.get_running_loop()), 0 if getattr(clock, "is_real", False) else id(clock)
 
 
 def subtask(
@@ -170,8 +218,9 @@ def patience(clock: Clock, limit_s: float) -> Callable[[], bool] | None:
     hurry = current_hurry()
     if hurry is None:
         return None
-    until, before_s = clock.monotonic() + limit_s, hurry.blocked_s
-    return lambda: hurry.turns > 0 and clock.monotonic() < until + (1 - SHARE) * (hurry.blocked_s - before_s)
+    pace = hurry._pace
+    until, before_s = clock.monotonic() + limit_s, pace.blocked_s
+    return lambda: hurry.turns > 0 and clock.monotonic() < until + (1 - SHARE) * (pace.blocked_s - before_s)
 
 
 def reply_to(callback: Callable[..., object]) -> Callable[..., object]:

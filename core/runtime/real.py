@@ -70,6 +70,8 @@ class RealClock:
     them to milliseconds. So code that acts on a deadline has to check `monotonic` when its timer fires.
     """
 
+    is_real = True  # so the nodes of a loop share its turns
+
     def __init__(self) -> None:
         self._monotonic = _monotonic_source()
         self.monotonic = self._monotonic  # type: ignore[method-assign]  # a direct call, for speed

@@ -3,6 +3,7 @@
 import asyncio
 import socket
 from concurrent.futures import Future
+from functools import partial
 
 import pytest
 
@@ -99,5 +100,26 @@ def test_long_turns_stretch_a_time_limit_but_do_not_lift_it():
             clock.now += 1
             await asyncio.sleep(0)
         assert 2 < task.result() <= 8
+
+    asyncio.run(main())
+
+
+def test_the_stores_of_a_loop_share_one_budget_which_is_no_long_turn():
+    clock, pushed = JumpingClock(), set()
+
+    def push(number):
+        pushed.add(number)
+        clock.now += 0.001
+        return ()
+
+    async def main():
+        for number in range(8):
+            hurry = Hurry(clock, tick=lambda: None, urgent=lambda: True, push=partial(push, number))
+            hurry.expect(print)  # a reply that never comes
+            hurry.call_later(0, lambda: None)
+        clock.now += 1
+        for _ in range(4):
+            await asyncio.sleep(0)
+        assert len(pushed) == 8 and clock.now < 1.3 and not hurry.turns
 
     asyncio.run(main())
