@@ -17,23 +17,16 @@ FIRST_TIMEOUT_S, MAX_TIMEOUT_S = 30.0, 3600.0  # it doubles after a timeout, so 
 AHEAD_S = 1.0  # after which no further message follows a delivered one whose row is still there
 
 
-async def deliver(
-    post: Post, journal: "ref[Journal]", sender: Address, row: Row, history: bytes = b"", *, again: bool
-) -> Answer:
+async def deliver(post: Post, journal: "ref[Journal]", sender: Address, row: Row, *, again: bool) -> Answer:
     """A ticket proves something only if the object has its lease, and the row, when the attempt leaves.
 
-    The attempt may outlive the object, so it refers to the state weakly. It ends with `TICKET` at a receiver of another `history`.
+    The attempt may outlive the object, so it refers to the state weakly.
     """
     kind, body = TICKET, b""
     while kind == TICKET and can_save(journal()):
-        ticket = post.tickets.get(row.to, b"")
-        kind, body = await _call(
-            post, sender, row, ticket if ticket.startswith(history) else b"", again=again
-        )
+        kind, body = await _call(post, sender, row, post.tickets.get(row.to, b""), again=again)
         if kind == TICKET:
             post.keep_ticket(row.to, body)
-            if not body.startswith(history):
-                break
     return kind, body
 
 
@@ -66,11 +59,6 @@ class Anchor:
             await self._touch(journal)
         if row.to == self._sender:
             return await deliver(self._post, journal, self._sender, row, again=again)
-        history = self._owned.history
-        if history and self._ticket == TOUCH and self._token.claim_id.startswith(history):
-            answer = await deliver(self._post, journal, self._sender, row, history, again=again)
-            if answer[0] != TICKET:
-                return answer
         call = partial(_call, self._post, self._sender, row, again=again)
         while can_save(journal()):
             kind, body = await call(sent := self._ticket)

@@ -22,9 +22,6 @@ It takes no turn of the receiver, so it passes the mailbox by.
                If the receiver's claim has changed, they begin again.
     in 5       The receiver touches, and asks again.
 
-If the database has a history, a ticket begins with that of the receiver's claim, and the receiver gives no other answer without it.
-A sender of the same history leaves out the touches before 3 and 4.
-
 A receiver of 0.4.0 does not touch. It takes `TOUCH` for a wrong ticket, so it may answer the message instead.
 """
 

@@ -75,8 +75,7 @@ class Receiver:
         mark = self._mark(stream)
         its_claim, ticket = attempt.ticket[:CLAIM_ID_BYTES], attempt.ticket[CLAIM_ID_BYTES:]
         verdict = self._machine.judge(stream, attempt.number, ticket, None if mark is None else mark.number)
-        needs_claim = verdict is Verdict.RUN or journal.owned.history  # the sender compares the histories
-        if verdict is Verdict.NEEDS_TICKET or (needs_claim and its_claim != claim):
+        if verdict is Verdict.NEEDS_TICKET or (verdict is Verdict.RUN and its_claim != claim):
             return TICKET, claim + self._machine.ticket
         if verdict is Verdict.EARLIER:
             return self._repeat((DONE, b""))

@@ -95,9 +95,7 @@ class LossWatch:
 
 
 def _report(states: States) -> None:
-    what = (
-        "was restarted, replaced or restored" if history_of(states) else "lacks writes that it had confirmed"
-    )
+    what = "was replaced or restored" if history_of(states) else "lacks writes that it had confirmed"
     more = UNCHECKED if isinstance(states, Adapted) and states.save_since is None else ""
     log.warning(
         "the state store (%s) %s. All nodes go on from the states that it has now%s", states.name, what, more

@@ -5,10 +5,11 @@ A *loss* takes a database back to an earlier moment, at any time, and tells nobo
 Claims depend on each other through plain calls, the outbox, and the pages of hints. A look before the write would not be enough for
 those, because the loss may come between the two.
 
-PostgreSQL has a *history*: an identity that changes with each restore, failover or restart. Each write requires the history in which
-its claim began. So a loss ends all earlier claims in the database itself, and two claims of one history can rely on each other.
+PostgreSQL has a *history*: an identity that changes when a dump is restored, or a standby is promoted. Each write requires the history
+in which its claim began. So such a loss ends all earlier claims in the database itself. A restart keeps the history, and so does a
+start on older files, which is a loss.
 
-Otherwise, before claim B acts on the write `w` of claim A, it is *anchored* to that, by two *touches*: writes that change nothing.
+So with any database, before claim B acts on the write `w` of claim A, it is *anchored* to that, by two *touches*: writes that change nothing.
 
 1. After `w` is confirmed, B touches.
 2. After that is confirmed, A touches. This requires `w`, so the database had `w` when it stored the touch of B.
@@ -17,7 +18,7 @@ A loss of `w` now takes the touch of B along, and all later writes of B are refu
 It needs a store that checks `since` atomically with the write, and an old server that stops replying before the new one begins.
 
 Plain calls are not anchored. So a loss that is *known* ends all earlier claims (`Losses`). Until a node knows of it, its objects answer
-from memory. Without a history, a claim that has lost nothing can also still store what it has learned from a lost write.
+from memory. Unless the history has changed, a claim that has lost nothing can also store what it has learned from a lost write.
 
 Tables beside a PostgreSQL log need no touches. A loss begins an era of the log (`eras.py`), and each write requires that its
 ownership is of the present era. So no earlier claim writes again, and a later one begins only when all earlier leases have ended.

@@ -102,7 +102,7 @@ class Loaded:
     claim: int
     parts: dict[bytes, bytes] | None = None
     refusal: Exception | None = None
-    claim_id: bytes = bytes(CLAIM_ID_BYTES)  # unique for the owner's name. It begins with the claim's history
+    claim_id: bytes = bytes(CLAIM_ID_BYTES)  # unique for the owner's name
 
 
 def reminders_of(name: bytes) -> bytes:
@@ -338,7 +338,7 @@ class Owned:
         self.lasts = lasts
         self.keeps_hints = is_partition(self.name) and not holds_singletons(self.name)  # others always run
         self.front: Front | None = None  # once it was read under the present claim
-        self.history = b""  # of the latest claim: see `losses.py`
+        self._history = b""  # of the latest claim: see `losses.py`
         self._claim_id = b""
         self._watcher = watcher
         self._stores = stores
@@ -439,7 +439,7 @@ class Owned:
     def next_write(self) -> tuple[StateWrite | None, int]:
         """For a batch: the saves at the head of the queue as one write, and its size. None if the first has to go alone."""
         since, states, size_bytes = self._confirmed, dict[bytes, Changes](), 0
-        in_epoch = self._epoch == self._stores.losses.epoch and (not self.history or self._is_in_history())
+        in_epoch = self._epoch == self._stores.losses.epoch and (not self._history or self._is_in_history())
         if since is not None and in_epoch and self.lasts() and not self._is_accepted_after(since):
             self._in_batch, states, size_bytes = self._merge(self._suits_batch)
         if since is None or not states:
@@ -561,7 +561,7 @@ class Owned:
         return self._accepted[1] > since.era
 
     def _is_in_history(self) -> bool:
-        return self.history == history_of(self._home.states)
+        return self._history == history_of(self._home.states)
 
     def _confirm(self, fence: Fence, states: Mapping[bytes, Changes]) -> None:
         self._confirmed, self._error = fence, None
@@ -600,7 +600,7 @@ class Owned:
                 ) from None
             if not self._is_in_history():
                 raise StaleFence(
-                    f"the state store ({database.name}) was restarted, replaced or restored, and may have lost writes. The state "
+                    f"the state store ({database.name}) was replaced or restored, and may have lost writes. The state "
                     "will be loaded again"
                 ) from None
             raise
@@ -662,7 +662,7 @@ class Owned:
         marked_at = 0 if self._in_use is None else self._in_use.mod_revision
         if marked and self._went_back(last, marked, marked_at) and self.keeps_hints:
             self._watcher().open()  # hints may be back, although the partition was released without any
-        self.history = history_of(states)
+        self._history = history_of(states)
         era, self._epoch = stored.era, await self._stores.losses.announced(states)
         if last is not None and (first or tenancy is not None):  # it may be that of another cluster
             era = max(era, last.era + (last > (last.era, self._lease.fence, self._writes)))
@@ -682,7 +682,7 @@ class Owned:
         else:
             parts = await self._read(key, fence)
         self._claims, self._confirmed = self._claims + 1, fence
-        self._claim_id = (self.history + blake2b(fence.text().encode()).digest())[:CLAIM_ID_BYTES]
+        self._claim_id = blake2b(fence.text().encode(), digest_size=CLAIM_ID_BYTES).digest()
         if self.needs_anchors and last is not None and last.write > 1 and last != marked:
             # The audit has to know of writes that their owner has not recorded.
             self._confirm(fence, {FRONT: {}})
@@ -721,7 +721,7 @@ class Owned:
         finally:
             self._record = transfer.record
         self._enter(transfer.target)
-        self.history = history_of(transfer.target.states)
+        self._history = history_of(transfer.target.states)
 
     def _went_back(self, last: Fence | None, confirmed: Fence, revision: int) -> bool:
         """Whether a database whose fence is `last` has lost the write `confirmed`. Logs the loss, and calls `Losses.found`."""

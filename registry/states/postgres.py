@@ -9,6 +9,7 @@ A node has few connections (`postgres_lines.py`), so concurrent reads share a st
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from hashlib import sha256
@@ -37,6 +38,12 @@ State = tuple[Fence | None, dict[bytes, bytes]]
 
 READS_AT_ONCE, CLAIMS_AT_ONCE = 16, 120
 LONE_PARTS = 6  # each number of parts up to this has a statement of its own
+UNAVAILABLE_FUNCTION = (
+    asyncpg.SyntaxOrAccessError,
+    asyncpg.FeatureNotSupportedError,
+    asyncpg.ObjectNotInPrerequisiteStateError,
+    asyncpg.InternalServerError,
+)
 
 
 class PostgresStates(CheckedStore):
@@ -62,6 +69,7 @@ class PostgresStates(CheckedStore):
         self._states = Shared(self._lines.start, self._read_all, READS_AT_ONCE)
         self._claims = Shared(self._lines.start, self._claim_all, CLAIMS_AT_ONCE)
         self._schema = ""  # once the tables are found, it does not change
+        self._timeline = sql.NO_TIMELINE  # an expression; it is chosen with the schema
         self._has_seen_tables = False
         self._finding = asyncio.Lock()
 
@@ -107,7 +115,9 @@ class PostgresStates(CheckedStore):
         if not values:
             return await self._store_without_waiting(writes, history=self.history)
         owner, fence, since, _ = writes[0]
-        statement = sql.writing_alone(quoted(self._schema), self.condition, self.history, len(values) // 3)
+        statement = sql.writing_alone(
+            quoted(self._schema), self.condition, self._timeline, self.history, len(values) // 3
+        )
         fetch = methodcaller("fetch", statement, owner, fence.text(), since.text(), *values)
         try:
             return [bool(await self._writes.run(fetch, writes=True))]
@@ -139,7 +149,7 @@ class PostgresStates(CheckedStore):
         if not self._has_seen_tables and await self._lacks_expected_tables():
             return []
         schema = self._schema or await self._find_tables()
-        statement = sql.reading(quoted(schema), query)
+        statement = sql.reading(quoted(schema), self._timeline, query)
         rows = await self._reads.run(lambda connection: connection.read(statement, schema, *arguments))
         if not rows[0][0]:
             raise self._incomplete()
@@ -185,7 +195,7 @@ class PostgresStates(CheckedStore):
         if None in columns[-1]:
             more = *more, sql.DELETIONS
         statement = sql.writing(
-            quoted(self._schema or await self._find_tables()), self.condition, history, *more
+            quoted(self._schema or await self._find_tables()), self.condition, self._timeline, history, *more
         )
         rows = await self._writes.run(lambda connection: connection.fetch(statement, *columns), writes=True)
         stored = set(rows[0][0])
@@ -217,6 +227,10 @@ class PostgresStates(CheckedStore):
             return ""
         for (table,) in await connection.fetch(sql.WITHOUT_IDENTITY, schema):
             await _add_primary_key(connection, schema, table)
+        if self.has_history:
+            with suppress(*UNAVAILABLE_FUNCTION):  # a promotion is then like a start on older files
+                await connection.fetch(f"SELECT {sql.TIMELINE}")
+                self._timeline = sql.TIMELINE
         return schema
 
     def _incomplete(self) -> DatabaseProblem:

@@ -60,9 +60,14 @@ COMPLETE = """
 SELECT count(*) = 2 AS complete FROM pg_class WHERE relname IN ('quorate_fences_index', 'quorate_parts_index')
 AND relnamespace = (SELECT oid FROM pg_namespace WHERE nspname = $1)
 """
-# See `losses.py`. A restored table has another oid. A start of the server counts too, because its files may be older ones.
+# The name of a WAL file begins with the timeline. The control file has that only after the next checkpoint.
+TIMELINE = (
+    "(SELECT CASE WHEN pg_is_in_recovery() THEN '' ELSE left(pg_walfile_name(pg_current_wal_lsn()), 8) END)"
+)
+NO_TIMELINE = "''"
+# See `losses.py`. A restored table has another oid, and a promoted standby has another timeline.
 _HISTORY = """substr(sha256(
-    timestamptz_send(pg_postmaster_start_time()) || oidsend({fences})
+    textsend({timeline}) || oidsend({fences})
     || (SELECT oidsend(oid) FROM pg_database WHERE datname = current_database())
 ), 1, 6)"""
 FENCES = "SELECT owner, fence FROM {schema}.quorate_fences"
@@ -146,16 +151,16 @@ ADDITIONS = """, added AS (
 
 
 @lru_cache
-def reading(schema: str, query: str) -> str:
+def reading(schema: str, timeline: str, query: str) -> str:
     """A query that runs only on complete tables. It has at least one row, and its first column is their history, or else NULL."""
     rows = f"SELECT * FROM ({query.format(schema=schema)}) AS rows WHERE complete OFFSET 0"
-    history = _HISTORY.format(fences="to_regclass(quote_ident($1) || '.quorate_fences')")
+    history = _HISTORY.format(timeline=timeline, fences="to_regclass(quote_ident($1) || '.quorate_fences')")
     first = f"CASE WHEN complete THEN (SELECT {history}) END"
     return f"SELECT {first}, rows.* FROM ({COMPLETE}) AS tables LEFT JOIN LATERAL ({rows}) AS rows ON true"
 
 
 @lru_cache
-def writing(schema: str, condition: str, history: bytes, *more: str) -> str:
+def writing(schema: str, condition: str, timeline: str, history: bytes, *more: str) -> str:
     """The statement for all writes, with `DELETIONS`, `ERASURE` or `ADDITIONS`. It returns the places of those that it has stored."""
     added = "UNION ALL SELECT place FROM added JOIN given USING (owner)" if ADDITIONS in more else ""
     condition = "true" if more == (ADDITIONS,) else _filled(condition, schema, "fence")
@@ -164,23 +169,27 @@ def writing(schema: str, condition: str, history: bytes, *more: str) -> str:
         condition=condition,
         more="".join(more).format(schema=schema),
         added=added,
-        in_history=_in(history),
+        in_history=_in(timeline, history),
     )
 
 
 @lru_cache
-def writing_alone(schema: str, condition: str, history: bytes, parts: int) -> str:
+def writing_alone(schema: str, condition: str, timeline: str, history: bytes, parts: int) -> str:
     """It takes the owner, the fence and `since`, and then the key, the name and the value of each part. It has rows if it has stored them."""
     values = ", ".join(
         f"(${at}::bytea, ${at + 1}::bytea, ${at + 2}::bytea)" for at in range(4, 4 + 3 * parts, 3)
     )
     return _LONE_WRITE.format(
-        schema=schema, condition=_filled(condition, schema, "$2"), values=values, in_history=_in(history)
+        schema=schema,
+        condition=_filled(condition, schema, "$2"),
+        values=values,
+        in_history=_in(timeline, history),
     )
 
 
-def _in(history: bytes) -> str:
-    return f"AND {_HISTORY.format(fences='tableoid')} = decode('{history.hex()}', 'hex')" if history else ""
+def _in(timeline: str, history: bytes) -> str:
+    present = _HISTORY.format(timeline=timeline, fences="tableoid")
+    return f"AND {present} = decode('{history.hex()}', 'hex')" if history else ""
 
 
 def _filled(condition: str, schema: str, fence: str) -> str:

@@ -15,7 +15,7 @@ from quorate.registry.states.port import stale
 from tests.registry.states.support import Database
 
 pytestmark = pytest.mark.long
-stores = pytest.mark.parametrize("store", ["tables", "separate", "history"])
+stores = pytest.mark.parametrize("store", ["tables", "separate", "history", "files"])
 SETTLED_S = 25
 
 
@@ -94,6 +94,11 @@ class DatabaseWithHistory(Database):
         return b"%6d" % self.losses
 
 
+class DatabaseOnOlderFiles(DatabaseWithHistory):
+    def history(self):
+        return b"always"
+
+
 class Client(Adapted):
     """Each node has its own, so one may know of a new history before the other."""
 
@@ -138,12 +143,13 @@ class Bank:
 
 def play(scene, store, kind=Wallet, database=Database, seed=1):
     async def main():
-        bank = Bank({"tables": None, "separate": database(), "history": DatabaseWithHistory()}[store], kind)
+        histories = {"history": DatabaseWithHistory(), "files": DatabaseOnOlderFiles()}
+        bank = Bank({"tables": None, "separate": database(), **histories}[store], kind)
         exports = [quorate.factory(kind, bank)]
         async with Simulation(seed=seed, nodes=2, store="sql", exports=exports, start=False) as bank.sim:
             for name in bank.sim.names:
                 bank.sim.configure(
-                    name, states=Client(bank.database) if store == "history" else bank.database
+                    name, states=Client(bank.database) if store in histories else bank.database
                 )
                 bank.sim.restart(name)
             await asyncio.gather(*map(bank.sim.up, bank.sim.names))
@@ -219,18 +225,6 @@ def test_a_history_ends_all_claims_before_the_loss_is_known():
         await bank.sim.run_for(0.15)
         restore()
         assert await bank.settled("ab") == [100, 100]
-
-    play(scene, "history")
-
-
-def test_a_transfer_within_one_history_makes_no_touches():
-    async def scene(bank):
-        await bank.call("a", "pay", "b", 1)
-        await bank.sim.run_for(0.2)
-        bank.database.written.clear()
-        await bank.call("a", "pay", "b", 1)
-        await bank.sim.run_for(0.2)
-        assert (await bank.show("b")).state["cents"] == 102 and len(bank.database.written) == 2
 
     play(scene, "history")
 

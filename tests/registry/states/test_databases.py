@@ -338,14 +338,17 @@ async def use(url, owner=b"owner"):
         await store.close()
 
 
-@pytest.mark.parametrize("how", ["dump", "files"])
+@pytest.mark.parametrize("how", ["dump", "promotion"])
 def test_a_restored_database_refuses_an_owner_that_has_lost_nothing(how, folder, stack):
     url, program = start("postgres", folder, stack), servers.run_postgres_program
     claim, fence = Fence(0, 1, 1), Fence(0, 1, 2)
 
     def restore():
-        if how == "files":
-            snapshot_of("postgres", url, folder, stack)()
+        if how == "promotion":
+            go_back = snapshot_of("postgres", url, folder, stack)
+            (folder / "replica" / "standby.signal").touch()
+            go_back()
+            program("psql", "-d", url, "-c", "SELECT pg_promote()")
         else:
             program("pg_dump", "-d", url, "-Fc", "-f", folder / "dump")
             program("pg_restore", "-d", url, "--clean", "--single-transaction", folder / "dump")
@@ -363,6 +366,29 @@ def test_a_restored_database_refuses_an_owner_that_has_lost_nothing(how, folder,
                 await store.write(b"o", b"", fence, {b"a": b"1"}, claim)
             assert await store.read(b"o", b"") == (claim, {})
             assert [await store.save_all([one]) for one in writes] == [[True], [True]]
+        finally:
+            await store.close()
+
+    run(main())
+
+
+@pytest.mark.parametrize("hidden", [False, True])
+def test_an_owner_outlasts_a_restart_whether_or_not_the_timeline_is_hidden(hidden, folder, stack):
+    url = start("postgres", folder, stack)
+    script = "CREATE ROLE app LOGIN; GRANT CREATE ON SCHEMA public TO app;"
+    run(sql(url, script + "REVOKE ALL ON FUNCTION pg_walfile_name FROM public" * hidden))
+    claim, fence = Fence(0, 1, 1), Fence(0, 1, 2)
+
+    async def main():
+        store = state_store(url.replace("test@", "app@"))
+        try:
+            await store.save(b"o", b"", claim, {})
+            assert await store.fence(b"o") == claim
+            await store.close()
+            stack.close()
+            stack.enter_context(servers.postgres(folder, folder / "data"))
+            await store.write(b"o", b"", fence, {b"a": b"1"}, claim)
+            assert await store.read(b"o", b"") == (fence, {b"a": b"1"})
         finally:
             await store.close()
 
