@@ -1,6 +1,6 @@
-"""A campaign: the wallets of `bank` pay each other on real PostgreSQL, while dumps are restored and lagging standbys are promoted.
+"""A campaign: the wallets of `bank` pay each other on real PostgreSQL, while dumps and files are restored and lagging standbys are promoted.
 
-    python -m tests.troubles.restores [--restores 10] [--promotions 3] [--settings tables separate shared]
+    python -m tests.troubles.restores [--restores 10] [--promotions 3] [--snapshots 3] [--settings tables separate shared]
 
     tables    `store=URL` alone
     separate  `states=URL`, on a server of its own. Only the states go back
@@ -88,6 +88,21 @@ class Server:
             self._point_at(address)
 
         return promote
+
+    def snapshot(self):
+        """Returns the function that kills the server, and starts it on the files that it has now."""
+        folder = self._stack.enter_context(servers.folder())
+        running = self._stack.enter_context(ExitStack())
+        servers.run_postgres_program(
+            "pg_basebackup", "-d", self.url, "-c", "fast", "-N", "-D", folder / "data"
+        )
+
+        def go_back():
+            self._primary.close()
+            self._primary = running
+            self._point_at(running.enter_context(servers.postgres(folder, folder / "data")))
+
+        return go_back
 
     def _point_at(self, address):
         (self._folder / "primary").unlink(missing_ok=True)
@@ -200,7 +215,7 @@ class Bank:
             self._paid.set()
 
 
-async def campaign(setting, restores, promotions, seed=1, patience_s=PATIENCE_S):
+async def campaign(setting, restores, promotions, seed=1, patience_s=PATIENCE_S, snapshots=0):
     async with AsyncExitStack() as running:
         stack = running.enter_context(ExitStack())
         server = Server(stack)
@@ -212,7 +227,8 @@ async def campaign(setting, restores, promotions, seed=1, patience_s=PATIENCE_S)
         }
         bank = Bank([await running.enter_async_context(quorate.Node(**options)) for _ in range(NODES)], seed)
         lost = 0
-        for number, copy in enumerate([server.dump] * restores + [server.standby] * promotions, 1):
+        copies = [server.dump] * restores + [server.standby] * promotions + [server.snapshot] * snapshots
+        for number, copy in enumerate(copies, 1):
             async with asyncio.timeout(patience_s):
                 await bank.lose(copy, goes_on=number % 2 == 1)
             before, (kept, lost) = lost, await bank.check(patience_s)
@@ -227,6 +243,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--restores", type=int, default=10)
     parser.add_argument("--promotions", type=int, default=3)
+    parser.add_argument("--snapshots", type=int, default=3)
     parser.add_argument("--settings", nargs="+", choices=SETTINGS, default=SETTINGS)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--log", help="a file for the log of the nodes")
@@ -236,7 +253,9 @@ def main():
         format="%(asctime)s %(message)s",
     )
     for setting in given.settings:
-        asyncio.run(campaign(setting, given.restores, given.promotions, given.seed))
+        asyncio.run(
+            campaign(setting, given.restores, given.promotions, given.seed, snapshots=given.snapshots)
+        )
 
 
 if __name__ == "__main__":
