@@ -20,6 +20,7 @@ QuorateError
 │   ├── MailboxFull         (also a Busy) the callee's mailbox is full; nothing happened
 │   ├── TooManyProcesses    (also a Busy) the other node starts no more processes for this one; nothing happened
 │   ├── RemoteError         the method raised; carries type, message and traceback text
+│   │   └── SaveInterrupted the state store has refused the callee's save: the outcome is unknown
 │   ├── ResultLost          the call was carried out, but its result cannot be sent between the nodes
 │   ├── HandlerExists       the event manager already has a handler with that id; nothing happened
 │   ├── NoHandler           the event manager has no such handler; nothing happened
@@ -152,8 +153,8 @@ class OutcomeUnknown(StoreError):
     """A request was sent, but no reply arrived. It may or may not have happened, or may still happen.
 
     The store raises this class itself. `except OutcomeUnknown` also catches the errors of a call whose outcome may be
-    unknown: any `CallTimeout`, `CalleeExited`, and any `NodeDown` but `NotConnected`. `except StoreError` does not catch those.
-    A `CallTimeout` has the `outcome` "no" if its call was refused or withdrawn.
+    unknown: any `CallTimeout`, `CalleeExited`, `SaveInterrupted`, and any `NodeDown` but `NotConnected`.
+    `except StoreError` does not catch those. A `CallTimeout` has the `outcome` "no" if its call was refused or withdrawn.
     """
 
     __module__ = "quorate.consensus.errors"  # as above
@@ -275,6 +276,14 @@ class RemoteError(CallError):
             ("quorate.core.", "quorate.consensus.", "quorate.registry.", "quorate.pools.")
         ) and not str(type_name).startswith("quorate.registry.models.unstorable."):
             self.outcome = "unknown"
+        if type(self) is RemoteError and type_name == "quorate.registry.errors.StaleFence":
+            self.__class__ = SaveInterrupted  # nodes send only the three texts
+
+
+class SaveInterrupted(RemoteError, metaclass=_CaughtByOutcome):
+    """The state store has refused a save, so the callee starts again. That interrupts a call, as `CalleeExited` does."""
+
+    outcome: ErrorOutcome = "unknown"
 
 
 class ResultLost(CallError):

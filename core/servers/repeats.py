@@ -27,6 +27,7 @@ from quorate.core.errors import (
     NoProcess,
     OutcomeUnknown,
     QuorateError,
+    SaveInterrupted,
     TooLarge,
 )
 from quorate.core.runtime.backoff import backoff_s
@@ -45,7 +46,7 @@ def is_refusal(error: BaseException) -> bool:
 
 def is_break(error: BaseException) -> bool:
     """Whether the callee, or the link to it, was lost during the call."""
-    return isinstance(error, NodeDown | CalleeExited) and error.outcome == "unknown"
+    return isinstance(error, NodeDown | CalleeExited | SaveInterrupted) and error.outcome == "unknown"
 
 
 @dataclass

@@ -23,7 +23,7 @@ with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
 ROOTS = {"QuorateError", "CallError"}
 UNKNOWN = {
     *("OutcomeUnknown", "CallTimeout", "CalleeExited", "NodeDown", "RunnerLost"),
-    *("OwnerTimeout", "OwnerExited", "OwnerUnreachable"),
+    *("OwnerTimeout", "OwnerExited", "OwnerUnreachable", "SaveInterrupted"),
 }
 YES = {"RemoteError", "ResultLost", "PartlyDone"}
 
@@ -78,6 +78,7 @@ def test_an_error_that_crosses_nodes_keeps_its_outcome_or_becomes_unknown(name):
     kind, codec = ERRORS[name], Codec()
     arguments = {
         "RemoteError": ("KeyError", "'x'"),
+        "SaveInterrupted": ("quorate.registry.errors.StaleFence", "x"),
         "NameTaken": ("x", None, 1),
         "ClaimLost": ("x", 1),
         "ConflictLost": ("x", 1),

@@ -53,6 +53,10 @@ class Wallet(quorate.Durable[Purse], name="wallet"):
         await self.node.entity(Wallet, source).call(Wallet.credit, -cents)
         await self.work(seconds, cents)
 
+    @quorate.idempotent
+    def fill(self, cents):
+        self.state.cents = cents
+
     def add_later(self, cents, after_s):
         self.set_reminder(self.credit, cents, after_s=after_s)
 
@@ -225,6 +229,21 @@ def test_a_history_ends_all_claims_before_the_loss_is_known():
         await bank.sim.run_for(0.15)
         restore()
         assert await bank.settled("ab") == [100, 100]
+
+    play(scene, "history")
+
+
+@pytest.mark.parametrize("caller", ["n1", "n2"])
+def test_a_refused_save_interrupts_its_call(caller):
+    async def scene(bank):
+        a, b = (bank.sim.node(caller).entity(Wallet, key) for key in "ab")
+        (await bank.dump())()
+        error, filled = await asyncio.gather(
+            a.call(Wallet.credit, 1), b.call(Wallet.fill, 7), return_exceptions=True
+        )
+        assert {quorate.OutcomeUnknown, quorate.RemoteError} <= set(type(error).__mro__)
+        assert error.type_name.endswith(".StaleFence") and filled is None
+        assert await bank.settled("ab") == [100, 7]
 
     play(scene, "history")
 

@@ -156,7 +156,7 @@ async def test_all_fail_with_their_commit_and_later_calls_go_on(bench):
     calls = await queued(bench, add, cents, refuse, add)
     later = bench.do(add, how="plain")
     refuse_next_write(bench.database)
-    assert await outcomes(calls) == [quorate.RemoteError, *[quorate.CalleeExited] * 3]
+    assert await outcomes(calls) == [quorate.SaveInterrupted, *[quorate.CalleeExited] * 3]
     assert {call.exception().outcome for call in calls[1:]} == {"unknown"}
     assert await later == 1
 
