@@ -17,7 +17,7 @@ from dataclasses import asdict, replace
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, Unpack
 
-import quorate
+import quorate.core
 from quorate import lazy
 from quorate.consensus import LogCorrupt, NoQuorum, Store, Watch
 from quorate.consensus.engines.client.store_client import StoreClient
