@@ -7,8 +7,9 @@ READY  := $(VENV)/.ready
 INSTALL := python -m pip install --quiet --disable-pip-version-check
 PINS   := constraints.txt
 RENEW ?= --upgrade
-# One more than there are processors, because some tests wait for real time to pass.
+# One more than there are processors, because some tests wait for real time to pass. Long tests wait more.
 WORKERS = $(shell expr $$(getconf _NPROCESSORS_ONLN) + 1)
+long nightly: WORKERS = $(shell expr $$(getconf _NPROCESSORS_ONLN) \* 2)
 SEEDS ?= 1..100
 SECONDS ?= 600
 REAL_WORKLOADS ?= registry singletons handoff groups messages store

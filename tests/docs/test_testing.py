@@ -38,6 +38,7 @@ def fails(reader: Reader, part: str, varying: str) -> str:
 
 @pytest.mark.long
 @pytest.mark.timeout(600)
+@pytest.mark.nightly
 def test_a_newcomer_finds_the_bug_of_the_bank_replays_it_and_fixes_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

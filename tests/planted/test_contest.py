@@ -28,6 +28,7 @@ DETECT = "from quorate.consensus.raft import leader; raise SystemExit(leader.DIS
 
 @pytest.mark.long
 @pytest.mark.parametrize("command", COMMANDS, ids=lambda command: " ".join(command.split()[3:5]))
+@pytest.mark.nightly
 def test_every_command_on_the_page_does_what_the_page_says(
     command: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

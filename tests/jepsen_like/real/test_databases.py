@@ -98,6 +98,7 @@ def play(monkeypatch, capsys):
 
 @pytest.mark.slow
 @pytest.mark.long
+@pytest.mark.nightly
 def test_the_demo_holds_on_sqlite_and_leaves_the_file_alone(tmp_path, play):
     path = tmp_path / "app.db"
     path.write_text("of an application")

@@ -177,6 +177,7 @@ def test_a_narrow_dark_page_fits_its_screen(opened: Open) -> None:
     expect(page.locator("body")).to_have_css("background-color", "rgb(14, 17, 22)")
 
 
+@pytest.mark.nightly
 def test_a_hundred_thousand_operations_can_be_zoomed(opened: Open) -> None:
     record = synthetic_run(85_000, time_s=300.0, clients=40)
     total = len(record.history.pairs())

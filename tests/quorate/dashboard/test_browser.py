@@ -196,6 +196,7 @@ def test_the_page_follows_a_killed_leader_and_a_cut_off_node_without_an_error() 
     asyncio.run(main())
 
 
+@pytest.mark.nightly
 def test_the_page_shows_a_relayed_link_and_a_node_that_only_reaches_postgresql() -> None:
     async def main() -> None:
         async with scene(store="postgresql") as one:
@@ -262,7 +263,9 @@ def test_the_page_reconnects_filters_acts_and_refuses_a_used_link() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("store", ["raft", "sqlite", "postgresql"])
+@pytest.mark.parametrize(
+    "store", ["postgresql", *(pytest.param(store, marks=pytest.mark.nightly) for store in ("raft", "sqlite"))]
+)
 def test_jobs_are_steered_and_entities_are_found_shown_and_deleted(store: str) -> None:
     async def jobs(one: Scene) -> None:
         page, name = one.page, "invoices/send"
