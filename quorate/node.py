@@ -49,6 +49,7 @@ from quorate.core.links.endpoint import Endpoint
 from quorate.core.links.link import Handler
 from quorate.core.runtime.background import own_task
 from quorate.core.runtime.collector import Tuning
+from quorate.core.runtime.hurry import pace_of
 from quorate.core.runtime.real import real_runtime
 from quorate.core.runtime.real_disk import RealDisk
 from quorate.core.values.exports import is_pool
@@ -472,6 +473,8 @@ class Node(ProcessNode):
         links = None if briefly else self._layer
         problems = {} if links is None else links.problems()
         why = what_is_missing(self.name, self.store, self.nodes(), self._settings.contacts, problems)
+        if links is not None and (overload := self._pace.overload()) not in why:
+            why = f"{why}; {overload}"
         unfound = "" if links is None else links.discovery_problem
         return f"discovery failed: {unfound}; {why}" if unfound else why
 
@@ -592,6 +595,7 @@ class Node(ProcessNode):
         self.name, listens = await own_name(settings, self.runtime)
         if settings.tls is not None and listens and not settings.named:
             settings.tls.use_for(self.name)
+        self._pace = pace_of(self.runtime.clock)
         self._layer = links = Links(
             self.runtime,
             name=self.name,

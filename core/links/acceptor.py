@@ -20,6 +20,7 @@ from quorate.core.authentication.handshake import (
 from quorate.core.authentication.ident import Ident
 from quorate.core.errors import ConfigError
 from quorate.core.goals import reachable
+from quorate.core.runtime.hurry import PatientTimer
 from quorate.core.runtime.ports import ServerTLS, Timer
 from quorate.core.values.address import NodeName
 from quorate.core.values.frames import Lane
@@ -227,7 +228,8 @@ class Acceptor:
             ident.name, ident.creation, ident.run, ident.token, ident.attempt, dialled_here=False
         )
         entry = self._peers.take(attempt, connection.abort)
-        timer = self._clock.call_later(
+        timer = PatientTimer(
+            self._clock,
             self._endpoint.config.handshake_s,
             connection.abort,
             "the second connection of the link did not arrive in time",

@@ -25,6 +25,7 @@ from quorate.core.authentication.handshake import (
     State,
 )
 from quorate.core.lanes.clocks import STAMP, HybridClock
+from quorate.core.runtime.hurry import PatientTimer, pace_of
 from quorate.core.runtime.ports import Clock, Timer
 from quorate.core.runtime.slices import SLICE_S, URGENT, Overtime, fair_share
 from quorate.core.values.frames import HEADER, HEADER_BYTES, FrameParser, Internal
@@ -119,6 +120,7 @@ class Connection(asyncio.Protocol):
         """Calls back at the end of the read that is being handled, or else in the next turn of the loop."""
         self._owner = owner
         self._clock = clock
+        self._pace = pace_of(clock)
         self._counters = counters
         self._close_s = close_s
         self._transport: asyncio.Transport | None = None
@@ -149,7 +151,8 @@ class Connection(asyncio.Protocol):
             self.transport.abort()
             return
         remaining_s = self.handshake.deadline - self._clock.monotonic()
-        self._timer = self._clock.call_later(max(0.0, remaining_s), self._expire)
+        self._timer = PatientTimer(self._clock, max(0.0, remaining_s), self._expire)
+        self._pace.handshakes[self] = transport
         self._push_handshake()
 
     def data_received(self, data: bytes) -> None:
@@ -272,6 +275,7 @@ class Connection(asyncio.Protocol):
             self._timer = self._clock.call_later(0.001, self._expire)
 
     def _stop_timer(self) -> None:
+        self._pace.handshakes.pop(self, None)
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -28,7 +28,7 @@ from quorate.core.errors import (
 )
 from quorate.core.runtime.background import own_task
 from quorate.core.runtime.backoff import Backoff
-from quorate.core.runtime.timers import timeout
+from quorate.core.runtime.hurry import pace_of, patient_timeout
 from quorate.core.values.address import Address, NodeName
 from quorate.core.values.frames import Lane
 
@@ -371,13 +371,15 @@ class Dialer:
             target.last_logged = str(error)
             # After these errors, `Node.connect` or `Node.ready` gives up.
             goes_on = target.lasting and not isinstance(error, LinkForbidden | CookieMismatch | TLSMismatch)
-            logger.warning("%s: %s%s", self._endpoint.name, error, " (this node keeps trying)" * goes_on)
+            overload = type(error) is HandshakeFailed and pace_of(self._clock).overload()
+            why = f"{overload}, which may be why a dial has failed: {error}" if overload else error
+            logger.warning("%s: %s%s", self._endpoint.name, why, " (this node keeps trying)" * goes_on)
 
     async def _dial(self, target: Target) -> bool:
         """Make one link. Returns False if the address is this node's own. Raises `LinkError`, `Abandoned`."""
         lanes: list[LaneDial] = []
         try:
-            async with timeout(self._clock, self._endpoint.config.handshake_s):
+            async with patient_timeout(self._clock, self._endpoint.config.handshake_s):
                 return await self._dial_lanes(target, lanes)
         except (OSError, UnicodeError) as error:  # UnicodeError: an invalid host name
             raise dial_error(target.address, error, self._endpoint.config.handshake_s) from error

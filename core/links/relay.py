@@ -14,8 +14,8 @@ from quorate.core.authentication.handshake import AcceptorHandshake, Refusal, St
 from quorate.core.errors import ConfigError
 from quorate.core.goals import reachable
 from quorate.core.runtime.background import own_task
+from quorate.core.runtime.hurry import patient_timeout
 from quorate.core.runtime.ports import Timer
-from quorate.core.runtime.timers import timeout
 from quorate.core.values.address import NodeName
 
 from .connection import Connection
@@ -75,7 +75,7 @@ class Relay:
         endpoint = self._endpoint
         try:
             address = NodeName.parse(to).address
-            async with timeout(endpoint.runtime.clock, endpoint.config.handshake_s):
+            async with patient_timeout(endpoint.runtime.clock, endpoint.config.handshake_s):
                 await endpoint.runtime.network.create_connection(lambda: far, address.host, address.port)
         except ConnectionRefusedError:
             return Refusal.NOTHING_LISTENS

@@ -21,6 +21,7 @@ from quorate.core.authentication.ident import Ident
 from quorate.core.errors import HandshakeFailed, LinkError
 from quorate.core.goals import reachable
 from quorate.core.runtime.background import own_task
+from quorate.core.runtime.hurry import patient_timeout
 from quorate.core.runtime.timers import sleep, timeout
 from quorate.core.values.frames import Lane
 
@@ -164,7 +165,7 @@ class Ways:
         warned = answered = False
         while link.via and not link.over:
             try:
-                async with timeout(self._clock, endpoint.config.handshake_s):
+                async with patient_timeout(self._clock, endpoint.config.handshake_s):
                     for lane in link.relayed_lanes():
                         await self._try(link, lane, attempt, moves=answered)
                 answered = True  # a move to a way that is cut again immediately would lose the link

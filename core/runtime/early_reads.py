@@ -11,9 +11,20 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from .internals import expect
+
 READ_BYTES = 1 << 16
 
 Readers = dict[int, Callable[[], None]]  # by descriptor
+
+
+def check_loop(loop: asyncio.AbstractEventLoop) -> None:
+    """Warn if its connections cannot be read early."""
+    otherwise = "a node may lose its session while the turns of its event loop take over 0.1 s"
+    expect(select, "poll", otherwise=otherwise)
+    if not any(kind.__module__ == "uvloop.loop" for kind in type(loop).__mro__):
+        expect(loop, "_selector", otherwise=otherwise, of="the event loop")
+        expect(asyncio.Handle, "_run", otherwise=otherwise)
 
 
 def readers_of(loop: Any, transports: Iterable[asyncio.BaseTransport]) -> Readers:

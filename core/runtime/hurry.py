@@ -10,6 +10,7 @@ loop that hangs renews nothing.
 
 import asyncio
 from asyncio import _enter_task, _leave_task
+from collections import deque
 from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator
 from contextlib import suppress
 from contextvars import Context, ContextVar
@@ -19,8 +20,9 @@ from typing import Any, TypeVar, cast
 from weakref import WeakValueDictionary
 
 from .background import own_task
-from .early_reads import Readers, read_ready, readers_of, with_data
+from .early_reads import check_loop, read_ready, readers_of, with_data
 from .ports import Clock, Timer
+from .timers import REPRIEVE_S, timeout
 
 T = TypeVar("T")
 
@@ -29,6 +31,8 @@ SHARE, LIMIT_S = 1 / 4, 0.1  # a hurry takes at most this part of the last turn,
 FIRST_LIMIT_S = 0.3  # asyncio fires a timer up to two turns late, so the first hurry may be the last chance
 SPARE_S = 0.01  # for work on which the session does not depend
 LOOK_MS = 1  # between two looks for a reply
+STEP_S, EXTRA_S = 0.02, 30.0  # see `Allowance`
+RECENT_S = 4.0  # a loop is overloaded if several long turns have taken half of this time
 ROUNDS = 300  # of one hurry, because a test's clock may stand still
 
 _CURRENT: ContextVar["Hurry | None"] = ContextVar("hurry", default=None)
@@ -53,7 +57,7 @@ class Hurry:
     ) -> None:
         self._clock, self._tick, self._urgent, self._push = clock, tick, urgent, push
         self._loop = asyncio.get_running_loop()
-        self._pace = _PACES.setdefault(_key(clock), _Pace(clock))
+        self.pace = pace_of(clock)
         self.awaited: list[asyncio.BaseTransport] = []  # on which its tasks expect replies
         self._tasks: dict[_Steps[Any], asyncio.Task[Any]] = {}
         self._ready: dict[Callable[[], object], None] = {}  # other threads add to it too
@@ -63,17 +67,17 @@ class Hurry:
     @property
     def turns(self) -> int:
         """The number of long turns in a row."""
-        return self._pace.turns
+        return self.pace.turns
 
     def stop(self) -> None:
         """Leave everything to the loop from now on."""
         self._stopped = True
-        self._pace.hurries.pop(self, None)
+        self.pace.hurries.pop(self, None)
 
     def call_later(self, delay_s: float, callback: Callable[[], object]) -> Timer:
         """Set a timer that notices a busy loop. The store is hurried from its first timer on."""
         if not self._stopped:
-            self._pace.hurries[self] = None
+            self.pace.hurries[self] = None
         return self._clock.call_later(delay_s, self._fired, self._clock.monotonic() + delay_s, callback)
 
     def call_soon(self, callback: Callable[..., object], *args: object) -> None:
@@ -118,7 +122,7 @@ class Hurry:
         late_s = self._clock.monotonic() - due
         callback()
         if late_s >= LONG_S and not self._stopped:
-            self._pace.begin(late_s)
+            self.pace.begin(late_s)
 
     def _step(self) -> bool:
         """Run all that is ready. Returns whether there was anything."""
@@ -128,7 +132,7 @@ class Hurry:
         return sum(steps.advance(task) for steps, task in list(self._tasks.items())) + len(calls) > 0
 
 
-class _Pace:
+class Pace:
     """Measures the turns of one loop, and hurries all its stores within one budget. They may be waiting for each other."""
 
     def __init__(self, clock: Clock) -> None:
@@ -137,6 +141,27 @@ class _Pace:
         self.turns = 0  # long ones in a row
         self.blocked_s = 0.0  # the sum of the long turns
         self._since = -inf  # when the last hurry ended
+        self._excused_s = 0.0
+        self._checked = not getattr(clock, "is_real", False)
+        self._recent = deque[tuple[float, float]](maxlen=int(RECENT_S / LONG_S))  # ends and lengths
+        self.handshakes: dict[object, asyncio.BaseTransport] = {}  # are read early too
+
+    @property
+    def excused_s(self) -> float:
+        """The time that an `Allowance` does not count, in all. A single stall is not excused."""
+        if self.turns < 2:
+            return self._excused_s
+        return self._excused_s + max(0.0, self._clock.monotonic() - self._recent[-1][0] - STEP_S)
+
+    def overload(self) -> str:
+        """A clause for the message about a missed time limit, if many long turns explain that. Otherwise ""."""
+        now = self._clock.monotonic()
+        lengths = [turn_s for end, turn_s in self._recent.copy() if end > now - RECENT_S]
+        if self.turns:
+            lengths.append(now - self._since)
+        if sum(lengths) < RECENT_S / 2 or max(lengths) > 2 / 3 * sum(lengths):
+            return ""
+        return "the event loop of this node is overloaded"  # with no figure, since a changed reason is logged again
 
     def begin(self, late_s: float) -> None:
         if not self.turns:
@@ -145,12 +170,17 @@ class _Pace:
 
     def _turn(self) -> None:
         now = self._clock.monotonic()
-        turn_s = now - self._since
+        turn_s, self._excused_s = now - self._since, self.excused_s
         if turn_s < LONG_S or not self.hurries or asyncio.current_task() is not None:
             self.turns = 0
             return
         self.turns += 1
         self.blocked_s += turn_s
+        self._recent.append((now, turn_s))
+        self._since = now
+        if self.turns > 1 and not self._checked:
+            self._checked = True
+            check_loop(self._loop)
         try:
             self._work(now + min(SHARE * turn_s, LIMIT_S if self.turns > 1 else FIRST_LIMIT_S))
         finally:
@@ -172,14 +202,16 @@ class _Pace:
         for hurry in self._each():
             hurry._tick()
         for _ in range(ROUNDS):
-            moved = waits = False
+            moved = False
             awaited: dict[Hurry, list[asyncio.BaseTransport]] = {}
             for hurry in self._each():
                 moved |= hurry._step()
                 awaited[hurry] = [*hurry._push(), *hurry.awaited]
             if self._clock.monotonic() > (until if any(one._urgent() for one in self._each()) else soon):
                 return
-            readers: Readers = {}
+            readers = readers_of(self._loop, self.handshakes.values() if self.turns > 1 else ())
+            moved |= Context().run(read_ready, readers)
+            waits = bool(readers)
             for hurry in self._each():
                 own = readers_of(self._loop, awaited.get(hurry, ()))
                 moved = read_ready(own) or moved or hurry._step()
@@ -191,12 +223,54 @@ class _Pace:
                 with_data(readers, LOOK_MS)
 
 
-_PACES = WeakValueDictionary[tuple[int, int], _Pace]()
+_PACES = WeakValueDictionary[tuple[int, int], Pace]()
 
 
-def _key(clock: Clock) -> tuple[int, int]:
-    """A simulated node has a clock of its own, and stands for a process with its own loop."""
-    return id(asyncio.get_running_loop()), 0 if getattr(clock, "is_real", False) else id(clock)
+def pace_of(clock: Clock) -> Pace:
+    """That of the running loop. A simulated node has a clock of its own, and stands for a process with its own loop."""
+    key = id(asyncio.get_running_loop()), 0 if getattr(clock, "is_real", False) else id(clock)
+    return _PACES.get(key) or _PACES.setdefault(key, Pace(clock))
+
+
+class Allowance:
+    """A time limit for a handshake or a login, which takes a turn for each step. It begins now.
+
+    On a loop that stays busy, a turn counts as `STEP_S`. That adds at most `EXTRA_S`.
+    """
+
+    def __init__(self, clock: Clock, limit_s: float) -> None:
+        self._clock, self._pace = clock, pace_of(clock)
+        self._until, self._before_s = clock.monotonic() + limit_s, self._pace.excused_s
+
+    def left_s(self) -> float:
+        return self._until + min(EXTRA_S, self._pace.excused_s - self._before_s) - self._clock.monotonic()
+
+    def extended(self) -> bool:
+        """Whether it goes on after its usual time."""
+        return self._pace.excused_s > self._before_s and self.left_s() > 0
+
+
+def patient_timeout(clock: Clock, limit_s: float) -> timeout:
+    """A `timeout` with an `Allowance`."""
+    return timeout(clock, limit_s, Allowance(clock, limit_s).extended)
+
+
+class PatientTimer:
+    """Calls back at the end of an `Allowance`."""
+
+    def __init__(self, clock: Clock, limit_s: float, callback: Callable[..., object], *args: object) -> None:
+        self._clock, self._allowance = clock, Allowance(clock, limit_s)
+        self._timer = clock.call_later(limit_s, self._expire, callback, *args)
+
+    def cancel(self) -> None:
+        self._timer.cancel()
+
+    def _expire(self, callback: Callable[..., object], *args: object) -> None:
+        if self._allowance.extended():
+            self._timer = self._clock.call_later(REPRIEVE_S, self._expire, callback, *args)
+        else:
+            self.cancel()  # which ends a cycle of references
+            callback(*args)
 
 
 def subtask(
@@ -218,7 +292,7 @@ def patience(clock: Clock, limit_s: float) -> Callable[[], bool] | None:
     hurry = current_hurry()
     if hurry is None:
         return None
-    pace = hurry._pace
+    pace = hurry.pace
     until, before_s = clock.monotonic() + limit_s, pace.blocked_s
     return lambda: hurry.turns > 0 and clock.monotonic() < until + (1 - SHARE) * (pace.blocked_s - before_s)
 

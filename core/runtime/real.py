@@ -30,6 +30,7 @@ from zoneinfo import ZoneInfo
 from .background import own_task
 from .fork_guard import FORK_GUARD
 from .green import green_threads
+from .hurry import PatientTimer
 from .loop_monitor import RealLoopMonitor
 from .ports import Clock, Disk, Entropy, Network, Runtime, Server, ServerTLS, Timer
 from .program import can_guard
@@ -223,7 +224,7 @@ class TLSServer:
                 connection.shutdown(socket.SHUT_RDWR)
 
     async def _secure(self, connection: socket.socket) -> None:
-        timer = self._loop.call_later(self._tls.timeout_s, self._drop, connection, "timeout")
+        timer = PatientTimer(RealClock(), self._tls.timeout_s, self._drop, connection, "timeout")
         try:
             if await self._begins_tls(connection):
                 await self._loop.connect_accepted_socket(

@@ -24,6 +24,7 @@ from itertools import islice
 from quorate.consensus import Compare, Delete, KeyValue, Op, Put, StoreError, absent, unchanged
 from quorate.consensus.capabilities import capabilities_of
 from quorate.core import DecodeError, Pid
+from quorate.core.runtime.hurry import pace_of
 from quorate.core.values.address import has_no_port
 from quorate.registry.placement.isolation_machine import IsolationMachine, Situation
 from quorate.registry.records.capabilities import ISOLATION
@@ -171,12 +172,16 @@ class Isolation:
     def _log_change(self, caller: Pid | None, *, linked: bool) -> None:
         site = self._site
         if self._machine.isolated:
+            cure = "Check its network, its firewall and the address in its name"
+            if overload := pace_of(site.node.runtime.clock).overload():
+                cure = f"The likely cause is that {overload}"
             log.warning(
                 "%s is isolated: it reaches the store, but %s cannot call it, and it cannot link with any other node. It hands over "
-                "the objects that others call, and keeps its loops and jobs. Check its network, its firewall and the address in its name. "
+                "the objects that others call, and keeps its loops and jobs. %s. "
                 'If the nodes are not meant to reach each other, set topology="none"',
                 site.node.name,
                 caller and caller.node,
+                cure,
             )
         else:
             why = "it has links again" if linked else "no other node could be called instead"

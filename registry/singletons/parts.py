@@ -13,6 +13,7 @@ from typing import Any
 
 from quorate.consensus import Store, StoreError
 from quorate.core import DecodeError, Disk, Pid, ProcessNode, Ref, Timer, sleep
+from quorate.core.runtime.hurry import pace_of
 from quorate.core.runtime.timers import call_routinely
 from quorate.registry.custody.unlisted import offer_unlisted
 from quorate.registry.entities.catalog import Catalog
@@ -261,14 +262,14 @@ class Parts:
         now = self._clock.monotonic()
         stood_s = max(now - self._due, self._late_s[-1])
         why, stack = "the store did not confirm it in time", None
-        if stood_s >= STOOD_S:
+        overload = pace_of(self._clock).overload()
+        if overload or stood_s >= STOOD_S:
             stack = self._node.kernel.scheduler.monitor.stack_since(now - stood_s - TICK_S)
             if stack is not None and "_session_changed" in stack:
                 stack = None  # the stack was taken only now
             why = f"the event loop of this node did not run for {stood_s:.1f} s"
-            if len(self._late_s) > 1 and min(self._late_s[-1], self._late_s[-2]) >= STOOD_S:
-                why = f"the event loop of this node is overloaded: its timers were repeatedly late, by {stood_s:.1f} s"
-                why += ". It was last seen in" if stack else ""
+            if overload:
+                why = overload + (". It was last seen in" if stack else "")
             else:
                 why += ", and was last seen in" if stack else ". Its process was paused, or got no CPU time"
         log.warning(

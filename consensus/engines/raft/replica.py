@@ -335,6 +335,14 @@ class Replica:
         if apply:
             self._applier.push()
 
+    def push_election(self) -> None:
+        """Campaign now if the leader is lost and that is due, and get ready to lead. For a callback of the loop."""
+        lost = self.raft.leader is None and self.raft.role is Role.FOLLOWER
+        if lost and self._timer is not None and self._timer_due <= self._clock.monotonic():
+            self._timer.cancel()
+            self._tick()
+        self.push(apply=self.leading() and not self.ready_to_lead())
+
     def _wake(self) -> None:
         if not self._pumping and self._stopped is None:
             self._pumping = True

@@ -554,6 +554,8 @@ class RaftStore(StoreClient):
     def _push(self) -> Iterable[asyncio.BaseTransport]:
         members = self._member_service.push()
         self._replica.push(apply=not self.session.valid())
+        if self._hurry.turns > 1:
+            self._replica.push_election()
         self._leader_service.push()
         return self.flush_links([*sorted(map(name_of, self._replica.raft.configuration.members)), *members])
 
@@ -572,7 +574,9 @@ class RaftStore(StoreClient):
             return
         for node in self._detours.look(self._voters.replicas(), now):
             self._lost(node)
-        self._voters.tick(now)
+        # A new round of questions discards the replies to the last, which a busy loop takes some turns to read.
+        if self._hurry.turns < 2 or self._hurry.turns % 3 == 0 or self._replica.leader is not None:
+            self._voters.tick(now)
         if self._leaving:
             self._tell_of_leaving()
         configuration = self._replica.raft.configuration

@@ -17,7 +17,9 @@ from typing import Any
 
 import asyncpg
 
+from quorate.core import RealClock
 from quorate.core.runtime.fork_guard import FORK_GUARD
+from quorate.core.runtime.hurry import pace_of, patient_timeout
 from quorate.core.runtime.routes import source_towards
 from quorate.core.values.passwords import without_quoted_passwords
 
@@ -121,7 +123,7 @@ class Connector:
         for index in (*range(first, len(hosts)), *range(first)):
             self._first = (index + 1) % len(hosts)  # a silent host can use up the caller's time
             try:
-                async with asyncio.timeout(self.url.connect_timeout_s):
+                async with patient_timeout(RealClock(), self.url.connect_timeout_s):
                     connection = await self._connect_to(hosts[index], accepted)
             except Exception as error:  # noqa: BLE001 - one of them is raised below
                 errors.append(error)
@@ -158,7 +160,7 @@ class Connector:
 
     def _warn_of_pooler(self, undecided: bool, since: float) -> None:
         now = monotonic()
-        paused = now > since + 1.1 * STARVED_S
+        paused = now > since + 1.1 * STARVED_S or pace_of(RealClock()).overload()
         if (self.pooled or undecided) and not paused and now > self._warned_at + WARN_S:
             self._warned_at = now
             log.warning(

@@ -11,8 +11,9 @@ from typing import Any, Protocol, TypeVar
 
 import asyncpg
 
+from quorate.core import RealClock
 from quorate.core.runtime.fork_guard import FORK_GUARD
-from quorate.core.runtime.hurry import current_hurry
+from quorate.core.runtime.hurry import Allowance, current_hurry, patient_timeout
 
 from .patience import Contended
 from .port import DatabaseProblem
@@ -131,26 +132,26 @@ class Seat:
         self.turn = asyncio.Lock()
         self.line = line  # that has had the last turn
         self.replies = 0  # to logins and statements
-        self._changes: dict[asyncio.Task[Any], float] = {}  # logins and logouts, with their deadlines
+        self._changes: dict[asyncio.Task[Any], Allowance] = {}  # logins and logouts
 
     def keep_for(self, change: asyncio.Task[Any], silent_since: float) -> None:
-        self._changes[change] = silent_since + SILENT_S
+        self._changes[change] = Allowance(RealClock(), silent_since + SILENT_S - monotonic())
         change.add_done_callback(self._changes.pop)
 
     def extend(self, change: asyncio.Task[Any] | None = None) -> None:
         """Give the longer limit to a change, by default the current task."""
         if (change := change or asyncio.current_task()) and change in self._changes:
-            self._changes[change] = monotonic() + NEXT_LOGIN_S
+            self._changes[change] = Allowance(RealClock(), NEXT_LOGIN_S)
 
     async def settled(self) -> None:
-        while (left_s := max(self._changes.values(), default=-inf) - monotonic()) > 0:
+        while (left_s := max((one.left_s() for one in self._changes.values()), default=0.0)) > 0:
             await asyncio.wait(self._changes, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
 
     async def log_out(self, copy: socket.socket) -> None:
         """Wait until the server has closed its end, which PostgreSQL leaves to the exit of the process."""
         with suppress(OSError):
             copy.shutdown(socket.SHUT_WR)
-            async with asyncio.timeout(SILENT_S + NEXT_LOGIN_S):
+            async with patient_timeout(RealClock(), SILENT_S + NEXT_LOGIN_S):
                 while await asyncio.get_running_loop().sock_recv(copy, 1 << 16):
                     self.extend()
                     await asyncio.sleep(0)  # the rest of a large result must not hold the loop
@@ -311,7 +312,7 @@ class Line:
         self._logins[login] = self._attempts + 2 * lowest_bit
         login.add_done_callback(self._logins.pop)
         with suppress(TimeoutError):
-            async with asyncio.timeout(NEXT_LOGIN_S):
+            async with patient_timeout(RealClock(), NEXT_LOGIN_S):
                 while self.connection is None and self._logins:
                     ended, _ = await asyncio.wait(self._logins, return_when=asyncio.FIRST_COMPLETED)
                     for login in ended:

@@ -27,7 +27,7 @@ import asyncpg
 
 from quorate.core import RealClock
 from quorate.core.runtime.background import own_task
-from quorate.core.runtime.hurry import subtask
+from quorate.core.runtime.hurry import patient_timeout, subtask
 from quorate.core.runtime.untraced import untraced_context
 
 from .patience import repeat
@@ -243,7 +243,7 @@ class Lines:
             replies = seat.replies
             try:
                 with suppress(DatabaseProblem):
-                    async with asyncio.timeout(limit_s):
+                    async with patient_timeout(RealClock(), limit_s):
                         return await self._lookout.run(look)
             except TimeoutError:
                 if seat.replies == replies:  # otherwise it lives, and others have used up the time

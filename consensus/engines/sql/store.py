@@ -37,7 +37,7 @@ from quorate.core.runtime.backoff import Backoff
 
 from . import snapshots
 from .follower import Follower
-from .limits import BULK_S, within
+from .limits import BULK_S, NoReply, within
 from .log_copy import LogCopy
 from .port import DatabaseProblem, Identity, KnowsReaders, LogDatabase
 
@@ -176,9 +176,7 @@ class SqlStore(StoreClient):
         )
 
     def why_no_majority(self) -> str:
-        if self.problem is None and self._hurry.turns > 1:
-            return f"the event loop of this node is overloaded, and has read no reply from {self.database.where} in time"
-        return self._described(self.problem or "no reply yet")
+        return self._described(self.problem or NoReply("no reply yet"))
 
     # For the client's half. A request is confirmed after its rows are applied, so the index of the response is always 0.
 
@@ -405,6 +403,8 @@ class SqlStore(StoreClient):
 
     def _described(self, problem: object) -> str:
         where = self.database.where
+        if isinstance(problem, NoReply) and (overload := self._hurry.pace.overload()):
+            return f"{overload}, and has read no reply from {where} in time"
         return str(problem) if where in str(problem) else f"the store in {where} cannot be used: {problem}"
 
     def _end(self, reason: StoreError) -> None:

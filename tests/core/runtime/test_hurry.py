@@ -8,7 +8,8 @@ from functools import partial
 import pytest
 
 from quorate.core import RealClock
-from quorate.core.runtime.hurry import Hurry, patience, result_of, subtask
+from quorate.core.runtime.early_reads import check_loop
+from quorate.core.runtime.hurry import EXTRA_S, Allowance, Hurry, patience, result_of, subtask
 
 
 class JumpingClock(RealClock):
@@ -123,3 +124,34 @@ def test_the_stores_of_a_loop_share_one_budget_which_is_no_long_turn():
         assert len(pushed) == 8 and clock.now < 1.3 and not hurry.turns
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("turns_s", "lasts", "overloaded"),
+    [
+        ([8], False, False),
+        ([0.5] * 20, True, True),
+        ([0.5] * 9 + [8], True, False),
+        ([1] * int(EXTRA_S + 6), False, True),
+    ],
+)
+def test_only_many_long_turns_extend_a_handshake_and_are_called_an_overload(turns_s, lasts, overloaded):
+    async def main():
+        clock = JumpingClock()
+        hurry, allowance = Hurry(clock, tick=lambda: None, urgent=lambda: False), Allowance(clock, 5)
+        hurry.call_later(0, lambda: None)
+        for turn_s in turns_s:
+            clock.now += turn_s
+            await asyncio.sleep(0)
+        assert (allowance.extended(), bool(hurry.pace.overload())) == (lasts, overloaded)
+
+    asyncio.run(main())
+
+
+def test_only_a_loop_that_cannot_be_read_early_is_reported(caplog):
+    for module in (asyncio, pytest.importorskip("uvloop")):
+        check_loop(loop := module.new_event_loop())
+        loop.close()
+    assert not caplog.text
+    check_loop(asyncio.AbstractEventLoop())
+    assert "lacks AbstractEventLoop._selector, so a node may lose its session" in caplog.text
