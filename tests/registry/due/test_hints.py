@@ -33,8 +33,7 @@ def keys():
 
 @pytest.fixture
 def _short_horizon(monkeypatch):
-    for module in (pages, waker):
-        monkeypatch.setattr(module, "FAR_S", 10.0)
+    monkeypatch.setattr(pages, "FAR_S", 10.0)
     monkeypatch.setattr(pages, "EARLY_S", 1.0)
     monkeypatch.setattr(pages, "FAR_LIMIT", 2)
     monkeypatch.setattr(waker, "TIDY_S", 0.2)
