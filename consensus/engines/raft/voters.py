@@ -262,7 +262,7 @@ class VoterAdmission:
         if own not in answer.voters and self._name in map(name_of, answer.voters):
             self._replaced = True
             self._warn(
-                answer.voters,
+                own,
                 "%s has a new data directory, but the cluster knows this node with another one. The node has no vote "
                 "until a majority of the voters (%s) has admitted it. The leader then sends it the log",
                 self._name,
