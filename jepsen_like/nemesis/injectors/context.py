@@ -129,7 +129,7 @@ class FaultContext:
         """Whether a node has the log up to `index` again, and its vote, unless that belongs to another node now."""
         if not self.sim.ready(name) or self.sim.node(name).store.status().applied_index < index:
             return False
-        if not self.sim.voters_change or name not in self.sim.voters():
+        if name not in self.sim.voters():
             return True
         return self.sim.node(name).store.status().role != "learner"
 
