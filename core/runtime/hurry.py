@@ -11,7 +11,7 @@ loop that hangs renews nothing.
 import asyncio
 from asyncio import _enter_task, _leave_task
 from collections import deque
-from collections.abc import Callable, Coroutine, Generator, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Iterator
 from contextlib import suppress
 from contextvars import Context, ContextVar
 from functools import partial
@@ -60,6 +60,7 @@ class Hurry:
         self.pace = pace_of(clock)
         self.awaited: list[asyncio.BaseTransport] = []  # on which its tasks expect replies
         self._tasks: dict[_Steps[Any], asyncio.Task[Any]] = {}
+        self._held: set[object] = set()  # tasks, see `unhurried`
         self._ready: dict[Callable[[], object], None] = {}  # other threads add to it too
         self._threads = 0  # replies that they owe
         self._stopped = False
@@ -105,7 +106,7 @@ class Hurry:
     ) -> asyncio.Task[T]:
         """Start a task that a hurry can continue. After `sleep(0)`, an error or a cancellation, only the loop continues it.
 
-        It may go on before callbacks that were scheduled earlier. So it must not rely on those, as asyncio's `sock_connect` does.
+        It may go on before callbacks that were scheduled earlier. What relies on those, as asyncio's `sock_connect` does, must be `unhurried`.
         """
         context = Context() if context is None else context
         context.run(_CURRENT.set, self)
@@ -129,7 +130,8 @@ class Hurry:
         calls = self._ready.copy()
         for call in calls:
             self._call(call)
-        return sum(steps.advance(task) for steps, task in list(self._tasks.items())) + len(calls) > 0
+        tasks = list(self._tasks.items())
+        return sum(steps.advance(task) for steps, task in tasks if task not in self._held) + len(calls) > 0
 
 
 class Pace:
@@ -279,6 +281,16 @@ def subtask(
     """`own_task` that has the `Hurry` of its caller, if there is one."""
     hurry = current_hurry()
     return (own_task if hurry is None else hurry.start)(work, name=name, context=context)
+
+
+async def unhurried(work: Awaitable[T]) -> T:
+    """Only the loop continues the current task until `work` has ended."""
+    held = hurry._held if (hurry := current_hurry()) else set[object]()
+    held.add(task := asyncio.current_task())
+    try:
+        return await work
+    finally:
+        held.discard(task)
 
 
 def busy_hurry() -> Hurry | None:

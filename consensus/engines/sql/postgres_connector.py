@@ -7,7 +7,7 @@ import logging
 import os
 import socket
 import ssl
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import cache
 from itertools import cycle
@@ -19,7 +19,7 @@ import asyncpg
 
 from quorate.core import RealClock
 from quorate.core.runtime.fork_guard import FORK_GUARD
-from quorate.core.runtime.hurry import pace_of, patient_timeout
+from quorate.core.runtime.hurry import current_hurry, pace_of, patient_timeout, unhurried
 from quorate.core.runtime.routes import source_towards
 from quorate.core.values.passwords import without_quoted_passwords
 
@@ -98,6 +98,55 @@ class _Driver(asyncpg.Connection):  # type: ignore[misc]  # asyncpg has no types
             self.on_message(self, asyncpg.PostgresLogMessage.new(fields))
 
 
+class LoginLoop:
+    """Lets a `Hurry` read the replies of a login, which otherwise take about twenty turns.
+
+    It is the running loop, as the `loop` of `asyncpg.connect`, which has no other way to show its transport before it returns.
+    """
+
+    def __init__(self, awaited: list[asyncio.BaseTransport]) -> None:
+        self._loop, self._awaited = asyncio.get_running_loop(), awaited
+        self._transport: asyncio.BaseTransport | None = None
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._loop, name)
+
+    async def create_connection(self, *args: Any, **options: Any) -> Any:
+        return await self._connect(self._loop.create_connection(*args, **options))
+
+    async def create_unix_connection(self, *args: Any, **options: Any) -> Any:
+        return await self._connect(self._loop.create_unix_connection(*args, **options))
+
+    async def start_tls(self, *args: Any, **options: Any) -> Any:
+        if not isinstance(self._loop, asyncio.BaseEventLoop):
+            self._read_early(None)  # uvloop must read the handshake itself
+        self._read_early(await self._loop.start_tls(*args, **options))
+        return self._transport
+
+    async def _connect(self, connecting: Awaitable[Any]) -> Any:
+        transport, protocol = await unhurried(connecting)
+        self._read_early(transport)
+        return transport, protocol
+
+    def _read_early(self, transport: asyncio.BaseTransport | None) -> None:
+        if self._transport is not None:
+            self._awaited.remove(self._transport)
+        self._transport = transport
+        if transport is not None:
+            self._awaited.append(transport)
+
+
+@contextmanager
+def login_loop() -> Iterator[LoginLoop | None]:
+    """Around a login and its first statements. Gives None unless the task is hurried."""
+    loop = LoginLoop(hurry.awaited) if (hurry := current_hurry()) else None
+    try:
+        yield loop
+    finally:
+        if loop is not None:
+            loop._read_early(None)
+
+
 class Connector:
     """Connects to the writable host of a URL, and finds out whether a pooler stands in between.
 
@@ -113,7 +162,9 @@ class Connector:
         self._first = 0  # the host to try first
         self._tls: ssl.SSLContext | None = None
 
-    async def connect(self, accepted: Callable[[], None] = lambda: None) -> Any:
+    async def connect(
+        self, accepted: Callable[[], None] = lambda: None, loop: LoginLoop | None = None
+    ) -> Any:
         """Returns a connection of asyncpg, or raises its error. With several hosts, that is the one most likely to pass.
 
         It calls `accepted` when the server has accepted the login.
@@ -124,7 +175,7 @@ class Connector:
             self._first = (index + 1) % len(hosts)  # a silent host can use up the caller's time
             try:
                 async with patient_timeout(RealClock(), self.url.connect_timeout_s):
-                    connection = await self._connect_to(hosts[index], accepted)
+                    connection = await self._connect_to(hosts[index], accepted, loop)
             except Exception as error:  # noqa: BLE001 - one of them is raised below
                 errors.append(error)
                 if self.password is None and _refusal_of_login(error) == _REFUSALS["28"]:
@@ -142,7 +193,7 @@ class Connector:
             blocks = not inspect.iscoroutinefunction(self.password)
             found: object = await asyncio.to_thread(self.password) if blocks else self.password()
             if inspect.isawaitable(found):
-                found = await found
+                found = await unhurried(found)
         except Exception as error:  # noqa: BLE001 - the user's code
             raise _NoPassword(f"{type(error).__name__}: {without_quoted_passwords(str(error))}") from None
         if not isinstance(found, str):
@@ -213,7 +264,7 @@ class Connector:
             vars(problem).update(vars(error))
         return problem
 
-    async def _connect_to(self, host: Host, accepted: Callable[[], None]) -> Any:
+    async def _connect_to(self, host: Host, accepted: Callable[[], None], loop: LoginLoop | None) -> Any:
         if host.name and not host.name.startswith("/"):
             _check_files(self.url)
         if self.url.system_roots and self._tls is None:
@@ -225,12 +276,15 @@ class Connector:
             port=host.port or None,
             password=await self.ask_password(),
             ssl=self._tls,
+            loop=loop,
             connection_class=_Driver,
             statement_cache_size=0 if pooled else 100,
             max_cached_statement_lifetime=0,
         )
         try:
             accepted()
+            if loop is not None:
+                connection._loop = asyncio.get_running_loop()  # by which asyncpg looks up its tasks
             own = connection._transport.get_extra_info("socket")
             FORK_GUARD.add(own.fileno())
             if self.url.keepalive is not None:
@@ -245,7 +299,7 @@ class Connector:
             raise
         connection.terminate()
         self.pooled = True
-        return await self._connect_to(host, accepted)
+        return await self._connect_to(host, accepted, loop)
 
 
 def _with_ports(hosts: tuple[Host, ...]) -> list[Host]:

@@ -13,7 +13,7 @@ import asyncpg
 
 from quorate.core import RealClock
 from quorate.core.runtime.fork_guard import FORK_GUARD
-from quorate.core.runtime.hurry import Allowance, current_hurry, patient_timeout
+from quorate.core.runtime.hurry import Allowance, busy_hurry, current_hurry, patient_timeout
 
 from .patience import Contended
 from .port import DatabaseProblem
@@ -304,7 +304,7 @@ class Line:
         for login, last in self._logins.items():
             if last <= self._attempts:
                 login.cancel()
-        login = self._group.start(self._log_in())
+        login = self._group.start(self._log_in(), hurried=busy_hurry() is not None)
         self.seat.keep_for(login, monotonic())
         if not self._urgent:
             self.seat.extend(login)

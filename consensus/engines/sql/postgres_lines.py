@@ -32,7 +32,7 @@ from quorate.core.runtime.untraced import untraced_context
 
 from .patience import repeat
 from .port import DatabaseProblem, Password
-from .postgres_connector import Connector
+from .postgres_connector import Connector, login_loop
 from .postgres_line import LOCK_TIMEOUT, SILENT_S, Action, Connection, Line, Seat
 from .postgres_url import PostgresUrl
 
@@ -140,7 +140,7 @@ class Lines:
             await asyncio.wait(self._tasks)
 
     def start(self, work: Coroutine[Any, Any, T], *, hurried: bool = False) -> asyncio.Task[T]:
-        """Run a coroutine until `close`. A login must not be `hurried`: see `Hurry.start`."""
+        """Run a coroutine until `close`. For `hurried`, see `Hurry.start`."""
         task = (subtask if hurried else own_task)(work, name="quorate postgres", context=untraced_context())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -150,14 +150,16 @@ class Lines:
 
     async def log_in(self, line: Line) -> Connection:
         """Raises the errors of asyncpg."""
-        connection = Connection(await self.connector.connect(line.seat.extend), pooled=self.connector.pooled)
-        try:
-            if not connection.pooled:
-                await connection.execute(SETTINGS)
-            await self._end_dropped(connection)
-        except BaseException:
-            self.drop(connection, line.seat)
-            raise
+        with login_loop() as loop:
+            driver = await self.connector.connect(line.seat.extend, loop)
+            connection = Connection(driver, pooled=self.connector.pooled)
+            try:
+                if not connection.pooled:
+                    await connection.execute(SETTINGS)
+                await self._end_dropped(connection)
+            except BaseException:
+                self.drop(connection, line.seat)
+                raise
         readers = self._for_states[: len(self._for_states) // 2]
         if line in self._used and line not in readers:
             for reader in readers:  # a deposed primary would go on replying to them

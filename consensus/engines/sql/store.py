@@ -198,6 +198,11 @@ class SqlStore(StoreClient):
         self._has_keepalive.set()
         return self._keepalive.id
 
+    def _awaits_reply(self) -> bool:
+        """The first session also depends on the statements of the start, however long those take."""
+        starts = self._hurry.turns > 1 and not self._in_step and self.problem is None
+        return starts or super()._awaits_reply()
+
     def _disk_hangs(self) -> bool:
         """A node that can only sign lets its session expire."""
         return self._clock.monotonic() - self._read_at > self._timing.request_s + self._timing.busy_ttl_s

@@ -31,7 +31,7 @@ from quorate.consensus.store import SessionInfo
 from quorate.registry.states.address import state_store
 from quorate.registry.states.port import Fence
 from tests import servers
-from tests.core.runtime.test_hurry import begun_late
+from tests.core.runtime.test_hurry import JumpingClock, begun_late
 from tests.registry.states.ledger import Ledger
 from tests.support import run
 
@@ -586,7 +586,8 @@ def test_a_dump_that_is_restored_into_the_same_server_ends_the_era(place):
     place.run(main)
 
 
-def test_a_demand_for_channel_binding_verifies_the_certificate(place, monkeypatch):
+def with_tls(place):
+    """Returns the address, the options and the certificate for a standby."""
     folder = Path(read_url(place.server).hosts[0].name)
     key, certificate, (port,) = folder / "key", folder / "certificate", free_ports(1)
     request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=db -addext subjectAltName=IP:127.0.0.1"
@@ -599,7 +600,42 @@ def test_a_demand_for_channel_binding_verifies_the_certificate(place, monkeypatc
         "127.0.0.1",
         f"--port={port}",
     )
-    address = f"postgres://test@127.0.0.1:{port}/postgres?sslmode=require"
+    return f"postgres://test@127.0.0.1:{port}/postgres?sslmode=require", tls, certificate
+
+
+def test_a_busy_loop_logs_in_within_a_few_turns(place, monkeypatch, caplog):
+    """The clock stands still in each hurry, so that waits for the server, however slow it is."""
+    monkeypatch.setattr("quorate.core.runtime.hurry.ROUNDS", 60_000)
+    monkeypatch.setattr("quorate.consensus.engines.sql.postgres_line.NEXT_LOGIN_S", 60)
+    address, tls, _ = with_tls(place)
+
+    async def turns_once_connected(line):
+        clock, hurries, turns = JumpingClock(), [], 0
+        clock.is_real = False  # so it has a pace of its own
+
+        def work(hurry):
+            hurries.append(hurry)
+            return line.fetch("SELECT")
+
+        task = await begun_late(work, clock)
+        while not task.done():
+            turns += bool(turns or hurries[0].awaited) and not line.connected
+            clock.now += 1
+            await asyncio.sleep(0)
+        assert await task and not hurries[0].awaited
+        return turns
+
+    async def main():
+        place.stack.enter_context(servers.standby(place.server, *tls))
+        assert 0 < await turns_once_connected(place.log(address).lines.signs) <= 5
+
+    place.run(main)
+    assert "Exception in callback" not in caplog.text
+
+
+def test_a_demand_for_channel_binding_verifies_the_certificate(place, monkeypatch):
+    address, tls, certificate = with_tls(place)
+    folder = certificate.parent
 
     async def main():
         await place.opened()
