@@ -14,8 +14,8 @@ garbage. Both use the *excess*: the growth of the heap that new processes and re
 Objects that pile up in a thread of the application probably belong to a request, and are garbage soon. So the next request gets
 *room* for twice as many, and collections become rarer, so that it is not examined again and again. The nodes' threads halve the room.
 
-A small node that is busy causes full collections too, and each takes about 60 ms for the loaded code alone. So after `MANY_STEPS`,
-the objects of that moment are set aside. That happens only once in a process, so the garbage among them cannot grow.
+A small node that is busy or grows causes full collections too, and each takes about 60 ms for the loaded code alone. So at `MANY_STEPS`
+or `GROWING`, the objects of that moment are set aside. That happens only once in a process, so the garbage among them cannot grow.
 
 All nodes of a process share `COLLECTOR`. A free-threaded build keeps its own settings. Its collector has no generations, so these
 would make it examine all objects again and again.
@@ -45,6 +45,7 @@ PROCESS_BLOCKS = 60  # the most allocated blocks that a process explains; a smal
 RECORD_BLOCKS = 20  # the same for a record; a partition takes about 170, with one process and six records
 BLOCK_BYTES = 100  # that each of those blocks explains
 MANY = 60_000  # explained blocks, at which the settings are changed
+GROWING = 20_000  # the same; Python's next full collection often comes before `MANY`
 MANY_STEPS, STEPS_S = 500, 5.0  # calls, messages and turns of processes that make a node busy
 RECENT_LIMIT, HIGHEST_LIMIT = 5_000, 40_000  # objects; examining them takes some milliseconds
 HIGHEST_ROOM, HIGHEST_THRESHOLD = 250_000, 10_000  # objects
@@ -182,7 +183,7 @@ class Collector:
             explained = sum(PROCESS_BLOCKS * some + RECORD_BLOCKS * records for some, records in counts)
             if not self.applied and explained >= MANY:
                 self._apply(explained)
-            elif many_steps and not self._froze_before:
+            elif (many_steps or explained >= GROWING) and not self._froze_before:
                 self._freeze()
             if self.applied and self._heap is not None:
                 self._follow_room()

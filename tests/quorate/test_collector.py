@@ -400,6 +400,19 @@ def test_a_small_busy_node_sets_objects_aside_only_once(grows: bool) -> None:
     assert settings() == (OWN, False)
 
 
+def test_a_growing_node_sets_objects_aside_before_it_is_large() -> None:
+    collector, records = Collector(), 500
+    collector.add(census := lambda: (0, records))
+    try:
+        collector.look(0.0)
+        assert settings() == (OWN, False)
+        records = 1_000
+        collector.look(0.0)
+        assert settings() == (OWN, True)
+    finally:
+        collector.remove(census)
+
+
 @pytest.mark.long
 def test_many_calls_make_a_node_busy(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.core.runtime.collector.COLLECTOR", Collector())
