@@ -21,13 +21,16 @@ _NOT_TLS = (
     "RECORD_LAYER_FAILURE",
 )  # what OpenSSL says about other bytes, by its version
 _UNKNOWN_CA = (18, 19, 20, 21)  # OpenSSL's X509_V_ERR codes for a chain that ends in no trusted CA
+_BUSY = "its event loop is blocked or overloaded: see its log. Nodes wait longer with a higher LinkConfig.handshake_s"
 _BOTH = "use TLS on both sides (tls=, or --tls-cert, --tls-key and --tls-ca), or on neither"
 
 
 def dial_error(address: Address, error: Exception, limit_s: float) -> LinkError:
     """Explain why a dial has failed that had `limit_s` seconds."""
     if isinstance(error, TimeoutError):
-        return HandshakeFailed(f"{address} did not answer within {limit_s:g} s")
+        return HandshakeFailed(
+            f"{address} did not answer within {limit_s:g} s. It is unreachable, or {_BUSY}"
+        )
     return error if isinstance(error, LinkError) else connect_error(address, error)
 
 
@@ -56,6 +59,8 @@ def connect_error(address: Address, error: Exception) -> LinkError:
 
 def handshake_error(address: Address, failed: Failed, *, after_tls: bool = False) -> LinkError:
     """Return the error for the caller that dialled `address`. `after_tls`: the peer sent nothing after its TLS handshake."""
+    if failed.failure is Failure.TIMEOUT:
+        return HandshakeFailed(f"the handshake with {address} failed: {failed.detail}. Perhaps {_BUSY}")
     if failed.failure is Failure.TLS:
         return TLSMismatch(f"{address} requires TLS, but this side does not use it: {_BOTH}")
     if failed.failure is Failure.HUNG_UP and after_tls:  # asyncio does not send the alert that would say why

@@ -230,7 +230,7 @@ class Acceptor:
         entry = self._peers.take(attempt, connection.abort)
         timer = PatientTimer(
             self._clock,
-            self._endpoint.config.handshake_s,
+            self._endpoint.config.handshake_s + connection.grace_s,
             connection.abort,
             "the second connection of the link did not arrive in time",
         )

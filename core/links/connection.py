@@ -30,6 +30,7 @@ from quorate.core.runtime.ports import Clock, Timer
 from quorate.core.runtime.slices import SLICE_S, URGENT, Overtime, fair_share
 from quorate.core.values.frames import HEADER, HEADER_BYTES, FrameParser, Internal
 
+_GRACE = 3  # the rest of a link takes up to this many times the turns of a busy peer's first proof
 _HELD_LIMIT_BYTES = 64 * 1024  # of frames that arrive before the other lane has finished its handshake
 _CHUNK_BYTES = 256 * 1024  # a write to the transport exceeds this by at most one frame
 _GATHERED_BYTES = 8 * 1024  # pieces of this average size are written without being joined
@@ -121,6 +122,9 @@ class Connection(asyncio.Protocol):
         self._owner = owner
         self._clock = clock
         self._pace = pace_of(clock)
+        self._began = clock.monotonic()
+        self.grace_s = 0.0
+        """More time for the rest of the link, if the peer was slow to prove the cookie. Without that proof, there is none."""
         self._counters = counters
         self._close_s = close_s
         self._transport: asyncio.Transport | None = None
@@ -162,7 +166,11 @@ class Connection(asyncio.Protocol):
         if self._closing:
             return
         if self._parser is None:
-            self._handshake_events(self.handshake.receive(data))
+            was_proven, events = self.handshake.proven, self.handshake.receive(data)
+            if self.handshake.proven and not was_proven:
+                self.grace_s = _GRACE * (self._clock.monotonic() - self._began)
+                self.handshake.deadline += self.grace_s
+            self._handshake_events(events)
         elif self._sink is None:
             self._hold(data)
         elif self._undelivered is None:
@@ -271,8 +279,9 @@ class Connection(asyncio.Protocol):
 
     def _expire(self) -> None:
         self._handshake_events(self.handshake.expire(self._clock.monotonic()))
-        if not self._closing and self._parser is None:  # a timer that fired early
-            self._timer = self._clock.call_later(0.001, self._expire)
+        if not self._closing and self._parser is None:  # the peer has grace, or the timer fired early
+            left_s = self.handshake.deadline - self._clock.monotonic()
+            self._timer = self._clock.call_later(max(0.001, left_s), self._expire)
 
     def _stop_timer(self) -> None:
         self._pace.handshakes.pop(self, None)

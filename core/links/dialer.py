@@ -378,11 +378,14 @@ class Dialer:
     async def _dial(self, target: Target) -> bool:
         """Make one link. Returns False if the address is this node's own. Raises `LinkError`, `Abandoned`."""
         lanes: list[LaneDial] = []
+        limit_s = self._endpoint.config.handshake_s
         try:
-            async with patient_timeout(self._clock, self._endpoint.config.handshake_s):
+            async with patient_timeout(
+                self._clock, limit_s, lambda: lanes[0].connection.grace_s if lanes else 0.0
+            ):
                 return await self._dial_lanes(target, lanes)
         except (OSError, UnicodeError) as error:  # UnicodeError: an invalid host name
-            raise dial_error(target.address, error, self._endpoint.config.handshake_s) from error
+            raise dial_error(target.address, error, limit_s) from error
         finally:
             for lane in lanes:
                 lane.forget()

@@ -252,9 +252,12 @@ class Allowance:
         return self._pace.excused_s > self._before_s and self.left_s() > 0
 
 
-def patient_timeout(clock: Clock, limit_s: float) -> timeout:
-    """A `timeout` with an `Allowance`."""
-    return timeout(clock, limit_s, Allowance(clock, limit_s).extended)
+def patient_timeout(clock: Clock, limit_s: float, grace_s: Callable[[], float] = float) -> timeout:
+    """A `timeout` with an `Allowance`, and `grace_s()` seconds more."""
+    allowance = Allowance(clock, limit_s)
+    return timeout(
+        clock, limit_s, lambda: allowance.extended() or allowance.left_s() + grace_s() > REPRIEVE_S
+    )
 
 
 class PatientTimer:
