@@ -33,6 +33,7 @@ log = logging.getLogger("quorate.consensus")
 
 NONCE_BYTES = 16
 TOKENS_LIMIT = 64  # keepalives whose responses are awaited
+EARLY = 2 / 3  # of the interval. A busy loop renews that much sooner, because it would be slow to reconnect
 SLOW = 1 / 4  # a keepalive is slow if its response takes more than this part of the session's lifetime
 
 
@@ -125,7 +126,8 @@ class SessionKeeper:
         self._settle()
         self._disk_hangs = disk_hangs
         due = None if disk_hangs else self.due()
-        if due is None or now < due:
+        early = self._hurry.turns > 1 and self._holder.id and not self.awaits_reply()
+        if due is None or now < due - (EARLY * self._timing.keepalive_s if early else 0.0):
             return
         if self._holder.id:
             self._send_keepalive(now)

@@ -74,7 +74,9 @@ def what_is_missing(
 def _advice(store: Store) -> str:
     """What to do if a store that is linked with all voters remains without a majority. A continuation of the reason."""
     if is_replica(store) and not store.members():  # the cluster was never founded
-        return ". If this lasts, compare their lists of voters"
+        return (
+            ". A voter with a busy event loop delays the start. If this lasts, compare their lists of voters"
+        )
     return MAJORITY_LOST
 
 

@@ -242,8 +242,9 @@ class Parts:
         self.host.changed.set()  # a drain may have no node left to wait for
 
     def _session_changed(self, session: int, opened: bool) -> None:
-        if not opened and self.host.shards:
+        if not opened and (self.host.shards or pace_of(self._clock).overload()):
             self._report_lost()
+        if not opened and self.host.shards:
             self.record.clear_up()
         if opened and not self.record.first_session:
             # Until now, this node's copy of the store may have been long out of date, with owners that are dead.
@@ -269,7 +270,10 @@ class Parts:
                 stack = None  # the stack was taken only now
             why = f"the event loop of this node did not run for {stood_s:.1f} s"
             if overload:
-                why = overload + (". It was last seen in" if stack else "")
+                why = (
+                    f"{overload}, so a renewal took longer than the session lasts. Move blocking work to `asyncio.to_thread`, "
+                    'or give all nodes longer sessions with preset="wan"'
+                ) + (". The loop was last seen in" if stack else "")
             else:
                 why += ", and was last seen in" if stack else ". Its process was paused, or got no CPU time"
         log.warning(

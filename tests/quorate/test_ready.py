@@ -130,7 +130,7 @@ def test_if_one_node_has_another_list_of_voters_the_others_say_where_to_look(tmp
             while len(first.nodes()) < 2:  # noqa: ASYNC110 -- there is no event for it
                 await asyncio.sleep(0.01)
             assert first.health().why.endswith(
-                "all voters are linked. If this lasts, compare their lists of voters"
+                "all voters are linked. A voter with a busy event loop delays the start. If this lasts, compare their lists of voters"
             )
 
     run(main())

@@ -176,6 +176,7 @@ class Line:
         self._attempts = 0
         self._refused_at = -inf
         self._logins: dict[asyncio.Task[Exception | None], int] = {}  # with the attempt that ends each
+        self._login_ended = asyncio.Event()  # unlike `asyncio.wait`, it costs a busy loop no turns
 
     @property
     def busy(self) -> bool:
@@ -311,11 +312,14 @@ class Line:
         lowest_bit = self._attempts & -self._attempts
         self._logins[login] = self._attempts + 2 * lowest_bit
         login.add_done_callback(self._logins.pop)
+        login.add_done_callback(lambda _: self._login_ended.set())
         with suppress(TimeoutError):
             async with patient_timeout(RealClock(), NEXT_LOGIN_S):
                 while self.connection is None and self._logins:
-                    ended, _ = await asyncio.wait(self._logins, return_when=asyncio.FIRST_COMPLETED)
-                    for login in ended:
+                    logins = list(self._logins)
+                    self._login_ended.clear()
+                    await self._login_ended.wait()
+                    for login in (one for one in logins if one.done()):
                         if not self.connected and not login.cancelled() and (error := login.result()):
                             return error
         return None
@@ -331,6 +335,7 @@ class Line:
             return None
         self.connection = connection
         self.seat.replies += 1
+        self._login_ended.set()
         for login in self._logins:
             if login is not asyncio.current_task():
                 login.cancel()
