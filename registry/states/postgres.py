@@ -9,7 +9,6 @@ A node has few connections (`postgres_lines.py`), so concurrent reads share a st
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from hashlib import sha256
@@ -228,9 +227,16 @@ class PostgresStates(CheckedStore):
         for (table,) in await connection.fetch(sql.WITHOUT_IDENTITY, schema):
             await _add_primary_key(connection, schema, table)
         if self.has_history:
-            with suppress(*UNAVAILABLE_FUNCTION):  # a promotion is then like a start on older files
+            try:
                 await connection.fetch(f"SELECT {sql.TIMELINE}")
                 self._timeline = sql.TIMELINE
+            except UNAVAILABLE_FUNCTION as error:
+                log.warning(
+                    "cannot read the timeline of %s (%s), so after a failover, objects may store results of lost writes. "
+                    "GRANT EXECUTE ON FUNCTION pg_walfile_name, pg_current_wal_lsn to this role and restart the nodes, or use "
+                    "synchronous replication",
+                    *(self.where, error),
+                )
         return schema
 
     def _incomplete(self) -> DatabaseProblem:
