@@ -294,9 +294,8 @@ class Durable(Singleton[Any], Generic[Model]):
     def retire(self: Any) -> Coroutine[Any, Any, None]:  # pyright: ignore[reportIncompatibleMethodOverride]  # `Done` is no native coroutine
         """See `Singleton.retire`. In a transaction of a class with a model, `await` is optional.
 
-        There, the deletion happens at the commit, so an error before that calls it off. Elsewhere, it waits for its turn. If the task
-        has read the state, and a change is saved during that wait, it deletes nothing and raises `RuntimeError`. So decide and
-        retire inside one `quorate.transaction()`.
+        There, the deletion happens at the commit, so an error before that calls it off. Elsewhere, it waits for its turn, and also
+        deletes what is saved meanwhile. So if the state decides, read it and retire inside one `quorate.transaction()`.
         """
         journal = self._quorate_journal
         if journal is None:
@@ -312,8 +311,7 @@ class Durable(Singleton[Any], Generic[Model]):
             async with transaction():
                 await Durable.retire(self)
                 if journal.view.overtaken() > before:
-                    journal.host.warn(OVERTAKEN)  # the error of a task may go unnoticed
-                    raise RuntimeError(f"{journal.host} {OVERTAKEN}")
+                    journal.host.warn(OVERTAKEN)
 
         forgotten = partial(journal.host.warn, "has not awaited self.retire(), so nothing is deleted")
         return Awaited(in_transaction if journal.typed else partial(Singleton.retire, self), forgotten).run()

@@ -53,8 +53,8 @@ LEFT_BEHIND = (
     "error. Start a worker that serves many messages in take_over"
 )
 OVERTAKEN = (
-    "has saved a change while self.retire() waited for its turn, so nothing is deleted. Read the state and retire inside one "
-    "`async with quorate.transaction():`"
+    "has saved a change while self.retire() waited for its turn, and now deletes that change too. If the state decides whether "
+    "to retire, read it and retire inside one `async with quorate.transaction():`"
 )
 IN_THREAD = (
     "cannot use self.state in this thread, because the thread belongs to no open transaction. Read the values first, and pass "

@@ -367,7 +367,9 @@ async def test_a_reentrant_call_retires_without_a_block(bench):
 
 @pytest.mark.parametrize(("reads", "changes"), [(True, True), (True, False), (False, True)])
 @on_bench(Typed)
-async def test_retire_without_a_block_is_refused_if_a_change_overtakes_what_was_read(bench, reads, changes):
+async def test_retire_without_a_block_warns_if_a_change_overtakes_what_was_read(
+    bench, reads, changes, caplog
+):
     async def close(self):
         await asyncio.sleep(0.5)
         if not (reads and self.state.cents):
@@ -377,9 +379,9 @@ async def test_retire_without_a_block_is_refused_if_a_change_overtakes_what_was_
         await asyncio.sleep(1)
         self.state.cents += changes
 
-    closed, paid = await asyncio.gather(bench.do(close, how="beside"), bench.do(pay), return_exceptions=True)
-    assert paid is None and await bench.stored() == ({"cents": 1} if reads and changes else {})
-    assert "nothing is deleted" in str(closed) if reads and changes else closed is None
+    await asyncio.gather(bench.do(close, how="beside"), bench.do(pay))
+    assert await bench.stored() == {}
+    assert ("while self.retire() waited" in caplog.text) == (reads and changes)
 
 
 @pytest.mark.parametrize("exits", [False, True])
