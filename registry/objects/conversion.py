@@ -13,7 +13,9 @@ if `take_over` has used `self.state`, and has not kept it in an attribute. If `t
 A `Durable` may also make checkpoints of its own, and gets those at each start. The mark says so before the first one is stored.
 
 Earlier releases have left states with a checkpoint, but no mark. Release 0.4 marked each copy, so a checkpoint from its time is the
-object's own. An older one may also have been copied long ago: a state does not record when its parts were written.
+object's own. If the state began later, that also needs the record `STORED` to be older than the checkpoint. Each `Durable` writes that
+record, but so does a `Singleton` with reminders, hence a warning.
+An older checkpoint may also have been copied long ago: a state does not record when its parts were written.
 The class can say which, by `own_checkpoints` or by defining `hand_over`. Otherwise `take_over` gets it, and must not change the state.
 """
 
@@ -57,12 +59,7 @@ class Conversion:
         self._attributes = dict(vars(server))
         self._is_blank = False
         self._uses_state = False
-        if (uncopied := journal.parts.get(UNCOPIED)) is not None:
-            self._was_never_copied = uncopied == BLANK + self._digest
-        else:
-            self._was_never_copied = (
-                journal.parts.has_content() and server._quorate_host().has_checkpoint_since_0_4()
-            )
+        self._had_content = journal.parts.has_content()
 
     def state_used(self) -> None:
         """The object has read or assigned `self.state`."""
@@ -81,7 +78,7 @@ class Conversion:
             await self._convert(checkpoint, begin, mark)
         elif self._has_own:
             await begin(checkpoint)
-        elif mark or (self._has_own is None and self._was_never_copied):
+        elif mark or (self._has_own is None and self._is_own()):
             await self._pass_own(checkpoint, begin)
         elif self._has_own is None:
             await self._pass_in_doubt(checkpoint, begin)
@@ -92,6 +89,20 @@ class Conversion:
             )
             self._journal.change(MARK, INHERITED + self._digest)
             await begin(None)
+
+    def _is_own(self) -> bool:
+        """Whether a checkpoint without a mark counts as the object's own."""
+        host, uncopied = self._server._quorate_host(), self._journal.parts.get(UNCOPIED)
+        if uncopied not in (None, self._digest):
+            return uncopied == BLANK + self._digest
+        if not host.has_checkpoint_since_0_4():
+            return False
+        if uncopied is None and self._had_content:
+            return True
+        if self._is_blank or not host.had_states_before_checkpoint():
+            return False
+        self._journal.host.warn(f"takes its old checkpoint for its own, and gets it at each start. {CURE}")
+        return True
 
     async def _pass_own(self, checkpoint: object, begin: Callable[[object], Awaitable[None]]) -> None:
         journal, one = self._journal, self._journal.current()
@@ -121,6 +132,7 @@ class Conversion:
         journal, server, one = self._journal, self._server, self._journal.current()
         assert one is not None
         if type(server).take_over is Singleton.take_over:
+            self._keep_doubt()
             return
         if journal.parts.get(UNCOPIED) == self._digest:
             raise RuntimeError(f"self.state may or may not contain the old checkpoint. {CURE}")
@@ -145,11 +157,15 @@ class Conversion:
         if self._has_nothing_to_copy(checkpoint):
             self._mark_blank()
         else:
-            if journal.parts.get(UNCOPIED) is None:  # a move may make the checkpoint look newer
-                journal.change(UNCOPIED, UNKNOWN)
+            self._keep_doubt()
             journal.host.warn(
                 f"has got a checkpoint in take_over that self.state may already contain. {CURE}"
             )
+
+    def _keep_doubt(self) -> None:
+        """A move may make the checkpoint look newer."""
+        if self._journal.parts.get(UNCOPIED) is None:
+            self._journal.change(UNCOPIED, UNKNOWN)
 
     async def _convert(
         self, checkpoint: object, begin: Callable[[object], Awaitable[None]], mark: bytes
@@ -177,7 +193,7 @@ class Conversion:
             journal.machine.change_with_next(UNCOPIED, self._digest)
             journal.host.warn(
                 f"has not copied its old checkpoint into self.state in take_over. If self.state changes and no new checkpoint "
-                f"follows, its next start is refused. {CURE}"
+                f"follows, its next start may be refused, or get it again. {CURE}"
             )
         else:
             journal.machine.change_with_next(MARK, INHERITED + self._digest)

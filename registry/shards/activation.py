@@ -43,6 +43,7 @@ from quorate.registry.records.keys import (
     HAS_HINTS,
     IN_USE,
     RELEASES,
+    STORED,
     WANTS,
     decode_name,
     entity_key,
@@ -51,6 +52,7 @@ from quorate.registry.records.singleton_records import decode_checkpoint
 from quorate.registry.records.troubles import CRASH, START, failure_in
 from quorate.registry.routing.messages import DELETE
 from quorate.registry.states.owned import Owned, Pending
+from quorate.registry.states.records import SETTING
 
 from .lease import GuardedRecord, Lease
 from .ledger import fence_in
@@ -591,15 +593,21 @@ class Activation:
         return LastSave(self.shard.states.last(self))
 
     def has_checkpoint_since_0_4(self) -> bool:
-        """No earlier release writes the record `RELEASES`, and none was a member when it was written."""
+        """No earlier release writes the records `RELEASES` and `SETTING`."""
         store, name = self.shard.site.store, self.shard.lease.name
-        since = store.peek(RELEASES).value
+        since = [one.create_revision for key in (RELEASES, SETTING) if (one := store.peek(key).value)]
         saved = store.peek(entity_key(name, self.key) if self.key else CHECKPOINTS + name).value
-        if since is None or saved is None:
+        if not since or saved is None:
             return False
         # A copy of the store to etcd gives the records new revisions, but leaves the fences in them.
         fence = fence_in(saved) if self.key else decode_checkpoint(self.shard.site.codec, saved).fence
-        return min(saved.create_revision, fence) > since.create_revision
+        return min(saved.mod_revision, fence) > min(since)
+
+    def had_states_before_checkpoint(self) -> bool:
+        store, name = self.shard.site.store, self.shard.lease.name
+        opened = store.peek(STORED + name).value
+        saved = store.peek(entity_key(name, self.key) if self.key else CHECKPOINTS + name).value
+        return opened is not None and saved is not None and opened.create_revision < saved.create_revision
 
     def states(self, fence: int) -> Owned:
         self._require(fence)

@@ -5,6 +5,7 @@ import pytest
 import quorate
 from quorate.consensus import Delete, Put
 from quorate.registry.records.keys import RELEASES
+from quorate.registry.states.records import SETTING
 from tests.modelled import either_state, fields, for_this_case
 
 from .probes import DurableProbe, Probe
@@ -203,7 +204,8 @@ async def test_a_checkpoint_that_may_have_been_copied_later_is_neither_passed_no
 
 async def date_back_to_0_3(stage):
     """Make the checkpoints so far older than the first record of release 0.4."""
-    for change in (Delete(RELEASES), Put(RELEASES, b"")):
+    setting = await stage.sim.start(CLIENT, stage.sim.node(CLIENT).store.get(SETTING))
+    for change in (Delete(RELEASES), Put(RELEASES, b""), Delete(SETTING), Put(SETTING, setting.value)):
         await stage.sim.start(CLIENT, stage.sim.node(CLIENT).store.txn([], [change]))
 
 

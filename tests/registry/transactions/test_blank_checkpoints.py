@@ -90,8 +90,8 @@ async def test_a_kept_reply_may_be_stored_before_the_first_change(bench):
 async def test_one_that_stays_in_an_attribute_is_not_dropped(bench, kind):
     await inherit(bench, {"left": 0})
     await bench.ref.call(kind.sell)
-    with pytest.raises(quorate.CallError, match="own_checkpoints"):
-        await bench.stored()
+    await bench.stored()
+    assert await bench.do(lambda self: getattr(self, "counts", vars(self))["left"]) == 0
 
 
 class Remembers:

@@ -7,6 +7,7 @@ import pytest
 import quorate
 from quorate.consensus import Delete, Put
 from quorate.registry.records.keys import RELEASES
+from quorate.registry.states.records import SETTING
 
 from .support import Typed, Untyped, on_bench
 from .test_convoy import add
@@ -77,6 +78,9 @@ async def test_a_checkpoint_of_0_3_is_not_added_to_a_model_again(bench, later):
     await bench.node.store.txn([], [Delete(RELEASES)])
     await bench.do(add)
     await bench.do(lambda self: quorate.Singleton.checkpoint(self, 1))
+    setting = await bench.node.store.get(SETTING)
+    for change in (Delete(SETTING), Put(SETTING, setting.value)):
+        await bench.node.store.txn([], [change])
     if later != "nothing":
         await bench.node.store.txn([], [Put(RELEASES, b"")])
     if later == "store copy":
@@ -86,6 +90,24 @@ async def test_a_checkpoint_of_0_3_is_not_added_to_a_model_again(bench, later):
     with pytest.raises(quorate.CallError, match="own_checkpoints"):
         await bench.stored()
     assert [changes[b"cents"] for changes in bench.database.written if b"cents" in changes] == [b"\1"]
+
+
+@pytest.mark.parametrize("has_content", [False, True])
+@on_bench(Adds)
+async def test_an_own_checkpoint_of_0_4_is_passed_in_a_cluster_that_began_with_0_3(bench, has_content):
+    await bench.node.store.txn([], [Delete(RELEASES)])
+    await bench.do(add if has_content else lambda self: None, key="k")
+    await bench.do(lambda self: quorate.Singleton.checkpoint(self, 10))
+    await bench.ref.call(Adds.stop)
+    assert await bench.do(lambda self: self.state.cents) == 10 + has_content
+
+
+@on_bench(Keeper)
+async def test_an_own_checkpoint_of_0_4_outlasts_the_first_change_of_the_state(bench):
+    await bench.do(lambda self: quorate.Singleton.checkpoint(self, 10))
+    assert await after_a_restart(bench) == 10
+    await bench.do(add)
+    assert await after_a_restart(bench) == 10
 
 
 @on_bench(Adds)
