@@ -24,14 +24,26 @@ def tasks_awaiting(future: "asyncio.Future[Any]") -> "Iterator[asyncio.Task[Any]
     """Directly, or through other tasks, `gather`, `shield`, `wait_for`, `wait`, `as_completed` and the end of a `TaskGroup`."""
     seen, stack = {future}, [future]
     while stack:
-        inner = stack.pop()
-        for callback, _ in getattr(inner, "_callbacks", None) or ():
-            for outer in _woken_by(callback, inner):
-                if asyncio.isfuture(outer) and not outer.done() and outer not in seen:
-                    seen.add(outer)
-                    stack.append(outer)
-                    if isinstance(outer, asyncio.Task):
-                        yield outer
+        for outer in _outers(stack.pop()):
+            if asyncio.isfuture(outer) and not outer.done() and outer not in seen:
+                seen.add(outer)
+                stack.append(outer)
+                if isinstance(outer, asyncio.Task):
+                    yield outer
+
+
+def is_abandoned(future: "asyncio.Future[Any]") -> bool:
+    """Whether a wait for this future has ended without it, as a `gather` does at the error of another branch."""
+    return any(
+        asyncio.isfuture(outer) and outer.done()
+        for inner in (future, *tasks_awaiting(future))
+        for outer in _outers(inner)
+    )
+
+
+def _outers(future: "asyncio.Future[Any]") -> Iterator[object]:
+    for callback, _ in getattr(future, "_callbacks", None) or ():
+        yield from _woken_by(callback, future)
 
 
 def _woken_by(callback: Any, future: object) -> Iterable[object]:

@@ -1,7 +1,7 @@
 """Compares a changed value with what a later load would return, so that a restart never changes what the program sees.
 
 An equal value of the declared type (0 in a `Decimal` field) replaces the one in memory. One object at two places is left to
-`sharing.py`. Any other difference fails the message.
+`sharing.py`. Another default of a `defaultdict` gives a warning. Any other difference fails the message.
 """
 
 from collections import defaultdict, deque
@@ -24,9 +24,12 @@ _CONTAINERS = (list, dict, tuple, set, frozenset, deque)
 class RoundTrip:
     """The comparisons of one commit. `shares` tells whether an object was found twice, or also in the `unchanged` values."""
 
-    __slots__ = ("_plain", "_seen", "_unchanged", "replacements", "shares")
+    __slots__ = ("_plain", "_seen", "_unchanged", "_warn", "replacements", "shares")
 
-    def __init__(self, unchanged: list[Snapshot], plain: Callable[[Any], Any]) -> None:
+    def __init__(
+        self, unchanged: list[Snapshot], plain: Callable[[Any], Any], warn: Callable[[str], None]
+    ) -> None:
+        self._warn = warn
         self._unchanged = unchanged
         self._seen: set[int] = set()
         self._plain = plain
@@ -78,12 +81,13 @@ class RoundTrip:
 
     def _members(self, value: Any, loaded: Any) -> list[tuple[Any, Any]]:
         if isinstance(value, defaultdict):
-            if not same_default(value, loaded):
-                raise Unstorable(
-                    "a defaultdict would be loaded with another default, because its function cannot be stored. Declare its values as "
+            if same_default(value, loaded):
+                value.default_factory = loaded.default_factory
+            else:  # no error, because the program may set it in `take_over`, or never use it again
+                self._warn(
+                    "has a defaultdict that will be loaded with another default, because its function cannot be stored. Declare its values as "
                     "Annotated[..., pydantic.Field(default_factory=...)], or use a dict with setdefault()"
                 )
-            value.default_factory = loaded.default_factory
         if isinstance(value, dict):
             return self._entries(value, loaded, "[{!r:.100}]")
         if len(value) != len(loaded) or (isinstance(value, set | frozenset) and value != loaded):

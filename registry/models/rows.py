@@ -96,7 +96,9 @@ class Rows:
     def __init__(self, source: Source | None = None, lock: "RLock | None" = None) -> None:
         self._lock = lock or RLock()
         self._source: Source = source or _NothingStored()
-        self.watcher: Callable[[Rows], None] | None = None  # told of each write
+        self.watcher: Callable[[Rows, bool], None] | None = (
+            None  # told of each write, and whether it is a `put`
+        )
         self.start_from({})
 
     def start_from(self, touched: dict[bytes, Any]) -> None:
@@ -194,7 +196,7 @@ class Rows:
 
     def put(self, key: object, row: object) -> None:
         if self.watcher is not None:
-            self.watcher(self)
+            self.watcher(self, True)
         encoded = encode_key(key)
         with self._lock:
             if encoded in self.deleted:
@@ -208,7 +210,7 @@ class Rows:
 
     def delete(self, key: object) -> None:
         if self.watcher is not None:
-            self.watcher(self)
+            self.watcher(self, False)
         encoded = encode_key(key)
         if not self._has(encoded):
             raise KeyError(key)
@@ -223,7 +225,7 @@ class Rows:
 
     def clear(self) -> None:
         if self.watcher is not None:
-            self.watcher(self)
+            self.watcher(self, False)
         self.start_from({})
         self.deleted = dict.fromkeys(self._source.stored())
 

@@ -88,7 +88,8 @@ class Schema:
         tables: dict[str, Any] = {name: Table() for name in self.rows}
         self.require_tables(new := self.whole(dict(tables)), tables)
         values = checked_fields(new, self.shape)
-        trip, defaults = RoundTrip([], lambda one: flatten(one, unknown)[0]), {}
+        warn = partial(log.warning, "%s %s", self.model.__qualname__)
+        trip, defaults = RoundTrip([], lambda one: flatten(one, unknown)[0], warn), {}
         for name in self.values:
             with Unstorable.below(f".{name}"):
                 defaults[name] = flatten(values[name], unknown)[0]

@@ -135,6 +135,11 @@ class ModelState:
     def shows(self, instance: object) -> bool:
         return instance is self._instance
 
+    def roots(self) -> dict[str, object]:
+        """The tables by their fields, and the instance by an empty name."""
+        tables = {name: one.table for name, one in self._tables.items()}
+        return {} if self._instance is None else {"": self._instance, **tables}
+
     def is_held(self) -> bool:
         """Whether the program refers to the instance or to one of its tables."""
         # The library's references are the argument and this object; for a table, also the instance.
@@ -588,7 +593,7 @@ class ModelState:
         rows = self._changed_rows(changes, unchanged) if self._tables else []
         early = self._early
         if names or rows or changes or early is not None:
-            trip = RoundTrip(unchanged, self._plain)
+            trip = RoundTrip(unchanged, self._plain, self._warn)
             fields = self._checked_fields(names, values, trip)
             checked = [(one, key, self._checked_row(one, key, trip)) for one, key in rows] if rows else []
             before = census(self._snapshots()) if self._unknown.any else None
@@ -632,7 +637,7 @@ class ModelState:
                     return False
                 if not old.supplied and old.snapshot.matches(rows.touched[key]):
                     return True
-            new = self._checked_row(table, key, trip := RoundTrip([], self._plain))
+            new = self._checked_row(table, key, trip := RoundTrip([], self._plain, self._warn))
             new.supplied = trip.shares
         elif key not in rows.deleted:
             return False
@@ -734,7 +739,7 @@ class ModelState:
                         values[name],
                         data.get(self._fields[name].name.decode()),
                         again,
-                        RoundTrip([], self._plain),
+                        RoundTrip([], self._plain, self._warn),
                     )
         return loaded
 

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from weakref import ref
 
 from .assigned import AssignedRows
-from .former import Former
+from .former import REPLACED, Former
 from .outdated import Outdated
 from .records import Shape, assign
 from .rows import Rows
@@ -113,6 +113,8 @@ class TableFields(dict[str, TableField]):
             for key in self[name].source.known:
                 self[name].source.pin(key)
             former.add_table(self[name].table, self[name].source.path)
+            if id(self[name].table) not in owners:
+                self[name].rows.watcher = partial(self._writes_to_former, name, former)
         for name, owner, table, keys in found:
             self._connect(name, table).replace_stored(keys)
             self.assigned[name] = owner
@@ -145,13 +147,20 @@ class TableFields(dict[str, TableField]):
                 copies.append((table, self[name].table))
         return copies
 
-    def _parts_from_dict(self, name: str, dict_id: int, rows: Rows) -> None:
+    def _parts_from_dict(self, name: str, dict_id: int, rows: Rows, _: bool) -> None:
         rows.watcher = None
         if any(id(one.value) == dict_id for one in self._outdated):
             self._warn(
                 f"keeps a dict that it has assigned to {self[name].source.path}. After a commit or an inner block, that dict "
                 "does not show the changes of the table. Assign and keep a quorate.Table(...) instead"
             )
+
+    def _writes_to_former(self, name: str, former: Former, rows: Rows, puts: bool) -> None:
+        """A program may drain a replaced table, but a row that it puts there is probably meant for the state."""
+        if puts and not rows.is_connected():
+            rows.watcher = None
+            former.clear()  # one warning is enough
+            self._warn(REPLACED.format(self[name].source.path))
 
     def _disconnect(self, names: list[str], *, undone: bool = False) -> None:
         for name in names:

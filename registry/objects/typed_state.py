@@ -16,6 +16,7 @@ from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar
 from copy import copy
 from dataclasses import dataclass
+from operator import is_not
 from threading import get_ident
 from typing import Any, TypeVar, get_args, get_origin
 
@@ -42,6 +43,10 @@ OUTSIDE = (
 KEPT = (
     "keeps in self.{} what it has assigned to its state. The state goes on with a copy, so that attribute will not show later "
     "changes. Read self.state in each message. If the attribute is a template, assign a copy of it"
+)
+TEMPLATE = (
+    "has assigned self.state and then changed it, which also changes the assigned object. The program still refers to that "
+    "object. If it is a template, assign copy.deepcopy(template)"
 )
 BESIDE_BLOCK = (
     "has a task that made a change while an inner quorate.transaction() was open, and that block has failed. The block cannot be "
@@ -102,6 +107,8 @@ class ModelView:
     """The `View` of a state with a model."""
 
     __slots__ = (
+        "_aliases",
+        "_assigned",
         "_blocks",
         "_clock",
         "_codec",
@@ -133,6 +140,8 @@ class ModelView:
         self._blocks: dict[Savepoint, Transaction] = {}  # see `_BLOCKS`
         self._refusal: str | None = None  # why the open transaction must not commit
         self._templates: tuple[str, ...] = ()  # the attributes that had the instance before it was assigned
+        self._aliases: tuple[tuple[str, str, object], ...] | None = None  # see `_follow_aliases`
+        self._assigned: list[object] | None = None  # the plain fields of that instance, at its assignment
         self._program = PROGRAM.get()
         self._thread = get_ident()
         self._upgrading = False
@@ -186,20 +195,40 @@ class ModelView:
 
     def replace(self, new: object) -> None:
         if not self._own.shows(new):
-            self._templates = self._attributes_with(new)
+            self._templates, self._assigned = self._attributes_with(new), self._plain_fields(new)
         is_read = any(reader.state.shows(new) for reader in self._readers.values())
         self._own.replace(copy(new) if is_read else new)
+
+    def _plain_fields(self, instance: object) -> list[object]:
+        return [getattr(instance, name, None) for name in self._schema.values]
 
     def _attributes_with(self, value: object) -> tuple[str, ...]:
         return tuple(name for name, one in self._host.attributes().items() if one is value)
 
     def _follow(self, assigned: object, copied: object) -> None:
         """An attribute that was read from `self.state` stays the state. Any other may be meant to stay as it is."""
-        for name in self._attributes_with(assigned):
+        names = self._attributes_with(assigned)
+        if (
+            not names
+            and self._own.shows(copied)
+            and any(map(is_not, self._plain_fields(assigned), self._assigned or ()))
+        ):
+            self._host.warn(TEMPLATE)
+        for name in names:
             if self._own.shows(copied) and name not in self._templates:
                 self._host.attributes()[name] = copied
             else:
                 self._host.warn(KEPT.format(name))
+
+    def _follow_aliases(self) -> None:
+        """An attribute in which `take_over` has kept the state or a table follows its replacements, until it is assigned."""
+        attributes, roots = self._host.attributes(), self._own.roots()
+        if self._aliases is None:
+            kept = [(name, field) for field, root in roots.items() for name in self._attributes_with(root)]
+        else:
+            kept = [(name, field) for name, field, root in self._aliases if attributes.get(name) is root]
+        self._aliases = tuple((name, field, roots[field]) for name, field in kept)
+        attributes.update({name: root for name, _, root in self._aliases})
 
     def watch_step(self, origin: Transaction) -> Callable[[], None] | None:
         """Returns what to call after a step of a task that `origin` has started. Between transactions, `began` notices changes."""
@@ -371,6 +400,9 @@ class ModelView:
             try:
                 for assigned, copied in self._own.end():
                     self._follow(assigned, copied)
+                self._assigned = None
+                if self._aliases != ():
+                    self._follow_aliases()
             except Exception as error:  # noqa: BLE001 -- copying runs the user's code, and the turn has to pass on
                 self._host.refused(error)
             if self._collected:

@@ -14,6 +14,7 @@ from typing import Any, Protocol
 from weakref import ref
 
 from quorate.core import CalleeExited, CallError, CallRejected, Clock, Codec, Pid, Timer, slices
+from quorate.core.deadlocks.awaiters import is_abandoned
 from quorate.core.processes.turns import TurnWait
 from quorate.core.scheduling.call_context import CURRENT_PID
 from quorate.core.servers.generators import DELETED
@@ -214,9 +215,18 @@ class Journal:
             )
 
     def refuse_left_behind(self, what: str) -> None:
-        """Raise `RuntimeError` in a task of a failed message or block. It also warns, because `gather` drops such an error."""
+        """Raise `RuntimeError` in a task that a failed message or block has awaited. It also warns, because `gather` drops such an error.
+
+        Any other task of that message may be a worker that serves later ones, so it only gets a warning.
+        """
         journal, one = RUNNING.get()
         if one is not None and one.failed and journal is ref(self) and one.sender == CURRENT_PID.get():
+            if (task := current_task()) is None or not is_abandoned(task):
+                self.host.warn(
+                    f"lets a task {what}, although the message or block that started it has failed. If the task is a part "
+                    "of that message, use asyncio.TaskGroup. If it is a worker, start it in take_over"
+                )
+                return
             text = (
                 f"cannot {what} in a task whose message or block has failed, so nothing happened. Use asyncio.TaskGroup, which "
                 "ends its tasks after an error. If the task should go on, put this inside `async with quorate.transaction():`"

@@ -12,7 +12,7 @@ import pytest
 from pydantic import AliasChoices, BaseModel, Field, Secret, create_model
 from typing_extensions import TypedDict
 
-from quorate.core import Codec, EncodeError, Exports
+from quorate.core import Codec, Exports
 from quorate.core.values.canonical import fingerprint
 from quorate.registry.entities.contents import plain_value
 from quorate.registry.models.rows import encode_key
@@ -179,9 +179,10 @@ def test_keys_and_members_have_the_type_that_a_load_gives_them(hint, value):
     assert repr(stored.state.instance().x) == repr(stored.loaded().x)
 
 
-def test_a_defaultdict_keeps_its_default_or_is_refused():
-    with pytest.raises(EncodeError, match="default_factory"):
-        saved(defaultdict[str, int], defaultdict(lambda: 100))
+def test_a_defaultdict_keeps_its_default_or_warns():
+    stored = saved(defaultdict[str, int], defaultdict(lambda: 100, a=1))
+    assert "default_factory" in stored.warnings[0]
+    assert stored.loaded().x == {"a": 1} and stored.state.instance().x["b"] == 100
     assert saved(defaultdict[str, int], defaultdict(lambda: 0)).loaded().x["a"] == 0
     cured = defaultdict[str, Annotated[int, Field(default_factory=lambda: 100)]]
     assert saved(cured, defaultdict(lambda: 100)).loaded().x["a"] == 100
@@ -198,5 +199,6 @@ def test_a_defaultdict_is_loaded_with_the_default_that_its_field_declares(namesp
     assert (stored.loaded().x["a"], stored.loaded().x["b"], state.x["b"]) == (99, 100, 100)
     with stored.message() as state:
         state.x = None
-    with pytest.raises(EncodeError, match="another default"), stored.message() as state:
+    with stored.message() as state:
         state.x = defaultdict(int)
+    assert ["another default" in text for text in stored.warnings] == [True]

@@ -308,25 +308,96 @@ async def test_a_change_by_a_task_of_a_failed_block_fails_the_message(bench, hel
 @pytest.mark.parametrize("how", ["plain", "awaited"])
 @pytest.mark.parametrize("retires", [False, True])
 @on_bench(Typed)
-async def test_a_task_of_a_failed_message_can_neither_retire_nor_cast(bench, retires, how, caplog):
+async def test_a_branch_of_a_failed_gather_can_neither_retire_nor_cast(bench, retires, how, caplog):
     async def late(self):
+        await asyncio.sleep(0.1)
         if retires:
             await self.retire()
         else:
             self.node.entity(Typed, self.name).cast(Typed.awaited, numbered(add))
 
     def fail(self):
-        self.task = asyncio.gather(late(self), return_exceptions=True)
+        self.task = asyncio.create_task(late(self))
+        asyncio.gather(self.task, failed := asyncio.Future()).add_done_callback(asyncio.Future.exception)
+        failed.set_exception(Refusal())
         raise Refusal
 
     async def outcome(self):
-        return str(await self.task)
+        return str(await asyncio.gather(self.task, return_exceptions=True))
 
     await bench.do(change)
     with pytest.raises(Refusal):
         await bench.do(fail, how=how)
     assert "nothing happened" in await bench.do(outcome)
     assert await bench.stored() == CHANGED and "TaskGroup" in caplog.text
+
+
+@pytest.mark.parametrize("retires", [False, True])
+@on_bench(Typed)
+async def test_a_worker_outlasts_the_failed_message_that_has_started_it(bench, retires, caplog):
+    async def work(self):
+        async with quorate.transaction():
+            await add(self)
+        if retires:
+            await self.retire()
+        else:
+            self.node.entity(Typed, self.name).cast(Typed.awaited, numbered(add))
+
+    def fail(self):
+        self.worker = asyncio.create_task(work(self))
+        raise Refusal
+
+    with pytest.raises(Refusal):
+        await bench.do(fail)
+    assert await bench.stored() == ({} if retires else {"cents": 2}) and "lets a task" in caplog.text
+
+
+class Abbreviates(Typed):
+    def take_over(self, state):
+        self.purse, self.rows = self.state, self.state.rows
+
+
+@pytest.mark.parametrize("whole", [False, True])
+@on_bench(Abbreviates)
+async def test_the_attributes_of_take_over_follow_a_replacement(bench, whole, caplog):
+    def flush(self):
+        setattr(*((self, "state", Purse()) if whole else (self.state, "rows", quorate.Table())))
+        return list(self.rows)
+
+    def put(self, key):
+        self.purse.cents, self.rows[key] = key, []
+
+    for key in (1, 2):
+        await bench.do(put, key)
+        assert await bench.do(flush) == [key]
+    await bench.do(put, 3)
+    assert await bench.stored() == {"cents": 3, "rows": {3: []}} and "is not saved" not in caplog.text
+
+
+@pytest.mark.parametrize("how", ["awaited", "beside"])
+@on_bench(Typed)
+async def test_a_row_that_is_put_into_a_replaced_table_warns(bench, how, caplog):
+    async def reset(self):
+        async with quorate.transaction():
+            rows, self.state.rows = self.state.rows, quorate.Table()
+        await quorate.commit()
+        rows[1] = []
+
+    await bench.do(reset, how=how)
+    assert "is not saved" in caplog.text
+
+
+@pytest.mark.parametrize("how", ["plain", "awaited"])
+@on_bench(Typed)
+async def test_a_change_of_an_assigned_template_warns(bench, how, caplog):
+    def reset(self, cents):
+        self.state = template
+        self.state.cents = cents
+
+    for cents in (0, 1):
+        template = Purse()
+        await bench.do(reset, cents, how=how)
+        assert ("deepcopy(template)" in caplog.text) == bool(cents)
 
 
 @on_bench(Typed)
