@@ -12,13 +12,11 @@ from functools import partial
 from math import inf
 
 from quorate.consensus import Event, Put, StoreError, Watch
-from quorate.core import sleep, slices
-from quorate.registry.errors import StaleFence
 from quorate.registry.outbox.post import Failing, Stalled, can_save
 from quorate.registry.shards.activation import Activation
 from quorate.registry.shards.shard import Shard
 from quorate.registry.shards.site import Site
-from quorate.registry.states.checked import UNMARKED, Adapted
+from quorate.registry.states.checked import Adapted
 from quorate.registry.states.homes import States
 from quorate.registry.states.losses import NO_PART, Audit, history_of
 from quorate.registry.states.port import Fence
@@ -28,8 +26,6 @@ from quorate.registry.states.tenancy import Tenancy
 log = logging.getLogger("quorate.registry")
 
 ROUND_S = 5.0
-GRACE_S = 1.2  # in which a refused touch stops an object, unless it is in the middle of a message
-STOPS_AT_ONCE = 100
 UNCHECKED = ". A write that was under way may have landed on them. To prevent that, add `save_since`: see help(quorate.StateStore)"
 
 
@@ -41,7 +37,6 @@ class LossWatch:
         self._audit: Audit | None = None
         self._round_at = -inf
         self._announced = 0  # of `Losses.count`
-        self._leaving = False
 
     def open(self) -> None:
         self._watch = self._site.store.watch(LOSS, self._lost)
@@ -54,7 +49,6 @@ class LossWatch:
     def look(self) -> None:
         """Call this periodically."""
         site = self._site
-        self._leave_ended_epochs()
         if site.now() < self._round_at or (tenancy := site.stores.tenancy) is None or tenancy.has_eras:
             return
         oldest = min((one.session for one in site.directory.members.values() if one.has_states), default=None)
@@ -94,23 +88,6 @@ class LossWatch:
         site.stores.losses.follow()
         site.starts.add(lambda shard: site.task(self._check(shard)), list(self._shards.values()))
         site.starts.add(_wake, list(site.post.failing.values()))
-        self._leave_ended_epochs()
-
-    def _leave_ended_epochs(self) -> None:
-        stores = self._site.stores
-        if stores.barrier.oldest not in (None, stores.losses.revision) and not self._leaving:
-            self._leaving = True
-            self._site.task(self._stop_all_before(stores.losses.revision))
-
-    async def _stop_all_before(self, epoch: int) -> None:
-        await sleep(self._site.clock, GRACE_S)
-        running = (one for shard in list(self._shards.values()) for one in list(shard.active.values()))
-        async for some in slices(running, STOPS_AT_ONCE):
-            for one in some:
-                _stop_if_before(one, epoch)
-        with suppress(StoreError):  # the next look tries again
-            await self._site.stores.barrier.leave(epoch)
-        self._leaving = False
 
     async def _check(self, shard: Shard) -> None:
         if not shard.over and shard.may_have_stored() and await shard.stored().has_lost_a_claim():
@@ -118,14 +95,12 @@ class LossWatch:
 
 
 def _report(states: States) -> None:
-    what = (
-        "was replaced or restored"
-        if history_of(states) not in (b"", UNMARKED)
-        else "lacks writes that it had confirmed"
-    )
+    what = "was replaced or restored" if history_of(states) else "lacks writes that it had confirmed"
     more = UNCHECKED if isinstance(states, Adapted) and states.save_since is None else ""
     log.warning(
-        "the state store (%s) %s. All nodes go on from the states that it has now%s", states.name, what, more
+        "the state store (%s) %s. All nodes go on from the states that it has now%s. Check what callers have done with the "
+        "replies of lost writes: unlike a message of after_save, a plain call is not undone on both sides",
+        *(states.name, what, more),
     )
 
 
@@ -135,12 +110,6 @@ def _touch(one: Activation) -> None:
     if journal is not None and can_save(journal):
         journal.change_apart(NO_PART, None)
         journal.save_later()
-
-
-def _stop_if_before(one: Activation, epoch: int) -> None:
-    journal = getattr(one.server, "_quorate_journal", None)
-    if journal is not None and not journal.closed and journal.token.epoch not in (None, epoch):
-        one.end(StaleFence("the state store has lost writes that this state may depend on"))
 
 
 def _wake(outbox: Failing) -> None:

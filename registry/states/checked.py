@@ -21,7 +21,6 @@ from .port import KEYS_AT_ONCE, Changes, Fence, SaveAll, StateStore, StateWrite,
 log = logging.getLogger("quorate.registry")
 
 LOWEST = Fence(0, 0, 0)
-UNMARKED = b"-"  # the history of a database that has shown no mark of a restore or a promotion
 FENCES_AT_ONCE = 32  # that are read concurrently
 
 SaveSince = Callable[[bytes, bytes, Fence, Changes, Fence], Awaitable[None]]

@@ -5,9 +5,9 @@ A *loss* takes a database back to an earlier moment, at any time, and tells nobo
 Claims depend on each other through plain calls, the outbox, and the pages of hints. A look before the write would not be enough for
 those, because the loss may come between the two.
 
-A built-in database has a *history*: an identity that changes when a dump is restored into it, or a standby is promoted. Each write
-requires the history in which its claim began. So such a loss ends all earlier claims in the database itself. A restart keeps the
-history, and so does a start on older files, which is a loss.
+PostgreSQL has a *history*: an identity that changes when a dump is restored, or a standby is promoted. Each write requires the history
+in which its claim began. So such a loss ends all earlier claims in the database itself. A restart keeps the history, and so does a
+start on older files, which is a loss.
 
 So with any database, before claim B acts on the write `w` of claim A, it is *anchored* to that, by two *touches*: writes that change nothing.
 
@@ -18,8 +18,7 @@ A loss of `w` now takes the touch of B along, and all later writes of B are refu
 It needs a store that checks `since` atomically with the write, and an old server that stops replying before the new one begins.
 
 Plain calls are not anchored. So a loss that is *known* ends all earlier claims (`Losses`). Until a node knows of it, its objects answer
-from memory. So the first claim in a new history makes the loss known, and no object starts until all nodes have stopped their earlier
-ones (`Barrier`). If the history is unchanged, an object can store what it has learned from a lost write, until the loss is known.
+from memory. Unless the history has changed, a claim that has lost nothing can also store what it has learned from a lost write.
 
 Tables beside a PostgreSQL log need no touches. A loss begins an era of the log (`eras.py`), and each write requires that its
 ownership is of the present era. So no earlier claim writes again, and a later one begins only when all earlier leases have ended.
@@ -33,27 +32,22 @@ from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from typing import Any
 
-from quorate.consensus import Event, NoQuorum, Put, Store, StoreError, unchanged
-from quorate.core import Clock, pack, sleep, slices, timeout, unpack
+from quorate.consensus import Event, Put, Store, StoreError, unchanged
+from quorate.core import Clock, slices, timeout
 from quorate.registry.records.keys import IN_USE, STORED
 
-from .checked import FENCES_AT_ONCE, LOWEST, UNMARKED, CheckedStore
+from .checked import FENCES_AT_ONCE, LOWEST, CheckedStore
 from .port import Fence
-from .records import ENDED, EPOCHS, LOSS, Stored, fence_in
+from .records import ENDED, LOSS, Stored, fence_in
 from .tenancy import ASK_S, TENANT, Tenancy
 
 NO_PART = b"\0"  # no state has it, so its deletion is a touch
 AUDITED = b"cluster-audited"  # (0, 0, a count)
 UNANNOUNCED = -1
-LOOK_S = 0.1  # between two looks at the barrier
 
 
 def history_of(database: object) -> bytes:
     return database.history if isinstance(database, CheckedStore) else b""
-
-
-def _address_of(database: object) -> str:
-    return getattr(database, "where", "")
 
 
 class Losses:
@@ -91,11 +85,6 @@ class Losses:
         known, epoch = self._histories.get(database, (b"", 0))
         if known and history != known:
             self.found(epoch)
-        if history not in (known, UNMARKED):  # this node may be younger than the loss
-            for item in await self._store.range(EPOCHS):
-                epoch, address, other = unpack(item.value)[:3]
-                if address == _address_of(database) and other not in (b"", history):
-                    self.found(epoch)
         await self._announce()
         if history != known:
             self._histories[database] = history, self.epoch
@@ -113,66 +102,6 @@ class Losses:
     async def _try_announcing(self) -> None:
         with suppress(StoreError):  # the next claim or round tries again
             await self._announce()
-
-
-class Barrier:
-    """Keeps the objects of an epoch from starting while any node may still run those of an earlier one.
-
-    Before a node loads its first object, it puts a record into `EPOCHS`. The record ends with its session, as its objects do.
-    """
-
-    def __init__(
-        self,
-        store: Store,
-        clock: Clock,
-        losses: Losses,
-        task: Callable[[Coroutine[Any, Any, None]], "asyncio.Task[None]"],
-    ) -> None:
-        self.oldest: int | None = (
-            None  # this node runs no object of an earlier epoch; None before its first start
-        )
-        self._store, self._clock, self._losses, self._task = store, clock, losses, task
-        self.passed: tuple[int, int] | None = None  # the session and the epoch
-        self._passing: asyncio.Task[None] | None = None
-
-    def is_open(self, epoch: int) -> bool:
-        return self.passed == (self._store.session.id, epoch) and epoch == self._losses.epoch
-
-    async def wait(self, database: object, epoch: int) -> None:
-        """Wait until it is open for this epoch, or an epoch has ended."""
-        if not self.is_open(epoch):
-            if self._passing is None or self._passing.done():
-                self._passing = self._task(self._pass(database, epoch))
-            await asyncio.shield(self._passing)
-
-    async def leave(self, epoch: int) -> None:
-        """This node has stopped its objects of all earlier epochs. Raises `StoreError`."""
-        await self._record(epoch, None)
-        self.oldest = epoch
-
-    async def _pass(self, database: object, epoch: int) -> None:
-        if self.oldest is None:
-            self.oldest = epoch
-        while epoch == self._losses.epoch:
-            if self.oldest == epoch and self._all_have_reached(epoch):
-                with suppress(StoreError):
-                    session = await self._record(epoch, database)
-                    self._losses.follow()
-                    if self._all_have_reached(epoch):
-                        self.passed = session, epoch
-                        return
-            await sleep(self._clock, LOOK_S)
-
-    def _all_have_reached(self, epoch: int) -> bool:
-        return all(unpack(item.value)[0] >= epoch for item in self._store.peek_range(EPOCHS).value)
-
-    async def _record(self, epoch: int, database: object) -> int:
-        """Returns the session. The guard keeps a late write from replacing that of a later epoch."""
-        if not (session := self._store.session.id):
-            raise NoQuorum("this node has no session")
-        value = pack([epoch, _address_of(database), history_of(database)])
-        await self._store.txn([unchanged(ENDED, epoch)], [Put(EPOCHS + b"%d" % session, value, session)])
-        return session
 
 
 class Audit:

@@ -68,7 +68,7 @@ from .concurrency import both
 from .coordination import REMINDERS, CoordinationStates
 from .hints import DUE, FLUSH, FLUSHED, FRONT, Front, Watcher
 from .homes import Home, Homes, States
-from .losses import Barrier, Losses, history_of
+from .losses import Losses, history_of
 from .port import Changes, Fence, SaveAll, StateStore, StateWrite
 from .records import Stored, fence_in
 from .remains import deletion, only_remains
@@ -103,8 +103,6 @@ class Loaded:
     parts: dict[bytes, bytes] | None = None
     refusal: Exception | None = None
     claim_id: bytes = bytes(CLAIM_ID_BYTES)  # unique for the owner's name
-    epoch: int | None = None  # of its claim, if the database has a history
-    passed: tuple[int, int] | None = None  # `Barrier.passed` when the load began
 
 
 def reminders_of(name: bytes) -> bytes:
@@ -137,7 +135,6 @@ class Stores:
         self.homes = Homes(store, clock, task, self.reminders, states)
         self._batches: dict[Home, Batcher[Owned, Batch]] = {}
         self.losses = Losses(store, task)
-        self.barrier = Barrier(store, clock, self.losses, task)
         self._report_at = -inf
         # The end of a save sends its replies. It gets as much time as the run queue, or a busy node would save less than it runs.
         self._ends = Backlog(clock, UNDER_WAY * BATCH_OWNERS, overtime)
@@ -394,14 +391,6 @@ class Owned:
 
         return self.run(attempt, patience_s=LOAD_S)
 
-    async def admits(self, token: Loaded) -> bool:
-        """Whether an object may start on this load. If not, this waits until the state should be loaded again."""
-        barrier = self._stores.barrier
-        if token.epoch is None or (token.passed == barrier.passed and barrier.is_open(token.epoch)):
-            return True
-        await barrier.wait(self._home.states, token.epoch)
-        return False
-
     def erase(
         self,
         key: bytes,
@@ -621,13 +610,11 @@ class Owned:
         if seen is not None and self._record is not None and seen.mod_revision > self._record.mod_revision:
             self._record, self._confirmed = seen, None  # see `Sweeper.accept_state_store`
         while True:
-            passed = self._stores.barrier.passed
             parts = await (self._claim(key) if self._confirmed is None else self._read(key, self._confirmed))
             if parts is not None and self._epoch == self._stores.losses.epoch and self._is_in_history():
                 if DUE in parts or (self.front is not None and key in self.front.stored):
                     self._saw(key, parts.get(DUE))
-                epoch = self._epoch if self._history else None
-                return Loaded(self._claims, claim_id=self._claim_id, epoch=epoch, passed=passed), parts
+                return Loaded(self._claims, claim_id=self._claim_id), parts
             self._confirmed = None
 
     async def _read(self, key: bytes, since: Fence) -> dict[bytes, bytes] | None:

@@ -8,7 +8,6 @@ sb/copy    the original of this log uses that state store; see `lineage.py`
 sb/challenge  empty; see `challenge.py`
 sb/loss    empty; it is put when the state store has lost writes. See `singletons/loss_watch.py`
 sb/ended   empty; it is put once for each loss, and ends all earlier claims. See `losses.py`
-sb/epoch/<session>  [oldest epoch of the node's objects, address, history], in that session; see `losses.py`
 sb/layout  where a move has put the states, and its phase; see `layout.py`
 sb/request, sb/answer/<node>  the check before a move, in their writers' sessions; see `move_request.py`
 sb/progress/<node>  [revision of the layout, deleted owners, problem], in the node's session; see `mover.py`
@@ -27,7 +26,6 @@ SETTING = b"sb/states"
 IS_COPY = b"sb/copy"
 CHALLENGE = b"sb/challenge"
 LOSS, ENDED = b"sb/loss", b"sb/ended"
-EPOCHS = b"sb/epoch/"
 LAYOUT = b"sb/layout"
 REQUEST, ANSWERS, PROGRESS = b"sb/request", b"sb/answer/", b"sb/progress/"
 MOVED_OUT = 2**63 - 1  # the ownership in the fence of an owner whose states a move has deleted

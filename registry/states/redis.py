@@ -8,9 +8,6 @@ A write is as durable as the server makes it: set `appendonly yes`, `appendfsync
 
 Redis may evict any of these keys, so each vouches for the next. A missing hash is an empty state only if the set does not list
 it, and the set is whole. Earlier versions ignore the space, and write fences without it.
-
-A promoted replica has a *mark*: the replication id of its former primary. Each new mark begins a history (`losses.py`). Redis drops
-the mark at a restart, or with its backlog, so the absence of one changes nothing.
 """
 
 import logging
@@ -23,7 +20,7 @@ from redis.exceptions import ResponseError
 from quorate.core.runtime.untraced import untraced
 from quorate.registry.errors import StateUnavailable
 
-from .checked import LOWEST, UNMARKED, CheckedStore, must_exist
+from .checked import LOWEST, CheckedStore, must_exist
 from .port import KEYS_AT_ONCE, Changes, Fence, StateWrite, stale
 from .redis_clients import RedisClients
 from .shared import Shared
@@ -42,18 +39,11 @@ local vouched = stored ~= last
 local function lists(name) return redis.call('SISMEMBER', KEYS[2], name) == 1 end
 local function exists(name) return redis.call('EXISTS', name) == 1 end
 local function lost(hash) return not exists(hash) and (lists(hash) or vouched and not lists(KEYS[2])) end
-local function mark()
-    local info = redis.pcall('INFO', 'replication')
-    return type(info) == 'string' and string.match(info, 'master_replid2:0*(%x*)') or false
-end
-"""
-FENCE = f"""{PRELUDE}
-return {{mark(), last or ''}}
 """
 # ARGV: the cursor.
 READ = f"""{PRELUDE}
 if lost(KEYS[3]) then return {LOST} end
-return {{mark(), last or '', redis.call('HLEN', KEYS[3]), redis.call('HSCAN', KEYS[3], ARGV[1], 'COUNT', {PAGE})}}
+return {{last or '', redis.call('HLEN', KEYS[3]), redis.call('HSCAN', KEYS[3], ARGV[1], 'COUNT', {PAGE})}}
 """
 # ARGV: the cursor. The names are returned as one string, which the client parses much faster.
 LIST = f"""{PRELUDE}
@@ -61,17 +51,15 @@ if vouched and not lists(KEYS[2]) then return {LOST} end
 local page = redis.call('SSCAN', KEYS[2], ARGV[1], 'COUNT', {KEYS_AT_ONCE})
 return {{page[1], table.concat(page[2], ' ')}}
 """
-# ARGV: the fence, the lowest one that may be stored (empty: the owner may be new), and the known marks (empty: any).
-# Then for each hash that changes: the numbers of parts to delete and to set, the former, and the latter with their values.
+# ARGV: the fence, and the lowest one that may be stored (empty: the owner may be new). Then for each hash that changes: the numbers
+# of parts to delete and to set, the former, and the latter with their values.
 WRITE = f"""{PRELUDE}
 if last and last > ARGV[1] or ARGV[2] ~= '' and (not last or last < ARGV[2]) then return {STALE} end
-if redis.replicate_commands then redis.replicate_commands() end  -- before Redis 5, no write could follow INFO
-if ARGV[3] ~= '' and not string.find(ARGV[3], mark() or '', 1, true) then return {STALE} end
-local hashes = #ARGV > 3 and #KEYS or 0
+local hashes = #ARGV > 2 and #KEYS or 0
 for k = 3, hashes do if lost(KEYS[k]) then return {LOST} end end
 if not vouched then redis.call('SADD', KEYS[2], KEYS[2]) end
 redis.call('SET', KEYS[1], ARGV[1] .. ' ')
-local at = 4
+local at = 3
 for k = 3, hashes do
     local set = at + 2 + tonumber(ARGV[at])
     local after = set + 2 * tonumber(ARGV[at + 1])
@@ -115,23 +103,19 @@ class RedisStates(CheckedStore):
         self._clients = RedisClients(url)
         self.where = self._clients.where
         script = self._clients.first.register_script
-        self._fence = script(FENCE)
         self._read = script(READ)
         self._list = script(LIST)
         self._write = script(WRITE)
         self._delete = script(DELETE)
         self._list_hash = script(LIST_HASH)
         self._forget_lost = script(FORGET_LOST)
-        self._fences = Shared(self._clients.start, self._call_all, FENCES_AT_ONCE)
+        self._fences = Shared(self._clients.start, self._get_fences, FENCES_AT_ONCE)
         self._claims = Shared(self._clients.start, self._call_all, FENCES_AT_ONCE)
         self._reads = Shared(self._clients.start, self._call_all, READS_AT_ONCE)
-        self._knows_policy = self._hides_marks = False
-        self._marks = b""  # all that were seen
+        self._knows_policy = False
 
     async def fence(self, owner: bytes) -> Fence | None:
-        mark, text = await self._call(_Call(self._fence, _keys(owner), []), self._fences)
-        self._saw(mark)
-        return _fence_in(text)
+        return _fence_in(await self._fences.ask(owner))
 
     async def fences(self) -> dict[bytes, Fence]:
         async with self._server() as client:
@@ -146,14 +130,13 @@ class RedisStates(CheckedStore):
     async def read(self, owner: bytes, key: bytes) -> tuple[Fence | None, dict[bytes, bytes]]:
         parts: dict[bytes, bytes] = {}
         texts: set[bytes] = set()
-        cursor, count = b"0", 0
+        cursor = b"0"
         while not texts or cursor != b"0":
             if (
                 page := await self._call(_Call(self._read, _keys(owner, key), [cursor]), self._reads)
             ) == LOST:
                 raise _lost()
-            mark, text, count, (cursor, flat) = page
-            self._saw(mark)
+            text, count, (cursor, flat) = page
             texts.add(text)
             parts.update(zip(flat[::2], flat[1::2], strict=True))
         if len(texts) > 1 or len(parts) != count:  # a cursor means nothing to another server
@@ -173,11 +156,10 @@ class RedisStates(CheckedStore):
 
     async def write(self, owner: bytes, key: bytes, fence: Fence, changes: Changes, since: Fence) -> None:
         lowest = since.text() if must_exist(changes, since) else ""
-        marks = self._marks if since > LOWEST else b""
         call = _Call(
             self._write,
             _keys(owner, key),
-            [fence.text(), lowest, marks, *_arguments({key: changes} if changes else {})],
+            [fence.text(), lowest, *_arguments({key: changes} if changes else {})],
         )
         outcome = await self._call(call, None if changes else self._claims)
         if outcome != DONE:
@@ -185,13 +167,12 @@ class RedisStates(CheckedStore):
 
     async def save_all(self, writes: Sequence[StateWrite]) -> Sequence[bool]:
         """After an error of a script, also that the server lacks it, `write` deals with the cause."""
-        marks = self._marks
         async with self._server() as client:
             pipeline = client.pipeline(transaction=False)
             for owner, fence, since, states in writes:
                 keys = _keys(owner, *states)
                 pipeline.evalsha(
-                    self._write.sha, len(keys), *keys, fence.text(), since.text(), marks, *_arguments(states)
+                    self._write.sha, len(keys), *keys, fence.text(), since.text(), *_arguments(states)
                 )
             return [outcome == DONE for outcome in await pipeline.execute(raise_on_error=False)]
 
@@ -253,19 +234,12 @@ class RedisStates(CheckedStore):
             replies = await pipeline.execute(raise_on_error=False)
         return [None if isinstance(one, Exception) else one for one in replies[-len(calls) :]]
 
-    def _saw(self, mark: bytes | None) -> None:
-        """The mark is empty if the server has none, and None if it does not tell."""
-        if mark is None and not self._hides_marks:
-            self._hides_marks = True
-            log.warning(
-                "scripts cannot read INFO replication on %s, so after a failover, objects may store results of lost writes. "
-                "Allow it (ACL SETUSER <user> +info), or stop the nodes for a failover",
-                self.where,
-            )
-        if not self.history:
-            self.history = self._marks = UNMARKED
-        if mark and mark not in self._marks:
-            self.history, self._marks = mark, self._marks + mark
+    async def _get_fences(self, owners: Sequence[bytes]) -> list[bytes | None]:
+        async with self._server() as client:
+            pipeline = client.pipeline(transaction=False)  # a sharded server would refuse MGET
+            for owner in owners:
+                pipeline.get(_keys(owner)[0])
+            return list(await pipeline.execute())
 
     async def _scan(self, client: Any, ending: str) -> AsyncIterator[tuple[bytes, str]]:
         """For each key with this ending: its owner, and what follows its last colon."""

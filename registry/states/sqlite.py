@@ -52,17 +52,10 @@ CREATE TEMP TRIGGER store AFTER UPDATE ON writes WHEN NEW.stored BEGIN
     INSERT OR REPLACE INTO quorate_parts SELECT * FROM changes WHERE owner = NEW.owner AND value IS NOT NULL;
 END;
 """
-# See `losses.py`. A restore into the file raises the version of its schema, and so does VACUUM. If the file has other tables, each
-# of their migrations would, so the version says nothing.
-HISTORY = """(
-    SELECT CAST(schema_version AS BLOB) FROM pragma_schema_version WHERE NOT EXISTS (
-        SELECT 1 FROM sqlite_master WHERE tbl_name NOT IN ('quorate_fences', 'quorate_parts') AND tbl_name NOT GLOB 'sqlite_*'
-    )
-)"""
-STORE = f"""
+STORE = """
 UPDATE writes SET clears = :clears, stored = ifnull(
     (SELECT fence BETWEEN writes.since AND writes.fence FROM quorate_fences WHERE owner = writes.owner), :adds
-) AND CASE WHEN length(:history) THEN ifnull({HISTORY} = :history, 1) ELSE 1 END
+)
 """
 STAGED_AT_ONCE = (
     32  # rows. Each statement has to get the GIL back from the event loop, and each length is cached
@@ -73,7 +66,6 @@ class SqliteStates(CheckedStore):
     """A `StateStore`."""
 
     name = "sqlite"
-    has_history = True
 
     def __init__(self, path: str | Path) -> None:
         self._path = MEMORY if Path(path) == MEMORY else Path(path).resolve()
@@ -113,11 +105,11 @@ class SqliteStates(CheckedStore):
         adds = not must_exist(changes, since)
         if adds and await self._claims.ask(write):
             return
-        if not all(await self._store([write], adds=adds, history=self.history if since > LOWEST else b"")):
+        if not all(await self._store([write], adds=adds)):
             raise stale(self, fence)
 
     async def save_all(self, writes: Sequence[StateWrite]) -> Sequence[bool]:
-        return await self._store(writes, history=self.history)
+        return await self._store(writes)
 
     async def delete(self, owner: bytes, fence: Fence) -> None:
         if not all(await self._store([StateWrite(owner, fence, LOWEST, {})], adds=True, clears=True)):
@@ -138,11 +130,10 @@ class SqliteStates(CheckedStore):
     async def _read_all(self, asked: Sequence[tuple[bytes, bytes | None]]) -> list[State]:
         """Without a key, only the fence is read."""
 
-        def read(database: sqlite3.Connection) -> tuple[bytes | None, list[State]]:
+        def read(database: sqlite3.Connection) -> list[State]:
             database.execute("BEGIN")
-            history = database.execute(f"SELECT {HISTORY}").fetchone()[0] if self.has_history else None
             query = "SELECT part, value FROM quorate_parts WHERE owner = ? AND key = ?"
-            return history, [
+            return [
                 (
                     _fence_of(database, owner),
                     {} if key is None else dict(database.execute(query, (owner, key))),
@@ -150,9 +141,7 @@ class SqliteStates(CheckedStore):
                 for owner, key in asked
             ]
 
-        history, states = await self._run(read)
-        self.history = history or self.history
-        return states
+        return await self._run(read)
 
     async def _claim_all(self, claims: Sequence[StateWrite]) -> list[bool]:
         """A statement can have only one write of each owner."""
@@ -161,7 +150,7 @@ class SqliteStates(CheckedStore):
         return [chosen[claim.owner] is claim and stored[claim.owner] for claim in claims]
 
     async def _store(
-        self, writes: Sequence[StateWrite], *, adds: bool = False, clears: bool = False, history: bytes = b""
+        self, writes: Sequence[StateWrite], *, adds: bool = False, clears: bool = False
     ) -> list[bool]:
         """Returns which writes were stored. With `adds`, owners may be new. With `clears`, their states are deleted."""
         staged_in: sqlite3.Connection | None = None
@@ -171,7 +160,7 @@ class SqliteStates(CheckedStore):
             if database is not staged_in:  # this is repeated while another process writes
                 _stage(database, writes)
                 staged_in = database
-            database.execute(STORE, {"adds": adds, "clears": clears, "history": history})
+            database.execute(STORE, {"adds": adds, "clears": clears})
             refused = {owner for (owner,) in database.execute("SELECT owner FROM writes WHERE NOT stored")}
             return [one.owner not in refused for one in writes]
 

@@ -8,8 +8,6 @@ CREATION = ";".join(one for one in SCHEMA.split(";") if "CREATE" in one)  # with
 
 
 class SqliteTables(SqliteStates):
-    has_history = False  # a restore needs stopped nodes
-
     def __init__(self, log: SqliteLog, where: str) -> None:
         super().__init__(log.path)
         self.where = where

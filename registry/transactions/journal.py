@@ -174,16 +174,11 @@ class Journal:
         self._awaited_turns: dict[Transaction, Future[Exception | None]] = {}
 
     async def load(self) -> None:
-        while True:
-            self._token, loaded = await self.owned.load(self.key).result()
-            self._due = loaded.get(DUE)
-            async for some in slices(loaded.items(), AT_ONCE):
-                for part, data in some:
-                    self.parts.set(part, data)
-            if self._token.epoch is None or await self.owned.admits(self._token):
-                return
-            self.parts = Parts()
-            self.machine = TransactionMachine(self.parts, isolated=self.typed)
+        self._token, loaded = await self.owned.load(self.key).result()
+        self._due = loaded.get(DUE)
+        async for some in slices(loaded.items(), AT_ONCE):
+            for part, data in some:
+                self.parts.set(part, data)
 
     @property
     def token(self) -> Loaded:

@@ -11,7 +11,6 @@ import quorate
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.outbox import control, receiver
 from quorate.registry.states.checked import LOWEST, Adapted
-from quorate.registry.states.losses import Losses
 from quorate.registry.states.port import stale
 from tests.registry.states.support import Database
 
@@ -54,12 +53,6 @@ class Wallet(quorate.Durable[Purse], name="wallet"):
         await self.node.entity(Wallet, source).call(Wallet.credit, -cents)
         await self.work(seconds, cents)
 
-    def read(self):
-        return self.state.cents
-
-    async def copy(self, source):
-        self.state.cents = await self.node.entity(Wallet, source).within(30).call(Wallet.read)
-
     @quorate.idempotent
     def fill(self, cents):
         self.state.cents = cents
@@ -70,12 +63,6 @@ class Wallet(quorate.Durable[Purse], name="wallet"):
 
 class IdleWallet(Wallet, name="idle-wallet"):
     idle_after_s = 0.001
-
-
-class Sleeper(quorate.Durable, name="sleeper"):
-    async def sleep(self):
-        self.state["sleeps"] = True
-        await asyncio.sleep(1000)
 
 
 class AtomicDatabase(Database):
@@ -162,7 +149,7 @@ def play(scene, store, kind=Wallet, database=Database, seed=1):
     async def main():
         histories = {"history": DatabaseWithHistory(), "files": DatabaseOnOlderFiles()}
         bank = Bank({"tables": None, "separate": database(), **histories}[store], kind)
-        exports = [quorate.factory(kind, bank), Sleeper]
+        exports = [quorate.factory(kind, bank)]
         async with Simulation(seed=seed, nodes=2, store="sql", exports=exports, start=False) as bank.sim:
             for name in bank.sim.names:
                 bank.sim.configure(
@@ -242,53 +229,6 @@ def test_a_history_ends_all_claims_before_the_loss_is_known():
         await bank.sim.run_for(0.15)
         restore()
         assert await bank.settled("ab") == [100, 100]
-
-    play(scene, "history")
-
-
-@pytest.mark.parametrize("other", ["runs", "is new", "has crashed"])
-def test_an_object_of_a_new_history_gets_no_answer_from_before_it(other):
-    async def scene(bank):
-        sim = bank.sim
-        if other == "is new":
-            sim.crash("n2")
-            await sim.run_for(20)
-        restore = await bank.dump()
-        await bank.call("a", "credit", 30)
-        restore()
-        if other == "is new":
-            sim.restart("n2")
-            await sim.up("n2")
-        elif other == "has crashed":
-            sim.crash("n2")
-        copy = await sim.node("n1").singleton(quorate.Name(Wallet, "copy"))
-        await copy.within(30).call(Wallet.copy, "a")
-        assert await copy.call(Wallet.read) == 100
-
-    play(scene, "history")
-
-
-@pytest.mark.parametrize("restored", [False, True])
-def test_a_node_that_knows_no_earlier_history_finds_the_loss(restored):
-    async def scene(bank):
-        if restored:
-            (await bank.dump())()
-        client, losses = Client(bank.database), Losses(bank.sim.node("n1").store, asyncio.ensure_future)
-        await client.fence(b"any")
-        assert bool(await losses.announced(client)) == bool(losses.count) == restored
-
-    play(scene, "history")
-
-
-def test_a_long_message_from_before_a_loss_holds_up_no_start():
-    async def scene(bank):
-        sleeping = asyncio.ensure_future(
-            bank.sim.node("n1").entity(Sleeper, "s").within(99).call(Sleeper.sleep)
-        )
-        await bank.sim.run_for(1)
-        (await bank.dump())()
-        await bank.call("z", "credit", 1)
-        assert isinstance(sleeping.exception(), quorate.OutcomeUnknown)
 
     play(scene, "history")
 

@@ -18,7 +18,6 @@ from redis.exceptions import ReadOnlyError
 
 from quorate import CallError, DoesNotStart, Fence, Node, StaleFence
 from quorate.cli import main as command
-from quorate.core.errors import SaveInterrupted
 from quorate.registry import state_store
 from quorate.registry.states.port import StateWrite
 from tests import servers
@@ -306,11 +305,7 @@ def test_writes_follow_a_switch_over_of_redis(folder, stack, tmp_path):
             with pytest.raises(ReadOnlyError):
                 await old.set("last", 2)
             ports.append(new_port)
-            try:
-                await ledger.call(Ledger.move, "a", "b")
-            except SaveInterrupted:  # unless the node has seen the promotion, and has restarted the object
-                assert await ledger.call(Ledger.read) == BEFORE
-                await ledger.call(Ledger.move, "a", "b")
+            await ledger.call(Ledger.move, "a", "b")
             assert await ledger.call(Ledger.read) == AFTER
 
     run(main())
@@ -343,22 +338,13 @@ async def use(url, owner=b"owner"):
         await store.close()
 
 
-@pytest.mark.parametrize(
-    ("kind", "how"),
-    [("postgres", "dump"), ("postgres", "promotion"), ("redis", "promotion"), ("sqlite", "dump")],
-)
-def test_a_restored_database_refuses_an_owner_that_has_lost_nothing(kind, how, folder, stack):
-    url, program = start(kind, folder, stack), servers.run_postgres_program
+@pytest.mark.parametrize("how", ["dump", "promotion"])
+def test_a_restored_database_refuses_an_owner_that_has_lost_nothing(how, folder, stack):
+    url, program = start("postgres", folder, stack), servers.run_postgres_program
     claim, fence = Fence(0, 1, 1), Fence(0, 1, 2)
 
     def restore():
-        if kind == "sqlite":
-            snapshot_of(kind, url, folder, stack)()
-        elif kind == "redis":
-            with redis.Redis.from_url(url) as client:
-                client.replicaof("127.0.0.1", url.rpartition(":")[2])
-                client.replicaof("NO", "ONE")
-        elif how == "promotion":
+        if how == "promotion":
             go_back = snapshot_of("postgres", url, folder, stack)
             (folder / "replica" / "standby.signal").touch()
             go_back()
@@ -408,40 +394,6 @@ def test_an_owner_outlasts_a_restart_whether_or_not_the_timeline_is_hidden(hidde
 
     run(main())
     assert caplog.text.count("GRANT EXECUTE") == hidden
-
-
-@pytest.mark.parametrize(
-    "change", ["restart", "restart after a promotion", "restart without INFO", "new table"]
-)
-def test_an_owner_outlasts_routine_work_on_redis_and_sqlite(change, folder, stack, caplog):
-    url = start("sqlite" if change == "new table" else "redis", folder, stack)
-    claim, fence = Fence(0, 1, 1), Fence(0, 1, 2)
-    if change.startswith("restart "):
-        with redis.Redis.from_url(url) as client:
-            client.replicaof("127.0.0.1", url.rpartition(":")[2])
-            client.replicaof("NO", "ONE")
-            if "INFO" in change:
-                client.execute_command("ACL SETUSER default -info")
-
-    async def main():
-        store = state_store(url)
-        try:
-            await store.save(b"o", b"", claim, {})
-            assert await store.fence(b"o") == await store.fence(b"o") == claim
-            await store.close()
-            history = store.history
-            if change == "new table":
-                with closing(sqlite3.connect(folder / "states.db")) as file:
-                    file.execute("CREATE TABLE orders (id)")
-            else:
-                snapshot_of("redis", url, folder, stack)()
-            await store.write(b"o", b"", fence, {b"a": b"1"}, claim)
-            assert await store.read(b"o", b"") == (fence, {b"a": b"1"}) and store.history == history
-        finally:
-            await store.close()
-
-    run(main())
-    assert caplog.text.count("+info") == ("INFO" in change)
 
 
 def test_new_tables_have_primary_keys_and_can_be_published(folder, stack):
