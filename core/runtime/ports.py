@@ -260,7 +260,7 @@ class Runtime:
     None where there are no threads, as in a simulation. `resident_bytes()` returns the memory that the operating system
     process uses, or None if that is not known. `has_children` says whether the node can start such processes.
     `start_child` takes the arguments of `Interpreter`, and replaces it, as in a simulation. `replace_backend` takes the back end
-    of a pool, and returns the one to call in its place.
+    of a pool, and returns the one to call in its place. `locate()` returns the host name and the process id, for operators.
     """
 
     network: Network
@@ -272,3 +272,4 @@ class Runtime:
     has_children: bool = False
     start_child: Callable[..., Child] | None = None
     replace_backend: Callable[[Any], Any] | None = None
+    locate: Callable[[], tuple[str, int]] | None = None

@@ -394,6 +394,7 @@ def real_runtime(data_dir: str | Path | None = None) -> Runtime:
         monitor_loop=watch,
         resident_bytes=resident_bytes,
         has_children=can_guard(),
+        locate=lambda: (socket.gethostname().encode(errors="replace").decode(), os.getpid()),
     )
 
 

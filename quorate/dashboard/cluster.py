@@ -145,6 +145,8 @@ class Cluster:
         figures = {field: vitals.get(field) for field in _VITALS} | {
             "version": member.get("version") or None,
             "zone": member.get("zone") or None,
+            "hostname": member.get("hostname") or None,
+            "process_id": member.get("process_id") or None,
             "session_left_s": pulse.get("session_left_s"),
             "behind": committed - pulse["applied"] if pulse else None,
             "skew_s": skew_s,

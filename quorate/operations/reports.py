@@ -155,6 +155,8 @@ class Reports:
                 "isolated": one.isolated,
                 "version": one.labels.version,
                 "zone": one.labels.zone,
+                "hostname": one.hostname,
+                "process_id": one.process_id,
             }
             for one in self._survey.directory.members.values()
             if not is_runner(one)

@@ -101,6 +101,8 @@ class Member:
     `passes_on`: it may link with all nodes, and takes part in the ring of a large cluster (`groups/overlay.py`).
 
     `capabilities`: see `capabilities.py`. A member that `is_too_old` is decoded as draining, so that it gets no singletons.
+
+    `hostname` and `process_id` are those of the operating system, only for display. Nodes of 0.4.0 and simulated nodes have none.
     """
 
     node: str
@@ -123,6 +125,8 @@ class Member:
     keeps: frozenset[str] = frozenset()
     passes_on: bool = False
     capabilities: frozenset[str] = OWN
+    hostname: str = ""
+    process_id: int = 0
 
     def can(self, capability: str) -> bool:
         return capability in self.capabilities
@@ -180,7 +184,7 @@ def encode_member(codec: Codec, member: Member) -> bytes:
     later += [list(labels.roles), labels.zone, labels.version, member.cordoned, member.stopping]
     later += [member.states_version, member.library, member.has_states, member.may_hand_over]
     later += [member.isolated, sorted(member.keeps)]
-    later += [member.passes_on, sorted(member.capabilities)]
+    later += [member.passes_on, sorted(member.capabilities), member.hostname, member.process_id]
     return codec.encode([member.node, member.creation, member.host, weight, member.draining, exports, *later])
 
 
@@ -235,5 +239,7 @@ def decode_member(codec: Codec, item: KeyValue) -> Member:
                 frozenset(map(str, keeps)),
                 more[14:15] == [True],
                 capabilities,
+                more[16] if len(more) > 16 and type(more[16]) is str else "",
+                more[17] if len(more) > 17 and type(more[17]) is int else 0,
             )
     raise DecodeError(f"{item.key!r} does not hold a member record")

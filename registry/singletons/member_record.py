@@ -47,6 +47,8 @@ class MemberRecord:
         self._admission = Admission(site, self.changed, refused, hosts=weight > 0, listed=listed)
         self._key = member_key(site.node.name)
         self._library = library
+        locate = site.node.runtime.locate
+        self._hostname, self._process_id = ("", 0) if locate is None else locate()
         self._passes_on = passes_on
         self._progress = asyncio.Event()
         self._weight = weight
@@ -112,6 +114,8 @@ class MemberRecord:
             stopping=self.drained,
             states_version=buckets.VERSION,
             library=self._library,
+            hostname=self._hostname,
+            process_id=self._process_id,
             passes_on=self._passes_on,
             has_states=self._admission.has_states(),
             may_hand_over=any(

@@ -171,6 +171,8 @@ function nodes(page, data) {
     ["Node", (row) => nodeName(page, row.node)],
     ["State", nodeBadge],
     ["Role", (row) => row.role],
+    ["Host", (row) => row.hostname ?? "–", "host"],
+    ["PID", (row) => String(row.process_id ?? "–"), "num"],
     ["Version", (row) => row.version ?? "–", "wide"],
     ["Singletons", (row) => number(row.owned - row.partitions), "num"],
     ...(data.rows.some((row) => row.partitions) ? [["Partitions", (row) => number(row.partitions), "num"]] : []),

@@ -7,6 +7,7 @@ import asyncio
 import os
 import re
 import signal
+import socket
 import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -422,6 +423,8 @@ def test_who_hears_whom_fits_with_eight_nodes_that_have_long_names(tmp_path: Pat
             await one.view("nodes")
             await expect(page.locator(".grid tbody .node")).to_have_text([re.compile(r"^[a-z-]+:\d+$")] * 8)
             await expect(page.locator(".badge")).to_have_text(["up"] * 8)
+            await expect(page.locator("td.host")).to_have_text([socket.gethostname()] * 8)
+            await expect(page.locator("td.host + td")).to_have_text([str(os.getpid())] * 8)
             await one.fits("eight-nodes")
 
     asyncio.run(main())

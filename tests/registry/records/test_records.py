@@ -115,3 +115,12 @@ def test_a_member_record_with_a_field_that_is_no_longer_written_is_read() -> Non
     fields = CODEC.decode(members.encode_member(CODEC, member))
     assert isinstance(fields, list)
     assert members.decode_member(CODEC, stored(CODEC.encode([*fields, True]))).cordoned
+
+
+def test_a_member_record_has_host_and_process_id_unless_it_is_of_an_earlier_release() -> None:
+    fields = CODEC.decode(
+        members.encode_member(CODEC, Member("a@h:1", 2, HOST, hostname="web", process_id=7))
+    )
+    assert isinstance(fields, list)
+    new, old = (members.decode_member(CODEC, stored(CODEC.encode(some))) for some in (fields, fields[:21]))
+    assert (new.hostname, new.process_id, old.hostname, old.process_id) == ("web", 7, "", 0)
