@@ -38,7 +38,7 @@ ON_USE = """
     configuration.runner consensus.engines.etcd.address consensus.engines.sql.bulk_sqlite core.authentication.pem
     core.processes.tasks.multicall core.processes.tasks.task_stream monitoring.troubles monitoring.vitals operations.footprint
     operations.inspection operations.typed_names registry.names.bulk registry.names.listing registry.namespace
-    registry.placement.forecast registry.states.acceptance registry.states.address watchdog.keeper
+    registry.names.replacements registry.placement.forecast registry.states.acceptance registry.states.address watchdog.keeper
 """
 
 _exported: list[str] = []  # the modules that were given to `exports`

@@ -45,9 +45,11 @@ class RegistryError(QuorateError):
 class NameTaken(RegistryError):
     """`owner` has had the name since `fence`. Use that process, or monitor it and retry after it has exited."""
 
-    def __init__(self, name: object, owner: Pid, fence: int) -> None:
+    def __init__(self, name: object, owner: Pid, fence: int, advice: str = "") -> None:
         since = f" (fence {fence})" if fence else ""
-        super().__init__(f"the name {name!r} is already registered to {owner}{since}")
+        super().__init__(
+            f"the name {name!r} is already registered to {owner}{since}{advice and '. '}{advice}"
+        )
         self.name = name
         self.owner = owner
         self.fence = fence
@@ -81,7 +83,7 @@ class ClaimLost(RegistryError):
 
 
 class ConflictLost(ClaimLost):
-    """Two processes had the available name `name`, and `owner` keeps it.
+    """`owner` has taken `name` with `replace=True`; or both processes had this available name, and `owner` keeps it.
 
     As an exit reason it is no failure: a transient child is not restarted, and the restart of a permanent one does not count.
     """

@@ -9,6 +9,9 @@ and no process loses to one whose node knows that it is dead.
 
 A loser's claim is invalid before its `merge` begins. So calls by name either are in its mailbox by then, or go to the winner.
 A loser exits only if it has no other available name, because it may be the winner of another conflict.
+
+A replacer's row beats the rows that its node knows from the start. Its claim becomes valid when none of them is visible any more.
+A node of 0.4.0 takes that for a lost conflict.
 """
 
 import asyncio
@@ -36,7 +39,7 @@ from quorate.core import (
 from quorate.core.goals import reachable
 from quorate.registry.errors import ConflictLost, NameTaken
 from quorate.registry.groups.changes import Snapshot, Watchers
-from quorate.registry.groups.group_machine import Row, Rows
+from quorate.registry.groups.group_machine import Row, RowId, Rows
 from quorate.registry.groups.replicator import Replicator
 from quorate.registry.local import local_cell
 from quorate.registry.logs import log_about
@@ -49,6 +52,7 @@ SLICE = 1000  # names examined in one turn of the loop
 MERGES = 100  # that run concurrently on one node
 RETRY_S = 0.5  # before a merge is repeated
 _NO_WINNER = (NoProcess, NodeDown, CallTimeout, CalleeExited, Busy)  # errors after which a merge is repeated
+_REPLACED = ("", 0, 0)  # in `Row.beats`: the rows before this one are replaced, so they are not merged
 
 
 class AvailableNames:
@@ -140,7 +144,45 @@ class AvailableNames:
             await self._replicator.refresh()  # this node may be new, or the owner may have given the name up
             local_cell(self._kernel, asked.pid)
             owner = self._first(key)
-        return self._register(key, asked, owner)
+        claim = self._register(key, asked, owner)
+        return await self._take_over(claim) if claim.leaving else claim
+
+    async def replace(self, key: bytes, asked: RegistrationRequest, timeout_s: float | None) -> Claim:
+        """Like `register`, but the other owners lose the name."""
+        self._replicator.encode_metadata(asked.metadata)  # a mistake must not cost the owner its name
+        await self._replicator.refresh()
+        local_cell(self._kernel, asked.pid)
+        mine = self._own.names.get(key)
+        if mine is not None and mine.pid != asked.pid and asked.pid not in self._merging.get(key, ()):
+            self._surrender(mine, asked.pid)
+            local_cell(self._kernel, asked.pid)  # the two may have been linked
+        claim = self._register(key, asked, None)
+        former = [row.full_id for rows in self._replicator.copies() if (row := rows.names.get(key))]
+        if former and (mine is None or mine.pid != asked.pid):
+            claim.leaving = True
+            self._replicator.update(self._own.names[key], beats=(*former, _REPLACED))
+        return await self._take_over(claim) if claim.leaving else claim
+
+    async def _take_over(self, claim: Claim) -> Claim:
+        """Make a replacer's claim valid, as soon as the former owners are gone or cannot be reached."""
+        key = claim.key
+        while not claim.ended:
+            replaced = _replaced_by(self._own.names[key])
+            if not any(row.full_id in replaced for row in self._rivals(key)):
+                claim.leaving = False
+                return claim
+            with self.watchers.expect(key) as changed:
+                await changed.wait()
+        local_cell(self._kernel, claim.pid)
+        owner = self._first(key)
+        raise ConflictLost(claim.name, 0) if owner is None else NameTaken(claim.name, owner.pid, 0)
+
+    def _surrender(self, row: Row, successor: Pid) -> None:
+        held = self._held[row.key]
+        asked = replace(held.asked, on_lost="exit") if held.asked.on_lost == "regain" else held.asked
+        self._replicator.remove(row)
+        if not held.claim.leaving and not self._kernel.has_ended(row.pid):  # otherwise `_take_over` raises
+            report_lost(self._node, self._tasks, asked, ConflictLost(asked.term, 0, successor))
 
     def _register(self, key: bytes, asked: RegistrationRequest, owner: Row | None) -> Claim:
         metadata = self._replicator.encode_metadata(asked.metadata)
@@ -225,10 +267,10 @@ class AvailableNames:
 
     def claim(self, key: bytes) -> Claim | None:
         held = self._held.get(key)
-        return None if held is None else held.claim
+        return None if held is None or held.claim.leaving else held.claim
 
     def claims(self) -> list[Claim]:
-        return [held.claim for held in self._held.values()]
+        return [held.claim for held in self._held.values() if not held.claim.leaving]
 
     def close(self) -> None:
         self.watchers.close()
@@ -262,11 +304,7 @@ class AvailableNames:
         mine = self._own.names.get(key)
         if mine is None:
             return
-        rivals = [
-            row
-            for rows in self._replicator.visible
-            if rows is not self._own and (row := rows.names.get(key)) and not self._kernel.has_ended(row.pid)
-        ]
+        rivals = self._rivals(key)
         winner = next((rival for rival in rivals if mine.full_id in rival.beats), None)
         if winner is None:
             undecided = [rival for rival in rivals if rival.full_id not in mine.beats]
@@ -277,9 +315,18 @@ class AvailableNames:
                 self._backlog.add(self._resolve, (key,))
                 return
         if winner is mine:
-            self._replicator.update(mine, beats=tuple(rival.full_id for rival in rivals))
+            self._replicator.update(mine, beats=(*_replaced_by(mine), *(rival.full_id for rival in rivals)))
+        elif mine.full_id in _replaced_by(winner) or self._held[key].claim.leaving:
+            self._surrender(mine, winner.pid)
         else:
             self._lose(key, mine, winner.pid)
+
+    def _rivals(self, key: bytes) -> list[Row]:
+        return [
+            row
+            for rows in self._replicator.visible
+            if rows is not self._own and (row := rows.names.get(key)) and not self._kernel.has_ended(row.pid)
+        ]
 
     def _choose(self, asked: RegistrationRequest, mine: Row, rivals: list[Row]) -> Row:
         best = mine
@@ -366,3 +413,8 @@ class AvailableNames:
             if asked.on_lost in ("exit", "regain"):
                 asked = replace(asked, on_lost="notify" if asked.pid.serial in self._claims else "exit")
             report_lost(self._node, self._tasks, asked, ConflictLost(asked.term, 0, winner))
+
+
+def _replaced_by(row: Row) -> tuple[RowId, ...]:
+    """The first of its `beats`, up to and with the mark."""
+    return row.beats[: row.beats.index(_REPLACED) + 1] if _REPLACED in row.beats else ()

@@ -10,7 +10,7 @@ from quorate.core import QuorateError, slices
 from .claim import Claim
 from .name_ref import Address, Names
 from .registration import RegistrationRequest, Scope
-from .strong import GROUP
+from .strong import GROUP, StrongNames
 
 UNDER_WAY = 16  # groups
 
@@ -22,9 +22,15 @@ class BulkRegistration:
     """One call of `Registry.register_many`."""
 
     def __init__(
-        self, scopes: Mapping[Scope, Names], wanted: Iterator[Prepared], timeout_s: float | None
+        self,
+        scopes: Mapping[Scope, Names],
+        wanted: Iterator[Prepared],
+        timeout_s: float | None,
+        *,
+        replace: bool,
     ) -> None:
         self._scopes = scopes
+        self._replace = replace
         self._groups = slices(wanted, GROUP)
         self._taking = asyncio.Lock()
         self._timeout_s = timeout_s
@@ -63,7 +69,12 @@ class BulkRegistration:
         results: list[Result | None] = [self._outage] * len(wanted)
         if self._outage is None or scope == "available":
             try:
-                results = await names.register_free(list(wanted.values()), self._timeout_s)
+                if not self._replace:
+                    results = await names.register_free(list(wanted.values()), self._timeout_s)
+                elif isinstance(names, StrongNames):
+                    results = await names.replace_group(list(wanted.values()), self._timeout_s)
+                else:
+                    results = [None] * len(wanted)
             except QuorateError as error:
                 results = [error] * len(wanted)
         rest = []
@@ -75,8 +86,9 @@ class BulkRegistration:
         await asyncio.gather(*rest)
 
     async def _register_one(self, names: Names, index: int, key: bytes, asked: RegistrationRequest) -> None:
+        register = names.replace if self._replace else names.register
         try:
-            self._ended(index, await names.register(key, asked, self._timeout_s))
+            self._ended(index, await register(key, asked, self._timeout_s))
         except QuorateError as error:
             self._ended(index, error)
 

@@ -141,7 +141,7 @@ def term_of(name: object) -> object:
 def encode_record(codec: Codec, pid: Pid, metadata: object, attempt: int) -> bytes:
     """Encode a name record. Raises `EncodeError`, which names the part of `metadata` that cannot be stored, and `TooLarge`."""
     try:
-        data = codec.encode([pid, metadata, attempt], "name record", stored=True)
+        data = codec.encode([pid, metadata, attempt, 1], "name record", stored=True)
         if len(data) <= VALUE_LIMIT_BYTES:
             return data
     except EncodeError:
@@ -150,7 +150,7 @@ def encode_record(codec: Codec, pid: Pid, metadata: object, attempt: int) -> byt
     except TooLarge:
         pass
     size_bytes = len(codec.encode(metadata, "metadata"))
-    limit_bytes = VALUE_LIMIT_BYTES - len(codec.encode([pid, None, attempt])) + 1
+    limit_bytes = VALUE_LIMIT_BYTES - len(codec.encode([pid, None, attempt, 1])) + 1
     raise TooLarge(
         f"metadata of {size_bytes:,} bytes is over the limit of {limit_bytes:,}; nothing was changed",
         size_bytes=size_bytes,
@@ -170,6 +170,11 @@ def decode_entry(codec: Codec, item: KeyValue) -> Entry:
             name = decode_name(item.key[len(NAMES) :])
             return Entry(name, pid, item.create_revision, metadata, item.session, attempt, item.mod_revision)
     raise DecodeError(f"{item.key!r} does not hold a name record")
+
+
+def is_replaceable(item: KeyValue) -> bool:
+    """Whether the owner's node heeds requests to give the name up. The record says so, because a client has no capabilities."""
+    return not item.value.startswith(b"\x93")  # 0.4.0 writes an array of three fields
 
 
 def fence_of(item: KeyValue | None) -> int:

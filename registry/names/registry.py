@@ -8,11 +8,12 @@ This module checks the arguments, and passes each operation to the scope of its 
 """
 
 import asyncio
+import dataclasses
 import itertools
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypedDict, TypeVar, Unpack, overload
 
@@ -150,6 +151,7 @@ class Registry:
         metadata: object = None,
         on_lost: OnLost = "exit",
         wait: bool = False,
+        replace: bool = False,
         scope: Scope | None = None,
         resolve_conflict: Resolver | None = None,
         merge: Merge | None = None,
@@ -159,6 +161,11 @@ class Registry:
 
         With `wait`, the process is a standby: the call returns when it has got the name, however long another process has it
         or there is no majority. Each operation of the store may take `timeout_s` seconds (default: the store's).
+
+        With `replace`, the process takes the name from its owner. First, the former claim becomes invalid, and its `on_lost` gets
+        `ConflictLost`; `"regain"` then means `"exit"`. The former process need not respond. If its node does not, the call waits
+        until that loses its session, or for an available name its link. The call raises `NameTaken` if a concurrent replacer has won,
+        or a node of 0.4.0 has the strong name. A call that is cancelled, or whose process exits, may have ended the former claim.
 
         If the call is cancelled, as by `asyncio.timeout`, the process does not get the name. A registration that is under way
         is undone, so other nodes may see it for a moment. Later registrations and `whereis` on this node wait for that.
@@ -193,6 +200,11 @@ class Registry:
         never with `wait`), `EncodeError`, `TooLarge`, `ConfigError`.
         """
         _check_options(on_lost, resolve_conflict, merge)
+        if replace and wait:
+            raise ConfigError(
+                "replace=True takes the name from its owner, and a standby leaves it there, so choose one. To limit the time of a "
+                "replacement, put asyncio.timeout around the call"
+            )
         if self._undoing.size:
             await self._undone()
         call = RegistrationCall(self._undoing)
@@ -201,9 +213,11 @@ class Registry:
         )
         names = self._scopes[scope]
         with call:
+            if replace:
+                return await names.replace(key, asked, timeout_s)
             if not wait:
                 return await names.register(key, asked, timeout_s)
-            asked = replace(asked, waits=call.in_progress)
+            asked = dataclasses.replace(asked, waits=call.in_progress)
             while not names.watchers.closed:
                 with names.watchers.expect(key) as changed:
                     local_cell(self._kernel, process)
@@ -250,6 +264,7 @@ class Registry:
 
         The other process is left alone, and so is this one. The options and the other errors are those of `register`.
         """
+        _refuse_replace("register_or_get", options)
         if scope_of(name, options.get("scope")) == "available":
             await self.lookup(name, scope="available")  # the owner may have registered a moment ago
         try:
@@ -275,6 +290,7 @@ class Registry:
         If it does not get the name, because another node was faster or the registration failed, it exits with the reason
         "normal". The options and errors are those of `register`.
         """
+        _refuse_replace("whereis_or_start", options)
         if start is None:
             if not isinstance(name, Name):
                 raise ConfigError(f"{name!r} is not a typed Name, so pass a function that starts its process")
@@ -307,6 +323,7 @@ class Registry:
         names: Iterable[Wanted],
         *,
         on_lost: OnLost = "exit",
+        replace: bool = False,
         scope: Scope | None = None,
         resolve_conflict: Resolver | None = None,
         merge: Merge | None = None,
@@ -332,7 +349,8 @@ class Registry:
         from .bulk import BulkRegistration
 
         with call:
-            return await BulkRegistration(self._scopes, itertools.starmap(prepare, names), timeout_s).run()
+            wanted = itertools.starmap(prepare, names)
+            return await BulkRegistration(self._scopes, wanted, timeout_s, replace=replace).run()
 
     async def compare_and_set(self, entry: Entry, metadata: object) -> bool:
         """Replace the metadata of a name, unless its owner or metadata has changed since `entry` was read. Returns whether it did.
@@ -538,7 +556,7 @@ class Registry:
         """With the name that it has in this namespace."""
         if entry is None or not self._namespace:
             return entry
-        return replace(entry, name=unqualified(self._namespace, entry.name))
+        return dataclasses.replace(entry, name=unqualified(self._namespace, entry.name))
 
 
 def _check_options(on_lost: OnLost, resolve_conflict: Resolver | None, merge: Merge | None) -> None:
@@ -549,6 +567,13 @@ def _check_options(on_lost: OnLost, resolve_conflict: Resolver | None, merge: Me
         _check_function("resolve_conflict", resolve_conflict, "name, a, b")
     if merge is not None:
         _check_function("merge", merge, "loser, winner")
+
+
+def _refuse_replace(method: str, options: Mapping[str, object]) -> None:
+    if options.get("replace"):
+        raise ConfigError(
+            f"{method} leaves the name to its owner; to take it, call register with replace=True"
+        )
 
 
 def _check_function(option: str, given: Callable[..., object], parameters: str) -> None:

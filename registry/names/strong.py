@@ -1,7 +1,7 @@
 """The strong scope: names with one owner each in the whole cluster.
 
 The store is the authority over names. A node writes only for its own processes, in its session. It removes a name as soon
-as its process is dead, and replaces another owner only if that is known to be dead.
+as its process is dead, and removes another owner only if that is known to be dead. A live one is asked: see `replacements.py`.
 While a claim is valid, no other process can own the name. Concurrent registrations share a transaction, and so a fence.
 """
 
@@ -11,7 +11,7 @@ import logging
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from quorate.consensus import (
     OPS_LIMIT,
@@ -46,11 +46,11 @@ from quorate.core import (
     timeout,
 )
 from quorate.core.goals import reachable
-from quorate.registry.errors import ClaimLost, NameTaken, NotLocal, SingletonConflict
+from quorate.registry.errors import ClaimLost, ConflictLost, NameTaken, NotLocal, SingletonConflict
 from quorate.registry.groups.changes import Snapshot, Watchers
 from quorate.registry.local import local_cell
 from quorate.registry.logs import log_about
-from quorate.registry.records.keys import NAMES, decode_name
+from quorate.registry.records.keys import NAMES, REPLACEMENTS, decode_name
 from quorate.registry.records.txn_groups import TxnGroups
 
 from .claim import Claim, ClaimRegained, Held, report_lost
@@ -66,6 +66,9 @@ from .registration import (
 )
 from .removals import Removals
 from .turns import Line, Turns
+
+if TYPE_CHECKING:
+    from .replacements import Replacements
 
 log = logging.getLogger("quorate.registry")
 
@@ -113,6 +116,17 @@ class StrongNames:
         self._backlog = Backlog(self._clock, SLICE)  # of claims that have ended
         self._watch = store.watch(NAMES, self._seen)
         self._session_watch = store.session.subscribe(self._session_changed)
+        self._replacements: Replacements | None = None
+        self._request_watch = store.watch(
+            REPLACEMENTS, lambda events: self._replacing().requests_changed(events)
+        )
+
+    def _replacing(self) -> "Replacements":
+        if self._replacements is None:
+            from .replacements import Replacements
+
+            self._replacements = Replacements(self, self._kernel, self._store, self._tasks)
+        return self._replacements
 
     # Reading
 
@@ -169,6 +183,8 @@ class StrongNames:
         if asked.metadata is not None:
             asked = self._kept(asked)
         while True:
+            if self._replacements and self._replacements.is_reserved(key, asked.pid):
+                await self._replacements.give_way(key, asked.pid)
             try:
                 if self._store.session.id and key not in self._held and (line := self._turns.take_free(key)):
                     with line:
@@ -179,6 +195,16 @@ class StrongNames:
                 if item is None or not self._awaits_renewal(item.session):
                     raise
             await self._renewal_or_end(item.session)
+
+    async def replace(self, key: bytes, asked: RegistrationRequest, timeout_s: float | None) -> Claim:
+        """Like `register`, but another owner loses the name."""
+        return await self._replacing().register(key, asked, timeout_s)
+
+    async def replace_group(
+        self, wanted: Sequence[tuple[bytes, RegistrationRequest]], timeout_s: float | None
+    ) -> list[Claim | QuorateError | None]:
+        """Like `register_free`, but other owners lose the names."""
+        return await self._replacing().register_free(wanted, timeout_s)
 
     async def _register_in_turn(
         self, key: bytes, asked: RegistrationRequest, timeout_s: float | None
@@ -212,6 +238,8 @@ class StrongNames:
         size_bytes = 0
         try:
             for index, (key, asked) in enumerate(wanted):
+                if self._replacements and self._replacements.is_reserved(key, asked.pid):
+                    continue
                 if self._store.peek(key).value is not None or not (line := self._turns.take_free(key)):
                     continue
                 lines.append(line)
@@ -425,6 +453,9 @@ class StrongNames:
         """The claims end now; the names disappear with the session."""
         self.watchers.close()
         self._watch.cancel()
+        self._request_watch.cancel()
+        if self._replacements:
+            self._replacements.close()
         self._session_watch.cancel()
         self._owners.clear()
         for held in list(self._held.values()):
@@ -491,6 +522,35 @@ class StrongNames:
             self._to_regain[key] = held
             self._regain_soon()
 
+    def surrender(self, key: bytes, fence: int, successor: Pid) -> None:
+        """If this registration belongs to this node, end its claim, notify its process, and then remove it."""
+        item = self._store.peek(key).value
+        if item is None or item.create_revision != fence or item.session != self._store.session.id:
+            return
+        if line := self._turns.take_free(key):
+            with line:
+                self._surrender(key, fence, successor)
+        else:  # the call that has registered it may still wait for its reply
+            self._tasks.start(self._surrender_in_turn(key, fence, successor))
+
+    async def _surrender_in_turn(self, key: bytes, fence: int, successor: Pid) -> None:
+        while True:
+            with suppress(NoQuorum), await self._turns.take(key):
+                return self._surrender(key, fence, successor)
+
+    def _surrender(self, key: bytes, fence: int, successor: Pid) -> None:
+        if (
+            self._is_given_up(key, fence)
+            or (held := self._held.get(key)) is None
+            or held.claim.fence != fence
+        ):
+            return
+        claim, asked = held.claim, held.asked
+        self._give_up(key, claim)
+        if not self._kernel.has_ended(claim.pid) and not (held.unreturned is not None and held.unreturned()):
+            asked = replace(asked, on_lost="exit") if asked.on_lost == "regain" else asked
+            report_lost(self._node, self._tasks, asked, ConflictLost(claim.name, fence, successor))
+
     # Registering lost names again
 
     def _regain_soon(self) -> None:
@@ -506,6 +566,8 @@ class StrongNames:
         self._regaining = False
 
     async def _regain(self, key: bytes, held: Held) -> None:
+        if self._replacements:
+            await self._replacements.give_way(key, held.claim.pid)
         if line := self._turns.take_free(key):  # otherwise the program registers the name, or gives it up
             with line:
                 if self._to_regain.get(key) is not held or await self._try_to_regain(key, held, line):

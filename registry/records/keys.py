@@ -1,6 +1,7 @@
 """The keys of the registry's records in the store: one or two letters, a slash, and the encoded name.
 
-    n/<name>   [pid, metadata, attempt]                   in the session of the owner's node
+    n/<name>   [pid, metadata, attempt, replaceable]      in the session of the owner's node
+    nr/<session>/<number>  [[key, fence, pid], ...]       in the session of the replacers; see `names/replacements.py`
     r/<name>   the last run of a scheduler's job          durable; see `quorate/integrations/tenure.py`
     rj/<name>  the record of a scheduler's job            durable; see `job_records.py`
     m/<node>   a member record                            in the session of that node
@@ -49,6 +50,7 @@ from quorate.core import Codec, DecodeError, EncodeError, TooLarge, canonical, s
 from quorate.hashing import hash64
 
 NAMES = b"n/"
+REPLACEMENTS = b"nr/"
 RUNS = b"r/"
 SCHEDULED = b"rj/"
 MEMBERS = b"m/"

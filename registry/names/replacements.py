@@ -1,0 +1,281 @@
+"""How a strong name is taken from its owner: `register(..., replace=True)`.
+
+1. The replacer's node puts a request into the store, under its own session. It lists names, each with the fence of its owner.
+2. The owner's node ends the claim, triggers `on_lost`, and deletes the name. If it does not respond, its session ends.
+3. The replacer registers the name as any process would, and its node deletes the request.
+
+So the two nodes need no link, and a request gives no right to a name. Because of the fence, it never affects a later owner.
+
+Between 2 and 3, all nodes leave the name to the newest request for a moment. If another process gets it anyway, the replacer
+begins again, unless a newer replacer has overtaken it.
+"""
+
+import asyncio
+import itertools
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+from quorate.consensus import (
+    Event,
+    NoQuorum,
+    OutcomeUnknown,
+    Overloaded,
+    Put,
+    SessionLost,
+    Store,
+    StoreStopped,
+)
+from quorate.core import BackgroundTasks, Backlog, DecodeError, Kernel, Pid, QuorateError, sleep, timeout
+from quorate.registry.errors import NameTaken
+from quorate.registry.local import local_cell
+from quorate.registry.records.keys import NAMES, REPLACEMENTS
+
+from .claim import Claim
+from .registration import RegistrationRequest, encode_record, fence_of, is_replaceable
+from .removals import Removals
+
+if TYPE_CHECKING:
+    from .strong import StrongNames
+
+BATCH = 120  # names in one request
+LOOK_S = 0.2  # between two checks that the replacers and their session are alive
+PRECEDENCE_S = 1.0  # for which a registration leaves a free name to a replacer
+TOO_OLD = "Its node runs Quorate 0.4.0, so it cannot be replaced. Upgrade that node, or stop the owner with `node.exit`"
+
+_REFUSED = (NoQuorum, Overloaded)
+
+Wanted = tuple[bytes, RegistrationRequest]
+
+
+@dataclass(slots=True, eq=False)
+class _Request:
+    """Bids against the owners in one session."""
+
+    key: bytes
+    bids: dict["_Bid", None] = field(default_factory=dict)
+    error: QuorateError | None = None
+
+
+@dataclass(slots=True, eq=False)
+class _Bid:
+    """The process `pid` of this node wants the name that was registered with `fence`."""
+
+    key: bytes
+    fence: int
+    pid: Pid
+    request: _Request
+    waited: asyncio.Future[None]
+    stored: bool = False
+    newer: Pid | None = None  # the last process that has asked for the name since then
+
+    def wake(self) -> None:
+        if not self.waited.done():
+            self.waited.set_result(None)
+
+
+class Replacements:
+    """One node's part in replacements: for its replacers, for its owners, and for registrations that have to give way."""
+
+    def __init__(self, names: "StrongNames", kernel: Kernel, store: Store, tasks: BackgroundTasks) -> None:
+        self._names, self._kernel, self._store, self._tasks = names, kernel, store, tasks
+        self._numbers = itertools.count()
+        self._bids: dict[bytes, dict[_Bid, None]] = {}  # by name
+        self._unsent: dict[tuple[int, float | None], _Request] = {}  # by the owners' session and time limit
+        self._requests: dict[bytes, _Request] = {}  # of this node, while they have bids
+        self._stored: dict[bytes, list[bytes]] = {}  # the names in the requests of all nodes
+        self._newest: dict[bytes, tuple[bytes, Pid]] = {}  # for each of these names: request and replacer
+        self._removals = Removals(store, kernel.clock, tasks)
+        self._reading, self._waking = Backlog(kernel.clock, 4), Backlog(kernel.clock, 2 * BATCH)
+        self._watch = store.watch(NAMES, self._names_changed)
+
+    def close(self) -> None:
+        self._watch.cancel()
+        for request in self._requests.values():
+            request.error = StoreStopped(f"{self._kernel.name} has stopped; nothing was registered")
+            self._waking.add(_Bid.wake, request.bids)
+
+    # The replacer
+
+    async def register(
+        self, key: bytes, asked: RegistrationRequest, timeout_s: float | None, bid: _Bid | None = None
+    ) -> Claim:
+        has_asked = False
+        while True:
+            bid = bid or self._bid(key, asked, timeout_s)
+            try:
+                if bid is not None:
+                    await bid.waited
+                    if bid.request.error is not None:
+                        raise bid.request.error.with_traceback(None)
+                    has_asked = True
+                    local_cell(self._kernel, asked.pid)
+                return await self._names.register(key, asked, timeout_s)
+            except NameTaken as taken:
+                newer = bid.newer if bid is not None and bid.fence != taken.fence else None
+                if newer is not None and newer in (taken.owner, self._replacer_of(key)):
+                    raise
+                item = self._store.peek(key).value
+                if item is not None and fence_of(item) == taken.fence and not is_replaceable(item):
+                    self._kernel.limited_log.warning("%s. %s", taken, TOO_OLD)
+                    raise NameTaken(asked.term, taken.owner, taken.fence, TOO_OLD) from None
+            except _REFUSED as error:
+                if has_asked:
+                    raise _half_done(error) from error
+                raise
+            finally:
+                self._withdraw(bid)
+            bid = None
+
+    async def register_free(
+        self, wanted: Sequence[Wanted], timeout_s: float | None
+    ) -> list[Claim | QuorateError | None]:
+        """Like `StrongNames.register_free`. The names of each former node share a transaction, so none waits for another node."""
+        results: list[Claim | QuorateError | None] = [None] * len(wanted)
+        bids: dict[int, _Bid] = {}
+        groups: dict[_Request | None, list[int]] = {}
+
+        async def together(request: _Request | None, indexes: list[int]) -> None:
+            for index in indexes if request else ():
+                await bids[index].waited
+            if not (request and request.error):
+                try:
+                    got = await self._names.register_free([wanted[index] for index in indexes], timeout_s)
+                except NoQuorum as error:
+                    got = [error] * len(indexes)
+                for index, one in zip(indexes, got, strict=True):
+                    results[index] = _half_done(one) if request and isinstance(one, _REFUSED) else one
+            await asyncio.gather(*(alone(index) for index in indexes if results[index] is None))
+
+        async def alone(index: int) -> None:
+            try:
+                results[index] = await self.register(*wanted[index], timeout_s, bids.get(index))
+            except QuorateError as error:
+                results[index] = error
+
+        try:
+            for index, (key, asked) in enumerate(wanted):
+                with suppress(QuorateError):  # `register` raises it again
+                    if bid := self._bid(key, asked, timeout_s):
+                        bids[index] = bid
+                    groups.setdefault(bid.request if bid else None, []).append(index)
+            await asyncio.gather(*itertools.starmap(together, groups.items()))
+        finally:
+            for bid in bids.values():
+                self._withdraw(bid)
+        return results
+
+    def _bid(self, key: bytes, asked: RegistrationRequest, timeout_s: float | None) -> _Bid | None:
+        """Ask the owner to give the name up. Returns None if this node knows no owner that can be asked now."""
+        item, kernel, session = self._store.peek(key).value, self._kernel, self._store.session.id
+        owner = self._names.living(item) if session and not self._names.watchers.closed else None
+        if item is None or owner is None or owner.pid == asked.pid or not is_replaceable(item):
+            return None
+        local_cell(kernel, asked.pid)
+        if asked.metadata is not None:  # a mistake must not cost the owner its name
+            encode_record(kernel.codec, asked.pid, asked.metadata, 2**63 - 1)
+        request = self._unsent.get((owner.session, timeout_s))
+        if request is None or not 0 < len(request.bids) < BATCH:
+            request = _Request(REPLACEMENTS + b"%d/%d" % (session, next(self._numbers)))
+            self._unsent[owner.session, timeout_s] = self._requests[request.key] = request
+            self._tasks.start(self._send(request, session, timeout_s))
+        bid = _Bid(key, owner.fence, asked.pid, request, kernel.loop.create_future())
+        request.bids[bid] = self._bids.setdefault(key, {})[bid] = None
+        return bid
+
+    async def _send(self, request: _Request, session: int, timeout_s: float | None) -> None:
+        """Store a request with the bids of the last turn. Then wake those whose process or session ends."""
+        self._unsent.clear()
+        kernel = self._kernel
+        try:
+            if bids := [
+                [bid.key, bid.fence, bid.pid] for bid in request.bids if not kernel.has_ended(bid.pid)
+            ]:
+                put = Put(request.key, kernel.codec.encode(bids, stored=True), session)
+                await self._store.txn([], [put], timeout_s=timeout_s)
+            while request.bids and self._store.session.id == session:
+                self._waking.add(_Bid.wake, [bid for bid in request.bids if kernel.has_ended(bid.pid)])
+                await sleep(kernel.clock, LOOK_S)
+        except SessionLost:
+            pass  # the replacers begin again
+        except QuorateError as error:
+            request.error = error
+        self._waking.add(_Bid.wake, request.bids)
+
+    def _names_changed(self, events: Sequence[Event]) -> None:
+        if self._bids:
+            self._waking.add(self._name_changed, [event.key for event in events if event.key in self._bids])
+
+    def _name_changed(self, key: bytes) -> None:
+        fence = fence_of(self._store.peek(key).value)
+        for bid in self._bids.get(key, ()):
+            if bid.fence != fence:
+                bid.wake()
+
+    def _withdraw(self, bid: _Bid | None) -> None:
+        if bid is not None and bid in bid.request.bids:
+            del bid.request.bids[bid], self._bids[bid.key][bid]
+            if not self._bids[bid.key]:
+                del self._bids[bid.key]
+            if not bid.request.bids:
+                del self._requests[bid.request.key]
+                self._remove(bid.request.key)
+
+    def _remove(self, request: bytes) -> None:
+        if (item := self._store.peek(request).value) is not None and not self._names.watchers.closed:
+            self._removals.add(request, item.create_revision, item.session)
+
+    # All nodes
+
+    def requests_changed(self, events: Sequence[Event]) -> None:
+        self._reading.add(self._read, events)
+
+    def _read(self, event: Event) -> None:
+        request, item = event.key, event.now
+        for key in self._stored.pop(request, ()):
+            if key in self._newest and self._newest[key][0] == request:
+                del self._newest[key]
+        if item is None or self._names.watchers.closed:
+            return
+        if item.session == self._store.session.id and request not in self._requests:
+            self._remove(request)  # it has arrived after its callers gave up
+            return
+        try:
+            bids = [(key, fence, pid) for key, fence, pid, *_ in self._kernel.codec.decode(item.value)]
+        except (DecodeError, TypeError, ValueError) as error:
+            self._kernel.limited_log.error(
+                "cannot decode the record %r, so it is ignored: %s", request, error
+            )
+            return
+        self._stored[request] = [key for key, _, _ in bids]
+        stands = self._store.peek(request).value is not None
+        for key, fence, pid in bids:
+            self._newest[key] = request, pid
+            for bid in self._bids.get(key, ()):
+                bid.stored = bid.stored or (bid.request.key == request and bid.pid == pid)
+                bid.newer = pid if bid.stored and bid.pid != pid else None
+            if stands:
+                self._names.surrender(key, fence, pid)
+
+    def _replacer_of(self, key: bytes) -> Pid | None:
+        return self._newest[key][1] if key in self._newest else None
+
+    def is_reserved(self, key: bytes, pid: Pid) -> bool:
+        """Whether a name is free only because a process other than `pid` is about to register it."""
+        return key in self._newest and self._newest[key][1] != pid and self._store.peek(key).value is None
+
+    async def give_way(self, key: bytes, pid: Pid) -> None:
+        """Wait while a name `is_reserved`, but no longer than `PRECEDENCE_S`."""
+        clock = self._kernel.clock
+        until = clock.monotonic() + PRECEDENCE_S
+        while self.is_reserved(key, pid) and clock.monotonic() < until:
+            with self._names.watchers.expect(key) as changed, suppress(TimeoutError):
+                async with timeout(clock, LOOK_S):
+                    await changed.wait()
+
+
+def _half_done(error: Exception) -> OutcomeUnknown:
+    return OutcomeUnknown(
+        f"the process was not registered ({type(error).__name__}), but the former owner may have lost the name; try again"
+    )
