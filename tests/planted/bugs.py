@@ -179,6 +179,13 @@ _ALL = (
         "registry",
     ),
     PlantedBug(
+        "replacement-does-not-wait",
+        "a replacer removes the owner's record itself, and does not wait for the former claim to end",
+        process.replacement_does_not_wait,
+        "registry",
+        faults="partition",
+    ),
+    PlantedBug(
         "members-outlive-their-exit",
         "a copy of another node's groups ignores the removals that it has missed while the link was lost",
         process.members_outlive_their_exit,

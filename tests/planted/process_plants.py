@@ -76,6 +76,21 @@ def name_stays_with_the_dead() -> Planted:
     return patch.object(StrongNames, "_give_up", give_up)
 
 
+def replacement_does_not_wait() -> Planted:
+    """A replacer deletes the owner's record itself. The former claim is valid until its node sees that."""
+    patient = StrongNames.replace
+
+    async def hasty(
+        self: StrongNames, key: bytes, asked: RegistrationRequest, timeout_s: float | None
+    ) -> Claim:
+        owner = self.living(self._store.peek(key).value)
+        if owner is not None and owner.pid != asked.pid:
+            await self._delete(key, owner.fence, timeout_s)
+        return await patient(self, key, asked, timeout_s)
+
+    return patch.object(StrongNames, "replace", hasty)
+
+
 def members_outlive_their_exit() -> Planted:
     """A copy that catches up after a lost link gets the new rows, but not the removals."""
     apply = Copies.apply

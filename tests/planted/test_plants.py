@@ -60,6 +60,7 @@ from tests.contract.stage import staged, subject_of
 from tests.core.nodes import A, B
 from tests.core.nodes import World as ProcessWorld
 from tests.registry.groups.support import Box, member, merge, on, owner
+from tests.registry.names.test_registry import Names
 from tests.registry.support import Ledger, Singles, next_write
 from tests.support import ManualClock, SeededEntropy, run
 
@@ -295,6 +296,19 @@ def a_dead_owners_name_is_removed() -> bool:
     claim = Claim("name", Pid("n", 1, 1), 5, cast(Session, SimpleNamespace(id=7)), 7)
     StrongNames._give_up(cast(StrongNames, registry), b"key", claim)
     return removed == [b"key"]
+
+
+def a_replacer_waits_for_the_former_claim() -> bool:
+    async def main() -> bool:
+        async with Names("ab") as names:
+            former = await names["a"].register("x", names.sleeper("a"))
+            await names["b"].whereis("x")
+            names.cut_off("a")
+            replacing = asyncio.ensure_future(names["b"].register("x", names.sleeper("b"), replace=True))
+            await names.clock.pass_time(0.1)
+            return former.valid() and replacing.cancel()
+
+    return run(main())
 
 
 def a_claim_ends_with_its_session() -> bool:
@@ -621,6 +635,7 @@ RIGHT: dict[str, Callable[[], bool]] = {
     "fence-repeats": a_key_that_is_removed_and_put_again_is_another,
     "watch-misses-a-snapshot": a_watch_is_told_of_what_a_snapshot_skipped,
     "name-stays-with-the-dead": a_dead_owners_name_is_removed,
+    "replacement-does-not-wait": a_replacer_waits_for_the_former_claim,
     "session-counted-from-receipt": a_session_lasts_from_the_sending_of_its_keepalive,
     "acts-after-its-lease": a_claim_ends_with_its_session,
     "session-expired-by-a-fresh-leader": a_new_leader_gives_sessions_their_lifetime,
