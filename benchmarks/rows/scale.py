@@ -42,6 +42,21 @@ async def hold_names(host: Host, count: int) -> None:
     await for_each(some, range(0, count, BURST), 2)
 
 
+async def take_names_ms(host: Host, count: int, replace: bool) -> float:
+    """Each node's first call takes the same names, and so does its second."""
+    turn, wanted = next(host.kept.setdefault("turns", itertools.count())), []
+    for number in range(count):
+        wanted.append((f"device/{turn}/{number}", (await host.node.start(names.Idle)).pid))
+        if number % 100 == 0:
+            await asyncio.sleep(0)
+    await host.node.registry.whereis(wanted[-1][0])  # this node's copy is up to date
+    began = time.perf_counter()
+    claims = await host.node.registry.register_many(wanted, replace=replace, timeout_s=LIMIT_S)
+    took_s = time.perf_counter() - began
+    assert all(isinstance(claim, quorate.Claim) for claim in claims)
+    return 1000 * took_s
+
+
 async def fill_ledger(host: Host, count: int) -> None:
     ref = host.node.entity(Ledger, "ledger").within(LIMIT_S)
     for first in range(0, count, BURST):
@@ -148,6 +163,17 @@ async def _names(site: Site, count: int) -> Round:
     return _with_memory(nodes, names.on_nodes(site, nodes, names.register, 64))
 
 
+async def _taken_names(site: Site, replace: bool) -> Round:
+    here, there, _ = await Voters(site).start()
+
+    async def take() -> float:
+        if replace:
+            await there.run(take_names_ms, site.size.of(NAMES), False)
+        return await here.run(take_names_ms, site.size.of(NAMES), replace)
+
+    return take
+
+
 async def _entities(site: Site, count: int) -> Round:
     nodes = await Voters(site, [writes.Account]).start()
     await asyncio.gather(
@@ -197,6 +223,15 @@ def _tenfold(setup: Callable[[Site, int], Awaitable[Round]], usual: int) -> tupl
 
 def rows() -> list[Row]:
     return [
+        Row(
+            "replace",
+            [Figure("Replace 10,000 names from another node", "ms", Target(most=3))],
+            "Three voters. One `register_many` with `replace=True` on a follower takes the names of 10,000 servers on the other "
+            "follower, which exit. Beside it, the same call without `replace`, for free names.",
+            partial(_taken_names, replace=True),
+            {"registering them": partial(_taken_names, replace=False)},
+            rounds=3,
+        ),
         Row(
             "many-names",
             [Figure(f"Registrations among {10 * NAMES:,} names", "/s"), MEMORY],

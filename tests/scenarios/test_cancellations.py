@@ -278,6 +278,25 @@ def test_a_cancelled_caller_owns_nothing_new(name):
     )
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("scope", ["strong", "available"])
+@pytest.mark.parametrize("many", [False, True])
+def test_a_cancelled_replacer_owns_nothing_new(scope, many):
+    async def scenario(s):
+        async def owned():  # the former owner may have lost the name, so it registers again
+            far = s.sim.node("n2").registry
+            await s.sim.start("n2", far.register("x", s.server.pid, scope=scope, on_lost=lambda _: None))
+            await asyncio.sleep(0.1)
+            return await s.owned() | {"names": None, "requests": await s.node.store.range(b"nr/")}
+
+        method, args = (
+            (s.registry.register_many, [[("x", s.me)]]) if many else (s.registry.register, ["x", s.me])
+        )
+        await cancel_at_each_step(partial(method, *args, scope=scope, replace=True), owned)
+
+    play(scenario)
+
+
 @pytest.mark.parametrize(
     "name", ["register", "register_many", "start_child", "add a handler", "add a remote handler"]
 )
