@@ -25,8 +25,13 @@ LIBRARY = "src/go.etcd.io/etcd/clientv3"
 
 
 def clients(operation: str, count: int) -> dict[str, Setup]:
-    """Return the peer of a row, under a name that says which library it uses. `operation` is `register` or `look_up`."""
+    """Return the peer of a row, under a name that says which library it uses.
+
+    `operation` is `register`, `look_up` or `lock`. Only the Go library has the `Mutex` for the last.
+    """
     go_path = _go_path()
+    if go_path is None and operation == "lock":
+        return {}
 
     async def setup(site: Site) -> Round:
         ports = list(await _members(site))

@@ -1,6 +1,6 @@
 // The clients of etcd in the benchmarks, on etcd's own Go library.
 //
-// The arguments are the addresses of the members. Each line on the standard input is "register|look_up CLIENTS SECONDS",
+// The arguments are the addresses of the members. Each line on the standard input is "register|look_up|lock CLIENTS SECONDS",
 // and the answer is the operations per second. The clients are dealt out to the members, beginning with the first.
 package main
 
@@ -14,12 +14,14 @@ import (
 	"time"
 
 	"go.etcd.io/etcd/clientv3"
+	"go.etcd.io/etcd/clientv3/concurrency"
 )
 
 // A member has one connection and one lease, as a node of Quorate has one link and one session.
 type member struct {
 	client *clientv3.Client
 	lease  clientv3.LeaseID
+	mutex  *concurrency.Mutex
 }
 
 var names int64
@@ -50,6 +52,23 @@ func lookUp(m member) {
 	}
 }
 
+// Waiters with the same lease would hold a Mutex together, so each gets a session of its own.
+func waiters(members []member, count int) (all []member) {
+	for number := 0; number < count; number++ {
+		m := members[number%len(members)]
+		session, err := concurrency.NewSession(m.client, concurrency.WithTTL(3600))
+		check(err)
+		m.mutex = concurrency.NewMutex(session, "lock")
+		all = append(all, m)
+	}
+	return all
+}
+
+func lock(m member) {
+	check(m.mutex.Lock(context.Background()))
+	check(m.mutex.Unlock(context.Background()))
+}
+
 func rate(operation func(member), members []member, clients int, seconds float64) float64 {
 	var done int64
 	var running sync.WaitGroup
@@ -75,10 +94,10 @@ func main() {
 		check(err)
 		lease, err := client.Grant(context.Background(), 3600)
 		check(err)
-		members = append(members, member{client, lease.ID})
+		members = append(members, member{client, lease.ID, nil})
 	}
 	register(members[0])
-	operations := map[string]func(member){"register": register, "look_up": lookUp}
+	operations := map[string]func(member){"register": register, "look_up": lookUp, "lock": lock}
 	for {
 		var name string
 		var clients int
@@ -86,6 +105,10 @@ func main() {
 		if _, err := fmt.Scan(&name, &clients, &seconds); err != nil {
 			return
 		}
-		fmt.Println(rate(operations[name], members, clients, seconds))
+		users := members
+		if name == "lock" {
+			users = waiters(members, clients)
+		}
+		fmt.Println(rate(operations[name], users, clients, seconds))
 	}
 }

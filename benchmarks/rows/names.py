@@ -31,6 +31,14 @@ async def register(host: Host, clients: int, seconds: float) -> float:
     return await rate([one] * clients, seconds)
 
 
+async def lock(host: Host, clients: int, seconds: float) -> float:
+    async def one() -> None:
+        async with host.node.registry.lock("lock"):
+            pass
+
+    return await rate([one] * clients, seconds)
+
+
 async def look_up(host: Host, clients: int, seconds: float) -> float:
     async def one() -> None:
         assert await host.node.registry.whereis(KNOWN)
@@ -84,6 +92,13 @@ def rows() -> list[Row]:
             "As `register`. Both systems are asked through a follower. Erlang's `global` has three nodes, and is not durable.",
             partial(_ours, work=register, clients=1),
             etcd.clients("register", 1) | {"Erlang `global`": erlang.workload("registrations", nodes=3)},
+        ),
+        Row(
+            "lock",
+            [Figure("Handovers of one lock, 64 waiters", "/s", Target(least=1.5))],
+            "`registry.lock` around an empty block, and etcd's `concurrency.Mutex`. The waiters are placed as in `register`.",
+            partial(_ours, work=lock, clients=64),
+            etcd.clients("lock", 64),
         ),
         Row(
             "look-up",
