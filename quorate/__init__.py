@@ -150,6 +150,7 @@ if TYPE_CHECKING:
         Jobs,
         JobStatus,
         KeyReused,
+        Lock,
         Missed,
         Name,
         NameRef,
@@ -206,6 +207,7 @@ if TYPE_CHECKING:
     from .node import Node, current_runner
     from .pools import BootFailed, Pool, PoolError, PoolFull, PoolRef, PoolStatus, PoolTimeout, RunnerLost
     from .presets import Preset
+    from .sync_lock import SyncClaim, SyncLock
     from .topology import NodeInfo, Topology
 
 __version__: str
@@ -280,6 +282,7 @@ __all__ = [
     "LinkError",
     "LinkStats",
     "LocalNameTaken",
+    "Lock",
     "LogCorrupt",
     "LogFilter",
     "MailboxFull",
@@ -364,8 +367,10 @@ __all__ = [
     "Subscriber",
     "Supervisor",
     "SupervisorError",
+    "SyncClaim",
     "SyncClient",
     "SyncEntities",
+    "SyncLock",
     "SyncPool",
     "SyncRef",
     "SyncStream",
@@ -434,6 +439,7 @@ _HOMES = (
     "monitoring.checks",
     "client",
     "background",
+    "sync_lock",
 )
 # Submodules that need no import of their own. Those that are no home are loaded with all homes.
 _FOR_TESTS = {"sim_test": "decorator", "Sandbox": "sandbox"}

@@ -491,6 +491,18 @@ class SyncClient:
 
         return SyncRef(self, find)
 
+    def lock(
+        self, name: object, *, wait_s: float | None = None, metadata: object = None
+    ) -> "quorate.SyncLock":
+        """`with cluster.lock(name) as claim:` holds a lock of the cluster. See `Registry.lock`.
+
+        A thread cannot be stopped. If the lock is lost, `claim.valid()` turns false, and the end of the block raises `ClaimLost`.
+        On any event loop, write `async with`: that block is stopped at its `await`.
+        """
+        from .sync_lock import SyncLock
+
+        return SyncLock(self, lambda node: node.registry.lock(name, wait_s=wait_s, metadata=metadata))
+
     def publish(self, group: Topic[R] | GroupName, message: R) -> int:
         """Send a message to the present members of a group. Returns their number. See `Groups.publish_patiently`."""
 

@@ -54,6 +54,7 @@ if TYPE_CHECKING:
     from .entities.entities import Entities, EntityInfo, EntityResult
     from .models.table import Table
     from .names.listing import Listed, names_page
+    from .names.lock import Lock
     from .namespace import Namespace
     from .objects.blocking import Own
     from .objects.durable import Durable, yields_unsaved
@@ -69,6 +70,7 @@ else:
             ".entities.entities": "Entities EntityInfo EntityResult",
             ".models.table": "Table",
             ".names.listing": "Listed names_page",
+            ".names.lock": "Lock",
             ".namespace": "Namespace",
             ".objects.blocking": "Own",
             ".objects.durable": "Durable yields_unsaved",
@@ -105,6 +107,7 @@ __all__ = [
     "KeyReused",
     "Labels",
     "Listed",
+    "Lock",
     "Missed",
     "Name",
     "NameRef",

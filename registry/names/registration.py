@@ -87,12 +87,16 @@ class RegistrationCall:
         elif self._cancelled:
             undo()
 
+    def cancel(self) -> None:
+        """Let the end of the call count as a cancellation."""
+        self._cancelled = True
+
     def __enter__(self) -> None:
         """Surrounds the call."""
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         undos, self._undos = self._undos, None
-        self._cancelled = error is not None and isinstance(error, CancelledError | GeneratorExit)
+        self._cancelled |= error is not None and isinstance(error, CancelledError | GeneratorExit)
         if undos and self._cancelled:
             self._backlog.add(lambda undo: undo(), undos)
 
@@ -190,6 +194,7 @@ class Doubt(Generic[T]):
     session: int
     asked: T
     wanted: bool = True
+    queued: bool = False  # the ticket of a standby, which outlasts the present owner
 
 
 class Doubts(Generic[T]):
@@ -220,7 +225,7 @@ class Doubts(Generic[T]):
     def give_up(self, key: bytes) -> None:
         """The name is not wanted any more. A registration that is carried out from now on has to be undone."""
         for doubt in self.by_key.get(key, {}).values():
-            doubt.wanted = False
+            doubt.wanted = doubt.wanted and doubt.queued
 
     def session_ended(self, session: int) -> None:
         """Registrations under this session can no longer be carried out."""

@@ -17,7 +17,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypedDict, TypeVar, Unpack, overload
 
-from quorate.consensus import Cached, NoQuorum, OutcomeUnknown, Overloaded, Store, StoreStopped
+import quorate
+from quorate.consensus import Cached, Store
 from quorate.core import (
     BackgroundTasks,
     Backlog,
@@ -28,12 +29,11 @@ from quorate.core import (
     ProcessNode,
     QuorateError,
     Ref,
-    sleep,
     slices,
     timeout,
 )
 from quorate.core.runtime.signatures import signature
-from quorate.registry.errors import ClaimLost, NameTaken
+from quorate.registry.errors import NameTaken
 from quorate.registry.groups.changes import Changes
 from quorate.registry.groups.groups import Groups
 from quorate.registry.groups.replicator import Replicator
@@ -55,7 +55,7 @@ from .registration import (
     scope_of,
     term_of,
 )
-from .strong import RETRY_S, StrongNames
+from .strong import StrongNames
 
 if TYPE_CHECKING:
     from .bulk import Prepared
@@ -125,6 +125,8 @@ class Registry:
         self._node = node
         self._kernel = node.kernel
         self._namespace = ""
+        self._session = store.session
+        self._holders: set[tuple[bytes, object]] = set()  # the keys of locks, with their tasks or threads
         self._tasks = tasks = BackgroundTasks(node.kernel.loop)
         self._replicator = Replicator(node, store, tasks, listed=listed, contacts=contacts, ring=ring)
         self._strong = StrongNames(node, store, tasks)
@@ -151,6 +153,7 @@ class Registry:
         metadata: object = None,
         on_lost: OnLost = "exit",
         wait: bool = False,
+        wait_s: float | None = None,
         replace: bool = False,
         scope: Scope | None = None,
         resolve_conflict: Resolver | None = None,
@@ -160,7 +163,11 @@ class Registry:
         """Register a process of this node under `name`. If the owner calls this again, the options are replaced.
 
         With `wait`, the process is a standby: the call returns when it has got the name, however long another process has it
-        or there is no majority. Each operation of the store may take `timeout_s` seconds (default: the store's).
+        or there is no majority. Each operation of the store may take `timeout_s` seconds (default: the store's). Standbys get a
+        strong name in the order of their arrival. One that loses its session begins again at the end.
+
+        `wait_s` makes a standby that gives up after so many seconds, with a last attempt; 0 tries once. If that raises, the process
+        does not get the name, as after a cancellation. Without a majority, the attempt may take its `timeout_s` in addition.
 
         With `replace`, the process takes the name from its owner. First, the former claim becomes invalid, and its `on_lost` gets
         `ConflictLost`; `"regain"` then means `"exit"`. The former process need not respond. If its node does not, the call waits
@@ -200,6 +207,10 @@ class Registry:
         never with `wait`), `EncodeError`, `TooLarge`, `ConfigError`.
         """
         _check_options(on_lost, resolve_conflict, merge)
+        if wait_s is not None:
+            if isinstance(wait_s, bool) or not (isinstance(wait_s, int | float) and wait_s >= 0):
+                raise ConfigError(f"wait_s must be a number of seconds, 0 or more, not {wait_s!r:.100}")
+            wait = True
         if replace and wait:
             raise ConfigError(
                 "replace=True takes the name from its owner, and a standby leaves it there, so choose one. To limit the time of a "
@@ -218,16 +229,31 @@ class Registry:
             if not wait:
                 return await names.register(key, asked, timeout_s)
             asked = dataclasses.replace(asked, waits=call.in_progress)
-            while not names.watchers.closed:
-                with names.watchers.expect(key) as changed:
-                    local_cell(self._kernel, process)
-                    try:
-                        return await names.register(key, asked, timeout_s)
-                    except NameTaken:
-                        await changed.wait()
-                    except (NoQuorum, OutcomeUnknown, Overloaded, ClaimLost):
-                        await sleep(self._kernel.clock, RETRY_S)
-        raise StoreStopped(f"{self._node.name} has stopped; nothing was registered")
+            try:
+                return await self._strong.standbys().register(names, key, asked, wait_s, timeout_s)
+            except QuorateError:
+                call.cancel()  # an attempt may be in doubt
+                raise
+
+    def lock(self, name: object, *, wait_s: float | None = None, metadata: object = None) -> "quorate.Lock":
+        """`async with registry.lock(name) as claim:` holds a strong name for the length of the block.
+
+        It waits as a standby of `register` does, by default without a limit, and raises the same errors. If the task holds the
+        lock already, it raises `RuntimeError`. Any other task waits, even one that the block has started.
+
+        If the claim is lost, the block is cancelled at its `await`, and again each second until it ends. `ClaimLost` is then
+        raised, unless the block has an error of its own, or was also cancelled by the caller. Code between two `await`s, threads
+        and requests that were sent go on, so pass `claim.fence` to what the lock protects.
+
+        Releasing never fails. After a cancellation, or if the store does not reply within a second, it goes on in the background.
+        """
+        from .lock import Lock
+
+        scope, key = self._address(name, None)
+        if scope != "strong":
+            raise ConfigError(f"a lock needs a strong name, and {term_of(name)!r} is an available one")
+        register = partial(self.register, name, wait=True, wait_s=wait_s, metadata=metadata)
+        return Lock(term_of(name), key, self._kernel, self._session, self._holders, register, self.unregister)
 
     async def _undone(self) -> None:
         """Wait until the calls that are cancelled by now have given up their claims."""

@@ -114,7 +114,7 @@ class Replacements:
                 return await self._names.register(key, asked, timeout_s)
             except NameTaken as taken:
                 newer = bid.newer if bid is not None and bid.fence != taken.fence else None
-                if newer is not None and newer in (taken.owner, self._replacer_of(key)):
+                if newer is not None and newer in (taken.owner, self.replacer_of(key)):
                     raise
                 item = self._store.peek(key).value
                 if item is not None and fence_of(item) == taken.fence and not is_replaceable(item):
@@ -258,7 +258,7 @@ class Replacements:
             if stands:
                 self._names.surrender(key, fence, pid)
 
-    def _replacer_of(self, key: bytes) -> Pid | None:
+    def replacer_of(self, key: bytes) -> Pid | None:
         return self._newest[key][1] if key in self._newest else None
 
     def is_reserved(self, key: bytes, pid: Pid) -> bool:

@@ -1,6 +1,6 @@
 """The strong scope: names with one owner each in the whole cluster.
 
-The store is the authority over names. A node writes only for its own processes, in its session. It removes a name as soon
+The store is the authority over names. A node asks only for its own processes, in its session. It removes a name as soon
 as its process is dead, and removes another owner only if that is known to be dead. A live one is asked: see `replacements.py`.
 While a claim is valid, no other process can own the name. Concurrent registrations share a transaction, and so a fence.
 """
@@ -50,7 +50,7 @@ from quorate.registry.errors import ClaimLost, ConflictLost, NameTaken, NotLocal
 from quorate.registry.groups.changes import Snapshot, Watchers
 from quorate.registry.local import local_cell
 from quorate.registry.logs import log_about
-from quorate.registry.records.keys import NAMES, REPLACEMENTS, decode_name
+from quorate.registry.records.keys import NAMES, REPLACEMENTS, TICKETS, decode_name
 from quorate.registry.records.txn_groups import TxnGroups
 
 from .claim import Claim, ClaimRegained, Held, report_lost
@@ -69,6 +69,7 @@ from .turns import Line, Turns
 
 if TYPE_CHECKING:
     from .replacements import Replacements
+    from .standbys import Standbys
 
 log = logging.getLogger("quorate.registry")
 
@@ -120,6 +121,26 @@ class StrongNames:
         self._request_watch = store.watch(
             REPLACEMENTS, lambda events: self._replacing().requests_changed(events)
         )
+        self._standbys: Standbys | None = None
+        self._ticket_watch = store.watch(TICKETS, lambda events: self.standbys().seen(events))
+        for item in sorted(store.peek_range(TICKETS).value, key=fence_of):
+            self.standbys().seen([Event(item.key, item.create_revision, item, None)])
+
+    def standbys(self) -> "Standbys":
+        if self._standbys is None:
+            from .standbys import Standbys
+
+            self._standbys = Standbys(
+                self._kernel,
+                self._store,
+                self._tasks,
+                self.watchers,
+                self._attempts,
+                self._doubts,
+                self._resolve_doubt,
+                lambda key: self._replacements.replacer_of(key) if self._replacements else None,
+            )
+        return self._standbys
 
     def _replacing(self) -> "Replacements":
         if self._replacements is None:
@@ -240,6 +261,8 @@ class StrongNames:
             for index, (key, asked) in enumerate(wanted):
                 if self._replacements and self._replacements.is_reserved(key, asked.pid):
                     continue
+                if self._standbys and self._standbys.ahead_of(key, asked.pid):
+                    continue
                 if self._store.peek(key).value is not None or not (line := self._turns.take_free(key)):
                     continue
                 lines.append(line)
@@ -287,10 +310,14 @@ class StrongNames:
             attempt = next(self._attempts)
             value = encode_record(self._codec, asked.pid, asked.metadata, attempt)
             session = self._store.session.id or await self._session_id(timeout_s)
-            put = Put(key, value, session)
+            put, guards = Put(key, value, session), [absent(key), absent(want)]
+            if self._standbys and (ticket := self._standbys.ahead_of(key, asked.pid)):
+                guards.append(absent(ticket.key))
+                if self._store.peek(key).value is None:
+                    await self._standbys.serve(key, timeout_s)
             try:
                 result = await self._groups.txn(
-                    session, [absent(key), absent(want)], [put], [Get(want), Get(key)], timeout_s=timeout_s
+                    session, guards, [put], [Get(want), Get(key)], timeout_s=timeout_s
                 )
             except SessionLost:
                 continue
@@ -406,7 +433,9 @@ class StrongNames:
 
     async def unregister(self, key: bytes, only: Claim | None, timeout_s: float | None) -> bool:
         with await self._turns.take(key, timeout_s):
-            if key in self._doubts.by_key:  # the name may belong to a process of this node
+            if (
+                key in self._doubts.by_key and self.claim(key) is None
+            ):  # it may belong to a process of this node
                 self._resolve_doubt(await self._store.get(key, timeout_s=timeout_s))
             lost, held = self._to_regain.get(key), self._held.get(key)
             if lost is not None and only in (None, lost.claim):
@@ -416,6 +445,8 @@ class StrongNames:
                 return False
             claim = held.claim
             claim.leaving = True
+            if self._standbys and self._standbys.first(key):
+                self._tasks.start(self._standbys.pass_on(key, timeout_s))
             try:
                 deleted = await self._delete(key, claim.fence, timeout_s)
             except UNSETTLED:
@@ -454,6 +485,7 @@ class StrongNames:
         self.watchers.close()
         self._watch.cancel()
         self._request_watch.cancel()
+        self._ticket_watch.cancel()
         if self._replacements:
             self._replacements.close()
         self._session_watch.cancel()
@@ -481,6 +513,8 @@ class StrongNames:
                 self._lose(held)
             if event.key in self._doubts.by_key:
                 self._resolve_doubt(event.now)
+                if self._standbys:
+                    self._standbys.owner_changed(event.key, self.peek_owner(event.key))
 
     def _session_changed(self, session: int, opened: bool) -> None:
         if opened:
@@ -488,6 +522,8 @@ class StrongNames:
             self._regain_soon()
             return
         self._doubts.session_ended(session)
+        if self._standbys:
+            self._standbys.session_ended(session)
         lost = [held for held in self._held.values() if held.claim.session_id == session]
         if lost:
             log.warning(

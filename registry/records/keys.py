@@ -1,6 +1,7 @@
 """The keys of the registry's records in the store: one or two letters, a slash, and the encoded name.
 
     n/<name>   [pid, metadata, attempt, replaceable]      in the session of the owner's node
+    nq/...     the record that a standby waits to get     in the session of its node; see `names/standbys.py`
     nr/<session>/<number>  [[key, fence, pid], ...]       in the session of the replacers; see `names/replacements.py`
     r/<name>   the last run of a scheduler's job          durable; see `quorate/integrations/tenure.py`
     rj/<name>  the record of a scheduler's job            durable; see `job_records.py`
@@ -50,6 +51,7 @@ from quorate.core import Codec, DecodeError, EncodeError, TooLarge, canonical, s
 from quorate.hashing import hash64
 
 NAMES = b"n/"
+TICKETS = b"nq/"
 REPLACEMENTS = b"nr/"
 RUNS = b"r/"
 SCHEDULED = b"rj/"

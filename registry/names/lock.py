@@ -1,0 +1,114 @@
+"""A strong name for the length of a block. Each block registers a process without code, whose exit releases the name."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from quorate.consensus import Session, StoreError, StoreStopped
+from quorate.core import Kernel, NotCallable
+from quorate.core.processes.calls import Request
+from quorate.core.processes.proxy import start_proxy
+from quorate.core.scheduling.sentry import Sentry
+from quorate.registry.errors import ClaimLost, NotLocal
+
+from .claim import Claim
+
+T = TypeVar("T")
+
+RELEASE_S = 1.0  # then the release goes on in the background
+
+
+@dataclass(eq=False, repr=False)
+class Lock:
+    """What `Registry.lock` returns, for `async with`. It can be used again, and by several tasks at the same time."""
+
+    name: object
+    _key: bytes
+    _kernel: Kernel
+    _session: Session
+    _holders: set[tuple[bytes, object]]  # of all locks of the node
+    _register: Callable[..., Awaitable[Claim]]
+    _unregister: Callable[..., Awaitable[bool]]
+    _blocks: dict[object, tuple[Claim, Sentry]] = field(default_factory=dict, init=False)
+
+    async def __aenter__(self) -> Claim:
+        kernel, task = self._kernel, asyncio.current_task()
+        if asyncio.get_running_loop() is not kernel.loop:
+            raise RuntimeError(
+                "this is not the event loop of the node, so nothing was locked: write `async with cluster.lock(name)`"
+            )
+        sentry: Sentry | None = None
+        claim = await self._acquire(task, lambda: sentry and kernel.loop.call_soon(sentry.check))
+        sentry = Sentry(lambda: self._session.valid_for_s() if claim.valid() else 0, kernel.clock.call_later)
+        self._blocks[task] = claim, sentry
+        return claim
+
+    async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        task, (claim, sentry) = pop_block(self._blocks, asyncio.current_task(self._kernel.loop))
+        lost = sentry.end(error)
+        await self._release(task, claim, waits=isinstance(error, Exception | None))
+        if lost:
+            raise lost_in_block(claim.name, claim.fence) from error
+
+    async def _acquire(self, holder: object, on_lost: Callable[[], object]) -> Claim:
+        """Take the lock for a task or a thread."""
+        kernel = self._kernel
+        if (self._key, holder) in self._holders:
+            raise RuntimeError(
+                f"this task or thread holds the lock {self.name!r} already, and would wait for itself. "
+                "Take it once, and pass the claim on"
+            )
+        if not kernel.stopping:
+            pid = start_proxy(kernel, self._refuse, "Lock").pid
+            try:
+                with suppress(NotLocal):  # the process has exited with its node
+                    claim = await self._register(pid, on_lost=lambda _: on_lost())
+                    kernel.watch(pid, lambda _: claim.leaving or on_lost())
+                    self._holders.add((self._key, holder))
+                    return claim
+            except BaseException:
+                kernel.stop_process(pid, "normal")
+                raise
+        raise StoreStopped(f"{kernel.name} is stopping, so {self.name!r} was not locked")
+
+    async def _release(self, holder: object, claim: Claim, *, waits: bool) -> None:
+        self._holders.discard((self._key, holder))
+        try:
+            if waits and claim.valid():
+                with suppress(StoreError):
+                    await self._unregister(claim, timeout_s=RELEASE_S)
+        finally:
+            claim.leaving = True
+            self._kernel.stop_process(claim.pid, "normal")
+
+    def _refuse(self, message: object) -> None:
+        if type(message) is Request:
+            error = NotCallable(f"{self.name!r} is held as a lock, so it has no methods; nothing happened")
+            if message.caller is None:
+                self._kernel.warn_of_dropped_cast(repr(self.name), error)
+            message.fail(error)
+
+    if not TYPE_CHECKING:
+
+        def __await__(self, *_: object) -> Any:
+            raise TypeError(
+                "nothing was locked: write `async with node.registry.lock(name) as claim`. With quorate.start() or "
+                "quorate.connect(), synchronous code can write `with cluster.lock(name) as claim`"
+            )
+
+        __enter__ = __exit__ = __await__
+
+
+def pop_block(blocks: dict[object, T], holder: object) -> tuple[object, T]:
+    """Take out the block that ends now. A generator may end in another task or thread than it has begun in."""
+    if holder not in blocks:
+        holder = next(iter(blocks))
+    return holder, blocks.pop(holder)
+
+
+def lost_in_block(name: object, fence: int) -> ClaimLost:
+    error = ClaimLost(name, fence)
+    error.outcome = "unknown"  # the block may have done any part of its work
+    return error
