@@ -6,9 +6,10 @@ the name is free, one transaction turns the ticket into the name's record. To it
 A node that releases a name serves the next ticket without waiting for the release, so both usually share a commit. After any
 other end of an owner, the first standby serves itself. Other registrations yield to the tickets that their node knows.
 
-Only fairness depends on tickets. Nodes of 0.4.0 ignore them, and may overtake the queue.
+Only fairness depends on tickets. Nodes of 0.4.0 ignore them, so they may overtake the queue, or wait until it is empty.
 """
 
+import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
@@ -125,6 +126,9 @@ class Standbys:
                         ticket = put.key
                         await self._enqueue(put, timeout_s)
                     await changed.wait()
+                    await asyncio.sleep(
+                        0
+                    )  # a predecessor on this node finishes first, or the next commit is split
                 except (NoQuorum, OutcomeUnknown, Overloaded, ClaimLost, SessionLost) as error:
                     if expired and not isinstance(error, ClaimLost | SessionLost):
                         raise

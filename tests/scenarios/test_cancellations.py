@@ -179,6 +179,7 @@ class Scene:
                 for scope in ("strong", "available")
                 for one in await registry.names(scope=scope)
             ],
+            "tickets": await self.node.store.range(b"nq/"),
             "rows": registry.row_count(),
             "watches": [names.watchers.count for names in registry._scopes.values()],
             "processes": [node.processes() for node in nodes],
@@ -193,7 +194,7 @@ class Scene:
     def many(self, scope):
         return self.registry.register_many([(name, self.me) for name in ("a", "old", "b", "a")], scope=scope)
 
-    async def standby(self, scope):
+    async def standby(self, scope, acquire=None):
         async def hold():
             claim = await self.registry.register("lock", self.rival, scope=scope)
             await asyncio.sleep(0.2)
@@ -201,7 +202,12 @@ class Scene:
 
         self.holding = asyncio.create_task(hold())
         await asyncio.sleep(0.1)
-        await self.registry.register("lock", self.me, wait=True, scope=scope)
+        await (acquire() if acquire else self.registry.register("lock", self.me, wait=True, scope=scope))
+
+    async def lock(self, wait_s=None):
+        with contextlib.suppress(quorate.NameTaken):
+            async with self.registry.lock("lock", wait_s=wait_s):
+                await asyncio.sleep(0)
 
     def queued_child(self):
         self.tree.cast(Tree.nap)
@@ -228,6 +234,9 @@ ACQUISITIONS = {
     "register_many": lambda s: s.many("strong"),
     "register_many, available": lambda s: s.many("available"),
     "standby": lambda s: s.standby("strong"),
+    "lock": Scene.lock,
+    "lock, taken": lambda s: s.standby("strong", s.lock),
+    "lock, too late": lambda s: s.standby("strong", partial(s.lock, 0.05)),
     "standby, available": lambda s: s.standby("available"),
     "whereis_or_start": lambda s: s.registry.whereis_or_start(quorate.Name(Tree, "new")),
     "watch": lambda s: s.registry.watch().__aenter__(),
