@@ -19,7 +19,7 @@ import heapq
 from collections.abc import Iterable, Iterator, Sequence
 from contextvars import Context
 from dataclasses import replace
-from itertools import chain
+from itertools import chain, starmap
 from operator import attrgetter
 
 from quorate.core import (
@@ -149,8 +149,23 @@ class AvailableNames:
 
     async def replace(self, key: bytes, asked: RegistrationRequest, timeout_s: float | None) -> Claim:
         """Like `register`, but the other owners lose the name."""
-        self._replicator.encode_metadata(asked.metadata)  # a mistake must not cost the owner its name
         await self._replicator.refresh()
+        return await self._replace(key, asked)
+
+    async def replace_group(
+        self, wanted: Sequence[tuple[bytes, RegistrationRequest]], timeout_s: float | None
+    ) -> list[Claim | QuorateError | None]:
+        async def one(key: bytes, asked: RegistrationRequest) -> Claim | QuorateError | None:
+            try:
+                return await self._replace(key, asked)
+            except QuorateError as error:
+                return error
+
+        await self._replicator.refresh()
+        return await asyncio.gather(*starmap(one, wanted))
+
+    async def _replace(self, key: bytes, asked: RegistrationRequest) -> Claim:
+        self._replicator.encode_metadata(asked.metadata)  # a mistake must not cost the owner its name
         local_cell(self._kernel, asked.pid)
         mine = self._own.names.get(key)
         if mine is not None and mine.pid != asked.pid and asked.pid not in self._merging.get(key, ()):

@@ -10,7 +10,7 @@ from quorate.core import QuorateError, slices
 from .claim import Claim
 from .name_ref import Address, Names
 from .registration import RegistrationRequest, Scope
-from .strong import GROUP, StrongNames
+from .strong import GROUP
 
 UNDER_WAY = 16  # groups
 
@@ -69,12 +69,8 @@ class BulkRegistration:
         results: list[Result | None] = [self._outage] * len(wanted)
         if self._outage is None or scope == "available":
             try:
-                if not self._replace:
-                    results = await names.register_free(list(wanted.values()), self._timeout_s)
-                elif isinstance(names, StrongNames):
-                    results = await names.replace_group(list(wanted.values()), self._timeout_s)
-                else:
-                    results = [None] * len(wanted)
+                register = names.replace_group if self._replace else names.register_free
+                results = await register(list(wanted.values()), self._timeout_s)
             except QuorateError as error:
                 results = [error] * len(wanted)
         rest = []

@@ -12,6 +12,7 @@ log = logging.getLogger("quorate.registry")
 
 RETRY_S = 0.2
 BATCH_BYTES = 1024 * 1024
+UNDER_WAY = 4  # batches, if others wait for the names
 
 
 @dataclass(slots=True)
@@ -28,7 +29,7 @@ class Removals:
         self._clock = clock
         self._tasks = tasks
         self._waiting: dict[bytes, _Removal] = {}  # by key, oldest first
-        self._running = False
+        self._running = self._awaited = False
 
     def add(self, key: bytes, fence: int, session: int) -> None:
         """Delete this registration, but not a later one of the same name."""
@@ -36,6 +37,10 @@ class Removals:
         if not self._running:
             self._running = True
             self._tasks.start(self._run())
+
+    def hurry(self) -> None:
+        """Send several batches concurrently, until none is left."""
+        self._awaited = True
 
     def has(self, key: bytes, fence: int) -> bool:
         """Whether this registration is being deleted."""
@@ -47,13 +52,19 @@ class Removals:
             while self._waiting:
                 removals = deque(self._waiting.items())
                 while removals:
-                    batch = self._next(removals)
-                    left = await self._delete(batch)
-                    for key, removal in batch.items():
-                        if key not in left and self._waiting.get(key) is removal:  # there may be a later one
-                            del self._waiting[key]
+                    if self._awaited and len(removals) > OPS_LIMIT:
+                        await asyncio.gather(*(self._remove_next(removals) for _ in range(UNDER_WAY)))
+                    else:
+                        await self._remove_next(removals)
         finally:
-            self._running = False
+            self._running = self._awaited = False
+
+    async def _remove_next(self, removals: deque[tuple[bytes, _Removal]]) -> None:
+        batch = self._next(removals)
+        left = await self._delete(batch)
+        for key, removal in batch.items():
+            if key not in left and self._waiting.get(key) is removal:  # there may be a later one
+                del self._waiting[key]
 
     def _next(self, removals: deque[tuple[bytes, _Removal]]) -> dict[bytes, _Removal]:
         """Take the next ones that fit into one transaction, because its results contain the deleted values."""

@@ -27,7 +27,18 @@ from quorate.consensus import (
     Store,
     StoreStopped,
 )
-from quorate.core import BackgroundTasks, Backlog, DecodeError, Kernel, Pid, QuorateError, sleep, timeout
+from quorate.core import (
+    BackgroundTasks,
+    Backlog,
+    DecodeError,
+    Kernel,
+    Pid,
+    QuorateError,
+    pack,
+    sleep,
+    timeout,
+    unpack,
+)
 from quorate.registry.errors import NameTaken
 from quorate.registry.local import local_cell
 from quorate.registry.records.keys import NAMES, REPLACEMENTS
@@ -40,7 +51,7 @@ if TYPE_CHECKING:
     from .strong import StrongNames
 
 BATCH = 120  # names in one request
-LOOK_S = 0.2  # between two checks that the replacers and their session are alive
+LOOK_S = 0.4  # between two checks that the replacers and their session are alive
 PRECEDENCE_S = 1.0  # for which a registration leaves a free name to a replacer
 TOO_OLD = "Its node runs Quorate 0.4.0, so it cannot be replaced. Upgrade that node, or stop the owner with `node.exit`"
 
@@ -54,6 +65,7 @@ class _Request:
     """Bids against the owners in one session."""
 
     key: bytes
+    owners: int  # their session
     bids: dict["_Bid", None] = field(default_factory=dict)
     error: QuorateError | None = None
 
@@ -169,18 +181,21 @@ class Replacements:
     def _bid(self, key: bytes, asked: RegistrationRequest, timeout_s: float | None) -> _Bid | None:
         """Ask the owner to give the name up. Returns None if this node knows no owner that can be asked now."""
         item, kernel, session = self._store.peek(key).value, self._kernel, self._store.session.id
-        owner = self._names.living(item) if session and not self._names.watchers.closed else None
-        if item is None or owner is None or owner.pid == asked.pid or not is_replaceable(item):
+        if item is None or not session or self._names.watchers.closed or not is_replaceable(item):
             return None
+        request = self._unsent.get((item.session, timeout_s))
+        if request is None or item.session == session:  # one record tells whether another node is dead
+            owner = self._names.living(item)
+            if owner is None or owner.pid == asked.pid:
+                return None
         local_cell(kernel, asked.pid)
         if asked.metadata is not None:  # a mistake must not cost the owner its name
             encode_record(kernel.codec, asked.pid, asked.metadata, 2**63 - 1)
-        request = self._unsent.get((owner.session, timeout_s))
         if request is None or not 0 < len(request.bids) < BATCH:
-            request = _Request(REPLACEMENTS + b"%d/%d" % (session, next(self._numbers)))
-            self._unsent[owner.session, timeout_s] = self._requests[request.key] = request
+            request = _Request(REPLACEMENTS + b"%d/%d" % (session, next(self._numbers)), item.session)
+            self._unsent[item.session, timeout_s] = self._requests[request.key] = request
             self._tasks.start(self._send(request, session, timeout_s))
-        bid = _Bid(key, owner.fence, asked.pid, request, kernel.loop.create_future())
+        bid = _Bid(key, item.create_revision, asked.pid, request, kernel.loop.create_future())
         request.bids[bid] = self._bids.setdefault(key, {})[bid] = None
         return bid
 
@@ -190,28 +205,33 @@ class Replacements:
         kernel = self._kernel
         try:
             if bids := [
-                [bid.key, bid.fence, bid.pid] for bid in request.bids if not kernel.has_ended(bid.pid)
+                [bid.key, bid.fence, bid.pid.serial] for bid in request.bids if not kernel.has_ended(bid.pid)
             ]:
-                put = Put(request.key, kernel.codec.encode(bids, stored=True), session)
+                put = Put(request.key, pack([request.owners, kernel.name, kernel.creation, bids]), session)
                 await self._store.txn([], [put], timeout_s=timeout_s)
             while request.bids and self._store.session.id == session:
-                self._waking.add(_Bid.wake, [bid for bid in request.bids if kernel.has_ended(bid.pid)])
                 await sleep(kernel.clock, LOOK_S)
+                self._waking.add(self._look_at, request.bids)
         except SessionLost:
             pass  # the replacers begin again
         except QuorateError as error:
             request.error = error
         self._waking.add(_Bid.wake, request.bids)
 
+    def _look_at(self, bid: _Bid) -> None:
+        # A watch that begins while the keys of a session are being removed may miss the rest of them.
+        if self._kernel.has_ended(bid.pid) or fence_of(self._store.peek(bid.key).value) != bid.fence:
+            bid.wake()
+
     def _names_changed(self, events: Sequence[Event]) -> None:
         if self._bids:
-            self._waking.add(self._name_changed, [event.key for event in events if event.key in self._bids])
-
-    def _name_changed(self, key: bytes) -> None:
-        fence = fence_of(self._store.peek(key).value)
-        for bid in self._bids.get(key, ()):
-            if bid.fence != fence:
-                bid.wake()
+            over = [
+                bid
+                for event in events
+                for bid in self._bids.get(event.key, ())
+                if event.revision > bid.fence and not bid.waited.done() and fence_of(event.now) != bid.fence
+            ]
+            self._waking.add(_Bid.wake, over)
 
     def _withdraw(self, bid: _Bid | None) -> None:
         if bid is not None and bid in bid.request.bids:
@@ -242,20 +262,21 @@ class Replacements:
             self._remove(request)  # it has arrived after its callers gave up
             return
         try:
-            bids = [(key, fence, pid) for key, fence, pid, *_ in self._kernel.codec.decode(item.value)]
+            owners, node, creation, rows, *_ = unpack(item.value)
+            bids = [(key, fence, Pid(node, creation, serial)) for key, fence, serial, *_ in rows]
         except (DecodeError, TypeError, ValueError) as error:
             self._kernel.limited_log.error(
                 "cannot decode the record %r, so it is ignored: %s", request, error
             )
             return
         self._stored[request] = [key for key, _, _ in bids]
-        stands = self._store.peek(request).value is not None
+        concerns_us = owners == self._store.session.id and self._store.peek(request).value is not None
         for key, fence, pid in bids:
             self._newest[key] = request, pid
             for bid in self._bids.get(key, ()):
                 bid.stored = bid.stored or (bid.request.key == request and bid.pid == pid)
                 bid.newer = pid if bid.stored and bid.pid != pid else None
-            if stands:
+            if concerns_us:
                 self._names.surrender(key, fence, pid)
 
     def replacer_of(self, key: bytes) -> Pid | None:
@@ -271,7 +292,7 @@ class Replacements:
         until = clock.monotonic() + PRECEDENCE_S
         while self.is_reserved(key, pid) and clock.monotonic() < until:
             with self._names.watchers.expect(key) as changed, suppress(TimeoutError):
-                async with timeout(clock, LOOK_S):
+                async with timeout(clock, PRECEDENCE_S / 10):
                     await changed.wait()
 
 

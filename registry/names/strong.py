@@ -560,9 +560,6 @@ class StrongNames:
 
     def surrender(self, key: bytes, fence: int, successor: Pid) -> None:
         """If this registration belongs to this node, end its claim, notify its process, and then remove it."""
-        item = self._store.peek(key).value
-        if item is None or item.create_revision != fence or item.session != self._store.session.id:
-            return
         if line := self._turns.take_free(key):
             with line:
                 self._surrender(key, fence, successor)
@@ -583,6 +580,7 @@ class StrongNames:
             return
         claim, asked = held.claim, held.asked
         self._give_up(key, claim)
+        self._removals.hurry()
         if not self._kernel.has_ended(claim.pid) and not (held.unreturned is not None and held.unreturned()):
             asked = replace(asked, on_lost="exit") if asked.on_lost == "regain" else asked
             report_lost(self._node, self._tasks, asked, ConflictLost(claim.name, fence, successor))

@@ -2,7 +2,7 @@
 
     n/<name>   [pid, metadata, attempt, replaceable]      in the session of the owner's node
     nq/...     the record that a standby waits to get     in the session of its node; see `names/standbys.py`
-    nr/<session>/<number>  [[key, fence, pid], ...]       in the session of the replacers; see `names/replacements.py`
+    nr/<session>/<number>  a request to give names up     in the session of the replacers; see `names/replacements.py`
     r/<name>   the last run of a scheduler's job          durable; see `quorate/integrations/tenure.py`
     rj/<name>  the record of a scheduler's job            durable; see `job_records.py`
     m/<node>   a member record                            in the session of that node

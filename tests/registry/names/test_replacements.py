@@ -152,6 +152,46 @@ async def test_register_many_replaces_and_a_mistake_costs_no_owner_its_name(
     assert [len(sim.node(short).registry.claims()) for short in sim.names] == [1, 159, 0]
 
 
+@simulated()
+async def test_a_replacer_ends_the_block_of_a_lock_and_overtakes_a_busy_queue(sim: Simulation) -> None:
+    lost: list[ClaimLost] = []
+
+    async def work(short: str, rounds: int, hold_s: float) -> None:
+        for _ in range(rounds):
+            try:
+                async with sim.node(short).registry.lock("x"):
+                    await asyncio.sleep(hold_s)
+            except ClaimLost as error:
+                lost.append(error)
+
+    holder = sim.start("n1", work("n1", 1, 60))
+    await sim.run_for(0.1)
+    workers = [sim.start(short, work(short, 30, 0)) for short in sim.names]
+    claims = []
+    for short in sim.names:
+        await sim.run_for(0.01)
+        claims.append(await claim_on(sim, short, replace=True))
+        assert not any(one.done() for one in workers)
+        await sim.start(short, sim.node(short).registry.unregister(claims[-1]))
+    await asyncio.gather(holder, *workers)
+    assert lost[0].owner == claims[0].pid
+
+
+@pytest.mark.long
+@simulated()
+async def test_many_concurrent_replacements_share_their_transactions(sim: Simulation) -> None:
+    async def take(short: str) -> list[Claim]:
+        node = sim.node(short)
+        refs = [await node.start(Box) for _ in range(1000)]
+        return await asyncio.gather(*(node.registry.register(*one, replace=True) for one in enumerate(refs)))
+
+    old = await sim.start("n1", take("n1"))
+    await sim.run_for(0.2)
+    new = await sim.start("n2", take("n2"))
+    assert all(map(Claim.valid, new)) and not any(map(Claim.valid, old))
+    assert max(one.fence for one in new) - max(one.fence for one in old) < 100
+
+
 @simulated(exports=[Clerk])
 async def test_singletons_and_contradicting_arguments_are_refused(sim: Simulation) -> None:
     node, ref = sim.node("n1"), await box(sim, "n1")
