@@ -194,6 +194,7 @@ class AvailableNames:
 
     def _surrender(self, row: Row, successor: Pid) -> None:
         held = self._held[row.key]
+        held.claim.successor = successor
         asked = replace(held.asked, on_lost="exit") if held.asked.on_lost == "regain" else held.asked
         self._replicator.remove(row)
         if not held.claim.leaving and not self._kernel.has_ended(row.pid):  # otherwise `_take_over` raises

@@ -30,7 +30,18 @@ class Claim:
     again only if the winner is gone before the merge.
     """
 
-    __slots__ = ("_leaving", "_lost", "_over", "_session", "fence", "key", "name", "pid", "session_id")
+    __slots__ = (
+        "_leaving",
+        "_lost",
+        "_over",
+        "_session",
+        "fence",
+        "key",
+        "name",
+        "pid",
+        "session_id",
+        "successor",
+    )
 
     def __init__(
         self, name: object, pid: Pid, fence: int, session: Session | None, session_id: int, key: bytes = b""
@@ -40,6 +51,7 @@ class Claim:
         self.pid = pid
         self.fence = fence
         self.session_id = session_id
+        self.successor: Pid | None = None  # the process that has replaced this one
         self._session = session
         self._over = False
         self._leaving = False
@@ -57,7 +69,7 @@ class Claim:
     def check(self) -> None:
         """Raise `ClaimLost` unless the claim is valid."""
         if not self.valid():
-            raise ClaimLost(self.name, self.fence)
+            raise ClaimLost(self.name, self.fence, self.successor)
 
     async def lost(self) -> None:
         """Return when the claim is lost, or has ended because of `unregister` or the exit of the process."""

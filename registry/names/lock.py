@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from quorate.consensus import Session, StoreError, StoreStopped
-from quorate.core import Kernel, NotCallable
+from quorate.core import Kernel, NotCallable, Pid
 from quorate.core.processes.calls import Request
 from quorate.core.processes.proxy import start_proxy
 from quorate.core.scheduling.sentry import Sentry
@@ -50,7 +50,7 @@ class Lock:
         lost = sentry.end(error)
         await self._release(task, claim, waits=isinstance(error, Exception | None))
         if lost:
-            raise lost_in_block(claim.name, claim.fence) from error
+            raise lost_in_block(claim.name, claim.fence, claim.successor) from error
 
     async def _acquire(self, holder: object, on_lost: Callable[[], object]) -> Claim:
         """Take the lock for a task or a thread."""
@@ -108,7 +108,7 @@ def pop_block(blocks: dict[object, T], holder: object) -> tuple[object, T]:
     return holder, blocks.pop(holder)
 
 
-def lost_in_block(name: object, fence: int) -> ClaimLost:
-    error = ClaimLost(name, fence)
+def lost_in_block(name: object, fence: int, owner: Pid | None = None) -> ClaimLost:
+    error = ClaimLost(name, fence, owner)
     error.outcome = "unknown"  # the block may have done any part of its work
     return error

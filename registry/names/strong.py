@@ -579,6 +579,7 @@ class StrongNames:
         ):
             return
         claim, asked = held.claim, held.asked
+        claim.successor = successor
         self._give_up(key, claim)
         self._removals.hurry()
         if not self._kernel.has_ended(claim.pid) and not (held.unreturned is not None and held.unreturned()):
