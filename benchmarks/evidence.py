@@ -35,6 +35,8 @@ LINES = (
     Line("register-one", "Raft", "Registrations, 1 client", headline=True),
     Line("look-up", "Raft", "Linearizable look-ups, 100 clients"),
     Line("owner-killed", "Raft", KILLED, headline=True),
+    Line("owner-killed-leader", "Raft", f"{KILLED} of the leader"),
+    Line("owner-lost", "Raft", "Takeover from a lost machine", headline=True),
     Line("owner-killed-watchdog", "Raft", f"{KILLED}, with the watchdog"),
     Line("postgres-takeover", "PostgreSQL", KILLED, headline=True),
     Line("postgres-takeover", "PostgreSQL", "Takeover after SIGTERM", figure=1),

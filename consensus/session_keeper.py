@@ -11,7 +11,7 @@ one has it from the beginning.
 
 import asyncio
 import logging
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
 from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass
@@ -26,7 +26,7 @@ from .node_session import NodeSession
 from .sessions import HolderSession
 from .state import commands
 from .state.commands import CloseSession, OpenSession, ProlongSession
-from .state.machine import Outcome
+from .state.machine import Outcome, StoreMachine
 from .store import NO_SESSION, Timing
 
 log = logging.getLogger("quorate.consensus")
@@ -58,12 +58,18 @@ class Holder:
     record: SessionRecord | None = None
 
 
+def lives_in(machine: StoreMachine) -> dict[int, bytes]:
+    """By session: the life of its holder (`lock_files.py`), or b"" if it has no lock file."""
+    return {session: nonce[NONCE_BYTES:] for session, nonce in machine.nonces().items()}
+
+
 class SessionKeeper:
     """Works for one store, of any engine, and provides its `session`.
 
     The engine calls `tick` regularly, or at least whenever something is `due`. `write(command, deadline)`
     replicates a command, and returns its outcome, and when it was first sent, or raises a `StoreError`. `keep_alive(session)`
     sends a keepalive, and returns a number for `confirmed`. `exists(session)` says whether the store has this session.
+    `life()` returns what `lives_in` shows for the next session.
     Raises `EncodeError` or `TooLarge` if the holder or the lifetime is invalid.
     """
 
@@ -78,7 +84,9 @@ class SessionKeeper:
         write: Callable[[bytes, float], Coroutine[Any, Any, tuple[Outcome, float]]],
         keep_alive: Callable[[int], int],
         exists: Callable[[int], bool],
+        life: Callable[[], Awaitable[bytes]] | None = None,
     ) -> None:
+        self._life = life
         self._identity = holder
         self._timing = timing
         self._clock = clock
@@ -165,6 +173,11 @@ class SessionKeeper:
         self._holder.gone(session)
         self._settle_soon()
 
+    def forked(self) -> None:
+        """In a forked child, which must not rely on the session: that ends as soon as the parent dies."""
+        self._closing = True
+        self._holder.closing()
+
     def stopped(self) -> None:
         """The store has stopped, so nothing may rely on the session any more."""
         self._closing = True
@@ -227,10 +240,11 @@ class SessionKeeper:
     async def _open(self) -> None:
         """Open one session. `tick` starts this again until there is one."""
         await self._close_last()
+        life = b"" if self._life is None else await self._life()
         lifetime_s = self._timing.session_ttl_s if self._is_new else self._timing.busy_ttl_s
         give_up_at = self._clock.monotonic() + lifetime_s
         try:
-            outcome, first_sent_at = await self._write(self._open_command(lifetime_s), give_up_at)
+            outcome, first_sent_at = await self._write(self._open_command(lifetime_s, life), give_up_at)
         except StoreError as error:
             log.debug("no session yet: %s", error)
             return
@@ -250,8 +264,8 @@ class SessionKeeper:
         else:  # it is closed before the next one is opened
             reachable("session: a session was opened too late to rely on it")
 
-    def _open_command(self, lifetime_s: float) -> bytes:
-        holder, nonce = self._identity, self._entropy.token(NONCE_BYTES)
+    def _open_command(self, lifetime_s: float, life: bytes = b"") -> bytes:
+        holder, nonce = self._identity, self._entropy.token(NONCE_BYTES) + life
         return commands.encode(OpenSession(nonce, holder.name, holder.creation, b"", lifetime_s))
 
     def _send_keepalive(self, now: float) -> None:

@@ -41,8 +41,8 @@ Let `ttl` be the session's lifetime, and let the rate of every clock be between 
    the holder had counted the shorter one, and by 1 it had given the session up.
 8. *Closing without expiry* happens in three cases only: the holder asks for it, and has stopped relying on the session
    first (`closing`); a later start with the same data directory finds the session recorded there (its lock on the
-   directory proves that the holder is dead); or the operating system of the holder reports to the holder's watchdog that
-   its process has exited (`quorate/watchdog/`). A lost link or a refused connection proves nothing.
+   directory proves that the holder is dead); or the operating system of the holder reports that its process has exited,
+   by a lock file (`lock_files.py`) or to its watchdog (`quorate/watchdog/`). A lost link or a refused connection proves nothing.
 
 The argument depends on the rates of clocks, never on their values, and on clocks that keep counting while the machine
 sleeps (`Clock.monotonic`). A holder that was paused notices on waking that its time is over, because the clock is read

@@ -6,7 +6,7 @@ Install `fastapi` and `uvicorn`. Then, in three terminals, in an empty directory
     python agent.py b
     python agent.py c
 
-Open http://127.0.0.1:9201/trip and ask something. Kill the node that says "answering" with `kill -9`. After a few seconds, the answer
+Open http://127.0.0.1:9201/trip and ask something. Kill the node that says "answering" with `kill -9`. After a moment, the answer
 goes on with its next word. A tool call that was interrupted is repeated with the same key, so the tool does its work only once.
 Delete `agent-data` to begin anew.
 """

@@ -5,6 +5,7 @@ others. A node that is alone and has no data directory keeps its store in memory
 are alike, and find each other there.
 """
 
+import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -18,6 +19,7 @@ from quorate.consensus.engines.sql.address import database_at
 from quorate.consensus.engines.sql.port import Identity, LogDatabase
 from quorate.consensus.engines.sql.store import SqlStore
 from quorate.consensus.session_keeper import Holder
+from quorate.consensus.store import SessionInfo
 from quorate.consensus.transport import LEAVING, RAFT_CLOCK
 from quorate.core import (
     Address,
@@ -29,6 +31,7 @@ from quorate.core import (
     OtherCluster,
     Peer,
     ProcessNode,
+    QuorateError,
     Runtime,
 )
 from quorate.core.values.address import without_needless_brackets
@@ -39,6 +42,7 @@ if TYPE_CHECKING:
     from quorate.consensus.engines.etcd.address import EtcdAddress
     from quorate.consensus.engines.pysyncobj.core import PySyncObjCore
     from quorate.consensus.raft import Raft
+    from quorate.core import AdminClient
     from quorate.registry.states.voters import Replicas
 
 log = logging.getLogger("quorate.consensus")
@@ -361,6 +365,24 @@ def sql_store(
         joined=joined,
         founds=founds,
     )
+
+
+async def report_death(
+    store: "MemberStore", client_of: "Callable[[str], AdminClient]", dead: SessionInfo
+) -> None:
+    """A member may close only its own sessions. So it tells the voters of a proven death, as a watchdog does."""
+
+    async def tell(voter: str) -> None:
+        try:
+            async with client_of(voter) as client:
+                await client.request("died", [store.cluster_id, dead.holder, dead.id])
+        except QuorateError as error:
+            log.debug("%s has not confirmed the death of %s: %s", voter, dead.holder, error)
+
+    async with asyncio.TaskGroup() as group:
+        for voter in store.status().voters:
+            if voter != dead.holder:
+                group.create_task(tell(voter))
 
 
 def replicas_of(node: ProcessNode, store: Store) -> "Replicas":

@@ -22,8 +22,9 @@ from quorate import lazy
 from quorate.consensus import LogCorrupt, NoQuorum, Store, Watch
 from quorate.consensus.engines.client.store_client import StoreClient
 from quorate.consensus.engines.kinds import is_member, is_replica
-from quorate.consensus.engines.sql.port import Identity
+from quorate.consensus.engines.sql.port import Identity, locks_of
 from quorate.consensus.engines.sql.store import SqlStore
+from quorate.consensus.lock_files import LockFiles, held_on_machine
 from quorate.core import (
     ApplicationFailed,
     Channel,
@@ -56,7 +57,7 @@ from quorate.core.values.exports import is_pool
 from quorate.registry import DrainReport, Groups, Jobs, Name, NameRef, Registry, Singleton, Singletons
 from quorate.registry.records.eras import SeenEras
 
-from .cluster_store import AnyStore, open_store, replicas_of, sql_store, warn_of_peer
+from .cluster_store import AnyStore, open_store, replicas_of, report_death, sql_store, warn_of_peer
 from .configuration.config import NodeConfig
 from .configuration.move import finish_move, move_directory
 from .configuration.name import own_name
@@ -140,8 +141,8 @@ class Node(ProcessNode):
     * `listen_host`: where to listen, if not on the host in `name` (`"0.0.0.0"` in a container).
     * `preset`: how fast failures are detected: `"local"`, `"lan"` (the default) or `"wan"`.
     * `timing`, `links`: override the two parts of a preset.
-    * `watchdog`: start a second process that reports the death of this one, so that its singletons move immediately, and not
-      when its session has expired (`docs/deploy.md`). SQLite needs none, so none is started.
+    * `watchdog`: start a second process that reports the death of this one, so that its singletons move immediately, even if
+      no other node runs on its machine (`docs/deploy.md`). SQLite needs none, so none is started.
     * `processes`: settings for processes, such as the limit of their mailboxes.
     * `snapshot_after_bytes`: the size of the log (default 16 MiB) at which a voter writes a snapshot and discards the
       entries before it.
@@ -162,6 +163,7 @@ class Node(ProcessNode):
     # The parts that `open` makes, in this order. It may fail at any of them.
     _tuning: Tuning | None = None
     _layer: Links | None = None
+    _lock_files: LockFiles | None = None
     _stand_in: StandIn | None = None
     if TYPE_CHECKING:  # `get_type_hints` of a subclass must not need what may not be loaded
         _data_dir: DataDir | None = None
@@ -672,6 +674,15 @@ class Node(ProcessNode):
 
             self._second_cluster = SecondCluster(self.name, store, self._data_dir)
             links.on_other_cluster = self._second_cluster.met
+        if (
+            isinstance(store, StoreClient)
+            and settings.runtime is None
+            and not locks_of(settings.setup.database)
+        ):
+            self._lock_files = held_on_machine()
+            if self._lock_files is not None:
+                report = partial(report_death, store, self.admin_client) if is_member(store) else None
+                store.witness(self._lock_files, report)
         if isinstance(store, StoreClient) and settings.watchdog:
             from .watchdog.keeper import watchdog_of
 
@@ -761,6 +772,8 @@ class Node(ProcessNode):
             await self._stand_in.close()
         if self._store is not None:
             await self._store.close()
+        if self._lock_files is not None:
+            self._lock_files.release()
         if self._watchdog is not None:
             await self._watchdog.close()
         await self._close_links()

@@ -9,13 +9,15 @@ from contextlib import suppress
 from functools import partial
 
 import quorate
-from benchmarks.harness import Figure, Round, Row
+from benchmarks.harness import Figure, Round, Row, Target
 from benchmarks.peers import etcd
 from benchmarks.site import Site, Voters
 from benchmarks.worker import LIMIT_S, Host
+from quorate.jepsen_like.real.hosts.processes import delete_lock_files
 
 from .names import Idle
 
+FOLLOWER, LEADER = 0, -1  # in the result of `Voters.start`
 SETTLE_S = {True: 1.5, False: 0.3}  # for the links of a restarted node, and the imports of its watchdog
 
 
@@ -57,8 +59,11 @@ async def kill_leader(host: Host, pid: int) -> float:
             return time.perf_counter() - began
 
 
-async def _owner_killed(site: Site, watchdog: bool) -> Round:
-    voters, places = Voters(site, [Probe], watchdog=watchdog), itertools.cycle((0, -1))
+async def _owner_killed(
+    site: Site, victims: tuple[int, ...], alone: bool = False, watchdog: bool = False
+) -> Round:
+    """The `victims` take turns. One that is `alone` has no lock file that another node could see."""
+    voters, places = Voters(site, [Probe], watchdog=watchdog), itertools.cycle(victims)
     await voters.start()
     client = await site.node(cluster=voters.names, weight=0)
 
@@ -67,6 +72,8 @@ async def _owner_killed(site: Site, watchdog: bool) -> Round:
         await client.run(move_probe, victim.name)
         await asyncio.sleep(SETTLE_S[watchdog])
         await site.retire(victim)
+        if alone:
+            delete_lock_files([victim.process.pid])
         took_s = await client.run(kill_owner, victim.name, victim.process.pid)
         await victim.process.wait()
         return took_s
@@ -92,17 +99,38 @@ def rows() -> list[Row]:
     return [
         Row(
             "owner-killed",
-            [Figure("Owner killed, until its singleton answers elsewhere", "s")],
-            "Three voters with the preset `lan`. The owner gets `SIGKILL`, and a member calls its singleton until that answers elsewhere. In every second round, "
-            "the owner is also the leader.",
-            partial(_owner_killed, watchdog=False),
-            rounds=4,
+            [
+                Figure(
+                    "Owner killed, until its singleton answers elsewhere",
+                    "s",
+                    Target(most=0.2, absolute=True),
+                )
+            ],
+            "Three voters on one machine, with default settings. The owner, a follower, gets `SIGKILL`, and a member calls its "
+            "singleton until that answers elsewhere.",
+            partial(_owner_killed, victims=(FOLLOWER,)),
+            rounds=3,
+        ),
+        Row(
+            "owner-killed-leader",
+            [Figure("The same, if the owner is the leader", "s", Target(most=0.5, absolute=True))],
+            "As `owner-killed`, but the owner is also the leader.",
+            partial(_owner_killed, victims=(LEADER,)),
+            rounds=3,
+        ),
+        Row(
+            "owner-lost",
+            [Figure("The same, if its machine is lost", "s")],
+            "As `owner-killed`, but the owner's lock file is deleted first, so the others wait for its lease. Its connections "
+            "still close. In every second round, the owner is the leader.",
+            partial(_owner_killed, victims=(FOLLOWER, LEADER), alone=True),
+            rounds=2,
         ),
         Row(
             "owner-killed-watchdog",
-            [Figure("The same, with the watchdog", "s")],
-            "As `owner-killed`, with `watchdog=True`. The watchdog reports a dead process, but not a dead machine.",
-            partial(_owner_killed, watchdog=True),
+            [Figure("The same, if only a watchdog sees the death", "s")],
+            "As `owner-lost`, with `watchdog=True`. The watchdog reports a dead process, but not a dead machine.",
+            partial(_owner_killed, victims=(FOLLOWER, LEADER), alone=True, watchdog=True),
             rounds=4,
         ),
         Row(

@@ -17,6 +17,7 @@ from benchmarks.harness import Figure, Round, Row, Target
 from benchmarks.peers import by_hand, postgres
 from benchmarks.site import Site, Worker
 from benchmarks.worker import LIMIT_S, TICK_S, Host, TurnMeter, rate
+from quorate.jepsen_like.real.hosts.processes import delete_lock_files
 
 from . import names
 
@@ -138,6 +139,8 @@ async def _takeovers(
             await asyncio.sleep(WATCHDOG_S if how is compete_with_watchdog else SETTLE_S)
             await site.retire(owner)
             workers.remove(owner)
+            if how is compete_with_watchdog:
+                delete_lock_files([owner.process.pid])
             began = time.monotonic()
             owner.process.send_signal(number)
             owner, took_s = await _next_owner(workers, began)
@@ -206,7 +209,7 @@ def rows() -> list[Row]:
     return [
         Row(
             "postgres-takeover",
-            _takeover_figures("PostgreSQL", 3.5),
+            _takeover_figures("PostgreSQL", 0.2),
             "Three workers with `quorate.start`, default settings and one `async def` loop. A takeover ends at the loop's first tick in "
             "another worker. A plain `def` also needs the start of its interpreter. The lock and the lease row are "
             "[minimal implementations](../benchmarks/peers/by_hand.py) with asyncpg, and do not stop an owner that is cut off.",
@@ -217,7 +220,7 @@ def rows() -> list[Row]:
         Row(
             "postgres-watchdog",
             [_at_most("PostgreSQL: takeover after `kill -9`, with the watchdog", "s", 0.3)],
-            "As `postgres-takeover`, with two workers.",
+            "As `postgres-takeover`, with two workers, and without the owner's lock file.",
             partial(_takeovers, how=compete_with_watchdog, signals=[signal.SIGKILL]),
             rounds=2,
         ),

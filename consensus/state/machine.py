@@ -186,6 +186,10 @@ class StoreMachine:
         state = self._sessions.get(session)
         return state.info if state is not None else None
 
+    def nonces(self) -> dict[int, bytes]:
+        """The nonces with which the living sessions were opened, sorted by id."""
+        return {session: state.nonce for session, state in self._sessions.items()}
+
     # Applying
 
     def expect(self, command: bytes, decoded: Command) -> None:

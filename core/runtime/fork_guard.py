@@ -3,7 +3,7 @@
 import os
 import signal
 import threading
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from .patches import Patches, at_every_fork
 
@@ -27,6 +27,8 @@ class ForkGuard:
         self._masks: dict[int, Iterable[int]] = {}  # of the threads that are forking, from before the fork
         self._registered = False
         self._users: set[Patches] = set()
+        self.in_child: set[Callable[[], object]] = set()
+        """Called in a child when it has let go of the descriptors."""
 
     def install(self, patches: Patches) -> None:
         """Guard the forks of this process until `patches` is undone."""
@@ -70,6 +72,8 @@ class ForkGuard:
             if self._is_needed():
                 _reset_signals()
                 self._let_go()
+                while self.in_child:
+                    self.in_child.pop()()
         finally:
             self._unblock_signals()
 

@@ -13,6 +13,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from math import ceil
 
 from .fork_guard import FORK_GUARD
@@ -22,6 +23,7 @@ from .lifelines import ROLL
 _ROLL = "QUORATE_ROLL"  # in the environment: its descriptor
 LOOK_S = 1.0  # between looks at the parent, in case that another process holds the pipe open
 EXIT_S = 5.0  # for the parent to exit after the pipe has ended
+_BRIEF_INITS = (b"tini", b"tini-static", b"docker-init", b"dumb-init", b"catatonit", b"podman-init")
 # All else is left out, because it may contain secrets.
 _ENVIRONMENT = (
     "PYTHONHOME",
@@ -43,6 +45,14 @@ _PROGRAM = (
 def can_be_watched() -> bool:
     """Whether orphans get another parent on this system, and there is an interpreter to start."""
     return os.name == "posix" and bool(sys.executable) and not getattr(sys, "frozen", False)
+
+
+def ends_its_container() -> bool:
+    """Whether this is process 1, or the child of one that is known to exit with it. The kernel then kills a watchdog too."""
+    if os.getppid() == 1:
+        with suppress(OSError), open("/proc/1/comm", "rb") as file:
+            return file.read().strip() in _BRIEF_INITS
+    return os.getpid() == 1
 
 
 class WatchdogProcess:

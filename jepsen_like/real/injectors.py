@@ -9,6 +9,7 @@ import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
+from random import Random
 from typing import TYPE_CHECKING, cast
 
 from quorate.cluster_store import REPLICATED
@@ -22,6 +23,7 @@ from .cluster import RealCluster
 from .hosts.clocks import FakeClock
 from .hosts.damage import Harm, damage
 from .hosts.disks import How, SyscallFault
+from .hosts.processes import delete_lock_files
 from .layout import wall_offset_s
 from .machine import Machine
 from .networks.backend import Counts, Link, Shape
@@ -239,9 +241,12 @@ async def _exit(strike: Strike, machine: Machine) -> None:
 
 
 async def kill(strike: Strike) -> None:
+    """About half of the kills leave no proof of death, so that the others must wait for the lease."""
+    unproven = Random(strike.fault.at_s).random() < 0.5
+    deleted = unproven and delete_lock_files(pid for one in strike.machines for pid in one.pids())
     async with _expecting_exits(strike):
         strike.evidence = sum(await asyncio.gather(*(machine.kill() for machine in strike.machines)))
-        strike.detail = f"{strike.evidence} killed with SIGKILL"
+        strike.detail = f"{strike.evidence} killed with SIGKILL" + (", without lock files" if deleted else "")
         await strike.last()
 
 

@@ -10,7 +10,7 @@ from quorate.consensus.engines.client.store_client import StoreClient
 from quorate.consensus.engines.sql.store import SqlStore
 from quorate.core import TLS, Clock, ConfigError, Runtime, Timer, sleep
 from quorate.core.authentication.cookie import Keys
-from quorate.core.runtime.watchdog_process import EXIT_S, WatchdogProcess, can_be_watched
+from quorate.core.runtime.watchdog_process import EXIT_S, WatchdogProcess, can_be_watched, ends_its_container
 
 from . import database, testimony
 from .database import DatabaseTestimony
@@ -89,6 +89,12 @@ class WatchdogKeeper:
         self._starts = 0
         self._timer: Timer | None = None
         self._subscription = store.session.subscribe(lambda session, opened: self._tell())
+        if ends_its_container():
+            log.warning(
+                "the watchdog of %s cannot help: the node's death ends process 1, and with it the whole container. "
+                "Leave the watchdog out, or run the node under a supervisor that outlives it",
+                name,
+            )
         self._look()
 
     async def close(self) -> None:

@@ -48,7 +48,7 @@ MUTANTS = (
     ),
     Mutant(
         "a lock that a forked child keeps",
-        "sqlite_locks.py",
+        "../../lock_files.py",
         "        FORK_GUARD.add(descriptor)\n",
         "",
         "test_sqlite.py::test_the_lock_proves_a_death_also_while_a_forked_child_lives",

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from quorate import ConfigError, GenServer, LinkConfig, Node, StoreError, Timing
+from quorate.jepsen_like.real.hosts.processes import delete_lock_files
 from tests.servers import folder, postgres
 
 PATIENT: dict[str, Any] = {
@@ -83,6 +84,7 @@ def test_the_watchdog_closes_the_session_in_postgresql(monkeypatch: pytest.Monke
         )
         try:
             assert child.stdout is not None and await child.stdout.readline() == b"watched\n"
+            delete_lock_files([child.pid])
         finally:
             child.kill()
             await child.wait()

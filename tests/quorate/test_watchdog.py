@@ -14,6 +14,7 @@ import pytest
 from quorate import Node
 from quorate.core import RealEntropy, RealNetwork
 from quorate.core.runtime import watchdog_process
+from quorate.jepsen_like.real.hosts.processes import delete_lock_files
 from quorate.watchdog import keeper
 from tests.ports import free_ports
 
@@ -186,6 +187,7 @@ def test_the_session_of_a_killed_member_ends_long_before_it_expires(tmp_path: Pa
                 (dog,) = watchdogs_of(member.pid)
                 assert COOKIE.encode() not in shown(dog, "cmdline") + shown(dog, "environ")
                 assert len(await node.store.sessions()) == 2
+                delete_lock_files([member.pid])
             finally:
                 member.kill()
                 _, err = await member.communicate()  # until the watchdog has exited, too
@@ -211,10 +213,11 @@ def test_voters_testify_for_each_other_and_give_up_without_a_majority(tmp_path: 
         for served in (a, b, c):
             served.until("session_opened")
         asyncio.run(until(lambda: all(watchdogs_of(served.process.pid) for served in (a, b, c))))
+        delete_lock_files(served.process.pid for served in (a, b, c))
         assert "no voter has confirmed" not in a.end(signal.SIGKILL)[1]
         code, logged = c.end(signal.SIGINT)
         alone = b.end(signal.SIGKILL)[1]
-        assert f"{names[0]} has died, as its watchdog reports" in logged + alone
+        assert f"{names[0]} has died, as its operating system reports" in logged + alone
         assert code == 130 and "no voter has confirmed" not in logged
         assert f"{names[1]} has died, but no voter has confirmed" in alone
 

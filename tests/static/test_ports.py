@@ -26,6 +26,7 @@ REAL_RUNTIME = {
     "core/runtime/template.py",
     "core/runtime/loop_monitor.py",
     "core/runtime/watchdog_process.py",
+    "consensus/lock_files.py",
     # These ask the outside world for peers. A simulated node is told them.
     "core/discovery/file.py",
     "core/discovery/kubernetes.py",
@@ -44,7 +45,6 @@ REAL_RUNTIME = {
     # The real side of the port `LogDatabase`.
     "consensus/engines/sql/sqlite.py",
     "consensus/engines/sql/sqlite_connection.py",
-    "consensus/engines/sql/sqlite_locks.py",
     "consensus/engines/sql/sqlite_hold.py",
     "registry/states/redis_clients.py",  # Redis runs outside, too
 }

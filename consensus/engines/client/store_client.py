@@ -12,12 +12,13 @@ state that a quorum round has confirmed. An operation raises `NoQuorum` only if 
 import asyncio
 import logging
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import cached_property, partial
 
 from quorate.consensus.capabilities import Capabilities
 from quorate.consensus.errors import OutcomeUnknown, Overloaded, StoreError, StoreStopped, cause_of
-from quorate.consensus.session_keeper import Holder, SessionKeeper
+from quorate.consensus.lock_files import LockFiles, Witness
+from quorate.consensus.session_keeper import Holder, SessionKeeper, lives_in
 from quorate.consensus.state import commands
 from quorate.consensus.state.commands import CloseSession, Request, Txn
 from quorate.consensus.state.machine import Outcome, StoreMachine
@@ -40,7 +41,8 @@ from quorate.consensus.transport import StoreChannel, Transport
 from quorate.consensus.watches import Freshness, Subscribers, Watches, differences
 from quorate.core import Clock, ConfigError, Entropy, Timer
 from quorate.core.goals import reachable
-from quorate.core.runtime.background import own_task
+from quorate.core.runtime.background import BackgroundTasks, own_task
+from quorate.core.runtime.fork_guard import FORK_GUARD
 from quorate.core.runtime.hurry import Hurry
 
 from . import protocol
@@ -67,6 +69,8 @@ class StoreClient(ABC):
         machine: StoreMachine,
     ) -> None:
         self._name = holder.name
+        self._records_session = holder.record is not None
+        self._witness: Witness | None = None
         self._machine = machine  # the copy of the state. After a snapshot, it is another object
         self._clock = clock
         self._timing = timing
@@ -124,6 +128,7 @@ class StoreClient(ABC):
             write=self.write,
             keep_alive=self._keep_alive,
             exists=lambda session: self._machine.session(session) is not None,
+            life=self._life,
         )
         self.session: Session = self._keeper.session
         self._admission = Admission(clock, timing, partial(getattr, self.session, "id"), self._no_answer)
@@ -267,7 +272,28 @@ class StoreClient(ABC):
         self._keeper.session.unsubscribe_all()
         self._end(StoreStopped("the store was abandoned"))
 
-    # For watchdogs
+    # Proven deaths
+
+    def witness(
+        self, locks: LockFiles, report: Callable[[SessionInfo], Awaitable[None]] | None = None
+    ) -> None:
+        """Close the sessions whose holders these locks prove dead, or `report` them to a node that may.
+
+        Call it in the turn that has made the store. The caller releases the locks.
+        """
+
+        async def close(session: int) -> None:
+            info = self._machine.session(session)
+            # The keeper closes a recorded session itself.
+            if info is not None and not (info.holder == self._name and self._records_session):
+                await (report or self._close_for_dead)(info)
+
+        FORK_GUARD.in_child.add(self._keeper.forked)
+        tasks = BackgroundTasks(self._loop)
+        self._witness = Witness(locks, self._clock, tasks, lambda: lives_in(self._machine), close)
+
+    async def _life(self) -> bytes:
+        return b"" if self._witness is None else self._witness.locks.life
 
     @property
     def cluster_id(self) -> bytes:
@@ -297,17 +323,20 @@ class StoreClient(ABC):
             return
         if info.holder != holder or holder == self._name:
             raise ConfigError(f"{self._name} cannot close session {session} for {holder}; nothing happened")
-        command = commands.encode(CloseSession(session))
-        if command in self._writes:
-            raise Overloaded(f"session {session} is being closed already; retry later")
-        log.warning(
-            "%s has died, as its watchdog reports. The names registered there are released, and the singletons start on "
-            "other nodes (session: %d)",
-            holder,
-            session,
-        )
         reachable("session: a watchdog ends the session of a dead node")
+        await self._close_for_dead(info)
+
+    async def _close_for_dead(self, session: SessionInfo) -> None:
+        command = commands.encode(CloseSession(session.id))
+        if command in self._writes:
+            raise Overloaded(f"session {session.id} is being closed already; retry later")
         await self.write(command, self._deadline(None))
+        log.warning(
+            "%s has died, as its operating system reports. The names registered there are released, and the singletons "
+            "start on other nodes (session: %d)",
+            session.holder,
+            session.id,
+        )
 
     # The log
 
@@ -318,6 +347,8 @@ class StoreClient(ABC):
             outcome = entry.outcome
             if outcome.closed:  # first of all, so that the callbacks of watches know what this node still has
                 self._keeper.sessions_closed(outcome.closed)
+            if (outcome.closed or outcome.opened) and self._witness is not None:
+                self._witness.hint()
             events.extend(outcome.events)
         if events:
             self._watches.dispatch(events)
@@ -338,6 +369,8 @@ class StoreClient(ABC):
     async def on_restored(self, before: StoreMachine) -> None:
         """A snapshot has replaced the state; entries were skipped. `before` is the old state."""
         machine = self._machine
+        if self._witness is not None:
+            self._witness.hint()
         session = self._keeper.session.id
         if session and machine.session(session) is None:
             self._keeper.sessions_closed((session,))
@@ -424,6 +457,8 @@ class StoreClient(ABC):
         """The connection to another node broke."""
         self._writes.peer_down(peer)
         self._barriers.peer_down(peer)
+        if self._witness is not None:
+            self._witness.hint()
 
     # Time and shutdown
 
@@ -472,6 +507,8 @@ class StoreClient(ABC):
                 await self._keeper.close()
             finally:
                 self._end(StoreStopped("the store was closed; nothing happened"))
+        if self._witness is not None:
+            await self._witness.stopped()
         await self._finish()
 
     def _fail(self, error: Exception) -> None:
@@ -501,6 +538,9 @@ class StoreClient(ABC):
         self._stopped = reason
         if self._timer is not None:
             self._timer.cancel()
+        if self._witness is not None:
+            self._witness.stop()
+            FORK_GUARD.in_child.discard(self._keeper.forked)
         self._outbox.close()
         self._keeper.stopped()
         self._admission.fail_all(lambda: _ended(reason, 0))

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import TypeVar
 
 from quorate.consensus.seal import Sealed
+from quorate.consensus.session_keeper import lives_in
 from quorate.consensus.state.keyspace import KeySpace
 from quorate.consensus.state.machine import StoreMachine
 from quorate.consensus.state.snapshot import StateSnapshot
@@ -20,7 +21,7 @@ from .bulk import HasBulk, Pages
 from .eras import next_era
 from .limits import BULK_S, within
 from .log_copy import LogCopy
-from .port import COPY_MARK, NO_SNAPSHOT, DatabaseProblem, Identity, LogDatabase, View
+from .port import COPY_MARK, NO_SNAPSHOT, DatabaseProblem, Identity, LogDatabase, View, locks_of
 from .rows import SEAL, batch_of, damaged
 from .store import new_identity
 
@@ -89,6 +90,9 @@ async def read_stopped(database: LogDatabase, clock: Clock) -> tuple[StoreMachin
         if sealed:
             return copy.machine, sealed
         sessions = [one for one in copy.machine.sessions() if one.id not in view.dead]
+        if (locks := locks_of(database)) is not None:
+            lives = lives_in(copy.machine)
+            sessions = [one for one in sessions if not locks.has_ended(lives[one.id])]
         if running := [*renewals.seen(first, view), *(one.holder for one in sessions if one not in first)]:
             raise ConfigError(f"stop the nodes first: {', '.join(sorted(running))}")
         if late or not (sessions or between_eras):

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import NamedTuple, Protocol, runtime_checkable
 
 from quorate.consensus.errors import StoreError
+from quorate.consensus.lock_files import LockFiles
 from quorate.consensus.store import SessionInfo
 
 FORMAT = 1
@@ -131,7 +132,7 @@ class LogDatabase(Protocol):
 
     @property
     def proves_deaths(self) -> bool:
-        """Whether `View.dead` lists the sessions whose process has ended. A node then needs no watchdog."""
+        """Whether `View.dead` or `locks_of` shows whose process has ended. A node then needs no watchdog."""
         ...
 
     @property
@@ -195,3 +196,9 @@ class LogDatabase(Protocol):
     async def close(self) -> None:
         """Release everything, without waiting for a server that does not reply. Closing twice does no harm."""
         ...
+
+
+def locks_of(database: LogDatabase | None) -> LockFiles | None:
+    """The lock files that a database keeps beside itself, if it does. It holds the node's lock from `attend` until `close`."""
+    found = getattr(database, "locks", None)
+    return found if isinstance(found, LockFiles) else None

@@ -8,15 +8,16 @@ import sqlite3
 import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractAsyncContextManager, closing, suppress
+from hashlib import sha256
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from quorate.consensus.errors import StoreStopped
+from quorate.consensus.lock_files import HAS_LOCKS, NAME_BYTES, LockFiles
 from quorate.consensus.store import SessionInfo
 
 from .port import FORMAT, READ_BYTES, READ_ROWS, TRIM_ROWS, DatabaseProblem, Identity, Row, SnapshotId, View
 from .sqlite_connection import RESTART, SqliteConnection
-from .sqlite_locks import HAS_LOCKS, NodeLocks, life_of
 from .sqlite_place import warn_of_reloader, why_not_local, why_not_private
 from .state_tables import COLUMN, NAMES, StateTables
 
@@ -62,7 +63,7 @@ class SqliteLog:
     def __init__(self, path: str | Path) -> None:
         self._path = Path(path).expanduser().resolve()
         self.where = f"sqlite://{self._path}"
-        self._locks = NodeLocks(self._path)
+        self.locks = LockFiles(Path(f"{self._path}-nodes"), shared=True)
         self._log = SqliteConnection(
             self._path, synced=True, leased=True, prepare=self._prepare, look=self._look
         )
@@ -71,9 +72,7 @@ class SqliteLog:
         self.cookie_exposure = ""
         self._founds = False
         self._changed: Callable[[], object] | None = None
-        self._own = ""
         self._last = 0  # the row that this node has heard of
-        self._lives: list[str] = []  # that have a session, the oldest first
 
     @property
     def path(self) -> Path:
@@ -105,8 +104,9 @@ class SqliteLog:
         return await self._log.run(work)
 
     async def attend(self, holder: str, creation: int, changed: Callable[[], None]) -> None:
-        loop, self._own = asyncio.get_running_loop(), life_of(holder, creation)
-        await self._log.run(lambda database: self._locks.hold(self._own))
+        loop = asyncio.get_running_loop()
+        name = sha256(f"{holder}/{creation}".encode()).digest()[:NAME_BYTES]  # where nodes of 0.4.0 look
+        await self._log.run(lambda database: self.locks.hold(name, self._path.stat().st_mode))
         warn_of_reloader(self._path)
         self._changed = lambda: loop.call_soon_threadsafe(changed)
 
@@ -114,10 +114,8 @@ class SqliteLog:
         def work(database: sqlite3.Connection) -> View:
             database.execute("BEGIN")
             cluster, era, server, self._last, *snapshot = _head(database, HEAD)
-            lives = {one.id: life_of(one.holder, one.creation) for one in sessions}
-            self._locks.forget({*self._lives} - {*lives.values()})
-            self._lives = list(lives.values())
-            beats = f"SELECT session, beat FROM quorate_signs WHERE session IN ({_numbers(lives)})"
+            asked = _numbers([one.id for one in sessions])
+            beats = f"SELECT session, beat FROM quorate_signs WHERE session IN ({asked})"
             return View(
                 cluster,
                 era,
@@ -128,7 +126,6 @@ class SqliteLog:
                 database.execute("SELECT era, mark FROM quorate_log WHERE n = ?", [after]).fetchone(),
                 _rows_after(database, after),
                 dict(database.execute(beats)),
-                [session for session, life in lives.items() if self._locks.has_ended(life)],
             )
 
         self._stop_if_lost()
@@ -186,7 +183,7 @@ class SqliteLog:
         self._changed = None
         await self._signs.close()
         await self._log.close()
-        self._locks.release()
+        self.locks.release()
 
     def _stop_if_lost(self) -> None:
         """End the node's session before its lease does. If the folder is gone too, no lock keeps a new cluster waiting."""
@@ -206,7 +203,7 @@ class SqliteLog:
     def _found(self, database: sqlite3.Connection, identity: Identity) -> None:
         database.execute("BEGIN IMMEDIATE")
         if not database.execute(EXISTS).fetchall():
-            if self._locks.any_held():
+            if self.locks.any_held():
                 raise DatabaseProblem(
                     "its tables are gone, but nodes that have used them still run. Stop or restart those nodes"
                 )
@@ -223,12 +220,9 @@ class SqliteLog:
                 database.execute(f"ALTER TABLE quorate_head ADD {COLUMN} INTEGER DEFAULT 1")
 
     def _look(self, database: sqlite3.Connection) -> None:
-        """Report new rows, lost files, and the death of the node before this one. In that ring, each death is seen."""
-        lives, changed = self._lives, self._changed
-        died = self._own in lives and self._locks.has_ended(lives[lives.index(self._own) - 1])
-        if changed is not None and (
-            died or self._log.lost or database.execute(LAST).fetchall()[0][0] != self._last
-        ):
+        """Report new rows and lost files."""
+        changed = self._changed
+        if changed is not None and (self._log.lost or database.execute(LAST).fetchall()[0][0] != self._last):
             with suppress(RuntimeError):  # the loop was closed
                 changed()
 

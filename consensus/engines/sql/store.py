@@ -39,7 +39,7 @@ from . import snapshots
 from .follower import Follower
 from .limits import BULK_S, NoReply, within
 from .log_copy import LogCopy
-from .port import DatabaseProblem, Identity, KnowsReaders, LogDatabase
+from .port import DatabaseProblem, Identity, KnowsReaders, LogDatabase, locks_of
 
 log = logging.getLogger("quorate.consensus")
 
@@ -107,6 +107,9 @@ class SqlStore(StoreClient):
         self._compacting: asyncio.Task[None] | None = None
         self.session.subscribe(lambda session, opened: self._find_leader())
         self._tasks = BackgroundTasks(self._loop, self._fail, start=self._hurry.start)
+        self._attends = asyncio.Event()
+        if (locks := locks_of(database)) is not None:
+            self.witness(locks)
         self._tasks.start(self._keep_in_step())
         self._tasks.start(self._keep_signing())
         self._tick()
@@ -328,6 +331,12 @@ class SqlStore(StoreClient):
         await within(self._clock, BULK_S, self.database.attend(self._name, self._creation, self._hinted))
         self._cluster = identity.cluster
         self._joined(identity)
+        self._attends.set()
+
+    async def _life(self) -> bytes:
+        if locks_of(self.database) is not None:
+            await self._attends.wait()
+        return await super()._life()
 
     def _expire(self, sessions: list[int]) -> None:
         if "append" not in self._problems:

@@ -15,6 +15,7 @@ class EtcdHost(StoreHost):
 
     machines = (ETCD,)
     where = "an etcd that was started for this run"
+    proves_deaths = False
 
     def __init__(self) -> None:
         super().__init__(ETCD)

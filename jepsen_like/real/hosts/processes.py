@@ -8,7 +8,7 @@ import shutil
 import signal
 import subprocess
 import threading
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from pathlib import Path
@@ -16,6 +16,7 @@ from typing import Self
 
 import psutil
 
+from quorate.consensus.lock_files import machine_folder
 from quorate.jepsen_like.real.errors import HarnessError
 from quorate.jepsen_like.real.hosts.workspace import Workspace, find_processes, is_alive, kill_processes
 
@@ -169,3 +170,15 @@ def die_with_parent() -> tuple[str, ...]:
     """Return a prefix for commands. Python's own way, `preexec_fn`, can deadlock in a process with threads."""
     prefix = (shutil.which("setpriv") or "setpriv", "--pdeathsig", "KILL", "--")
     return () if failure_of([*prefix, "true"]) else prefix
+
+
+def delete_lock_files(pids: Iterable[int]) -> int:
+    """Let the death of these processes look like that of their machine, except on SQLite. Returns the number of files."""
+    deleted = 0
+    for pid in pids:
+        with suppress(psutil.Error, OSError):
+            for path in {Path(one.path) for one in psutil.Process(pid).open_files()}:
+                if path.parent == machine_folder():
+                    path.unlink()
+                    deleted += 1
+    return deleted

@@ -9,7 +9,6 @@ class SqliteHost(StoreHost):
     """The file is in the workspace, or on the disk of the file `beside`. That one may be an application's, and is never opened."""
 
     direct = True
-    proves_deaths = True
 
     def __init__(self, beside: Path | None = None) -> None:
         super().__init__("sqlite")

@@ -38,8 +38,8 @@ class StoreHost:
     """For people: where the data is, if not on the nodes. It may be known only after `open`."""
     direct = False
     """Whether the nodes reach the data without the cluster's network, so that no cut keeps them from it."""
-    proves_deaths = False
-    """Whether the store tells the nodes that a process has ended, so that they wait for no lease."""
+    proves_deaths = True
+    """Whether lock files tell the nodes that a process has ended, so that they wait for no lease."""
 
     def __init__(self, engine: str) -> None:
         self.engine = engine
