@@ -84,7 +84,10 @@ class Effect:
 
 @dataclass(frozen=True, slots=True)
 class Model:
-    """An object: its first state, the effects of its operations, and how to show it. `functions` are the f's it supports."""
+    """An object: its first state, the effects of its operations, and how to show it. `functions` are the f's it supports.
+
+    `implied` returns further effects of invocations, which only the other operations reveal. Each may happen at any later time.
+    """
 
     name: str
     noun: str
@@ -93,6 +96,7 @@ class Model:
     effect: Callable[[Pair, Rules], Effect | None]
     show: Callable[[Any], str]
     everywhere: frozenset[str] = frozenset()
+    implied: Callable[[list[Pair]], list[tuple[Op, Effect]]] | None = None
 
 
 def value_of(pair: Pair) -> Any:

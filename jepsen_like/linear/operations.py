@@ -8,6 +8,7 @@ Operations from which nothing follows are left out: reads without a reply, and w
 that the model does not support. All of them are counted. Entries of a process named nemesis are not operations.
 """
 
+from bisect import insort
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
@@ -82,6 +83,8 @@ def partition(history: History, model: Model, rules: Rules = "jepsen") -> Partit
             continue
         completed = None if pair.outcome == "info" or pair.completed is None else pair.completed.index
         operations.append(Operation(pair.invoked.index, completed, effect))
+    for op, effect in model.implied(list(history.pairs())) if model.implied else ():
+        insort(found.setdefault(op.key, []), Operation(op.index, None, effect), key=lambda one: one.invoked)
     for operations in found.values():
         _add_general(operations, general)
     by_key = {key: tuple(operations) for key, operations in found.items()}

@@ -12,6 +12,10 @@
 A registration is legal if the name is free and its fence is higher than all that were seen for the name, or if the owner
 already has the name under the same fence. A registration without a reply may have happened under an unknown fence (see
 `Tenure`).
+
+A registration that was invoked with a "wait_s" above 0, or has failed with {"error": "cancelled"}, is *tentative*: its owner may
+get and lose the free name under fences that the call never returned. Nothing else frees a name, not even a replacement. The owner
+that it replaces has to invoke an unregister.
 """
 
 from collections.abc import Callable
@@ -19,14 +23,28 @@ from typing import Any
 
 from quorate.jepsen_like.history import Op, Pair
 
-from .models import UNTOUCHED, Effect, Model, Refusal, Rules, State, Tenure, freed_after, held_by, malformed
+from .models import (
+    UNTOUCHED,
+    Effect,
+    Model,
+    Refusal,
+    Rules,
+    State,
+    Tenure,
+    freed_after,
+    held_by,
+    malformed,
+    value_of,
+)
 
 FUNCTIONS = frozenset({"register", "unregister", "whereis", "expire"})
 
 
 def registry() -> Model:
     """Names are free at first. Fences are numbers from 0 on."""
-    return Model("registry", "the name", UNTOUCHED, FUNCTIONS, _effect, str, frozenset({"expire"}))
+    return Model(
+        "registry", "the name", UNTOUCHED, FUNCTIONS, _effect, str, frozenset({"expire"}), _unreturned
+    )
 
 
 def _effect(pair: Pair, rules: Rules) -> Effect | None:
@@ -49,6 +67,8 @@ def _register(pair: Pair) -> Effect | None:
                 return _owned(*_claim(pair.completed), "register found it taken by")
         return None
     asked, _ = _claim(pair.invoked)
+    if pair.outcome != "ok" and _is_tentative(pair):
+        return None  # see `_unreturned`
     owner, fence = asked, None
     if pair.outcome == "ok" and pair.completed is not None:
         owner, fence = _claim(pair.completed)
@@ -66,6 +86,43 @@ def _register(pair: Pair) -> Effect | None:
         losable=True,
         leaves=held_by(owner, fence),
     )
+
+
+def _is_tentative(pair: Pair) -> bool:
+    match pair.invoked.f, pair.invoked.value, value_of(pair):
+        case "register", _, {"error": "cancelled"}:
+            return True
+        case "register", {"wait_s": wait_s}, _:
+            return bool(wait_s)
+    return False
+
+
+def _unreturned(pairs: list[Pair]) -> list[tuple[Op, Effect]]:
+    """Return the tenures of tentative registrations. One that no operation has seen explains nothing, and is left out."""
+    seen: dict[tuple[str | None, str], set[int]] = {}
+    returned: set[tuple[str | None, int]] = set()
+    for pair in pairs:
+        op = pair.invoked
+        match op.value if op.f == "unregister" else value_of(pair):
+            case {"fence": int(fence)} if op.f == "register" and pair.outcome == "ok":
+                returned.add((op.key, fence))
+            case {"owner": str(owner), "fence": int(fence)}:
+                seen.setdefault((op.key, owner), set()).add(fence)
+    found: list[tuple[Op, Effect]] = []
+    for op in (pair.invoked for pair in pairs if _is_tentative(pair)):
+        owner, _ = _claim(op)
+        if fences := sorted(one for one in seen.get((op.key, owner), ()) if (op.key, one) not in returned):
+            found.append((op, _for_a_moment(owner, fences)))
+    return found
+
+
+def _for_a_moment(owner: str, fences: list[int]) -> Effect:
+    def step(tenure: Tenure) -> State:
+        if tenure.owner is None:
+            return next((tenure.taken(owner, fence) for fence in fences if fence > tenure.highest), tenure)
+        return tenure.freed() if tenure.owner == owner and tenure.fence in fences else tenure
+
+    return Effect(("tentative", owner), step, f"{owner} has it for a moment", repeats=True)
 
 
 def _unregister(pair: Pair) -> Effect | None:

@@ -1,20 +1,28 @@
 """The registry workload: clients on all nodes register, unregister and look up a few names, and end their owners.
 
+Further clients replace owners, wait for names, take a lock, break it by a replacement, and cancel all these calls.
+
 What must hold:
 
 - The history is linearizable as a registry. A name has one owner, and each owner's fence is higher than all before. A
-  name becomes free only when it is unregistered, its owner dies, or its node may have lost its session.
-- No two owners hold a name at the same time, as observed on their own nodes.
+  name becomes free only when it is unregistered, its owner dies or was told that it is replaced, or its node may have lost
+  its session.
+- No two owners hold a name at the same time, as observed on their own nodes. A lock is held for as long as its block runs.
+- A block that has lost its lock does not go on past an `await`, and ends with `ClaimLost`.
+- A call that was cancelled, or has waited in vain, leaves no name behind, although its process lives on.
 - After the heal every node can register names, and all nodes agree on the owners.
 """
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from typing import Any
 
 from quorate.consensus import NoQuorum
-from quorate.core import Pid, Process
+from quorate.core import Pid, Process, timeout
 from quorate.jepsen_like.checkers import check_claims, check_liveness
+from quorate.jepsen_like.checkers.handovers import check_handovers
 from quorate.jepsen_like.linear import check_linearizable
 from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.simulation import SimEvent, Stream
@@ -24,6 +32,7 @@ from quorate.registry import Claim, ClaimLost, Entry, NameTaken, NotLocal, Regis
 from quorate.registry.names.registration import key_of
 
 from .base import (
+    CLIENTS_PER_NODE,
     LIVE_S,
     WITNESS_S,
     PlannedOp,
@@ -34,6 +43,7 @@ from .base import (
     draw_request_s,
     no_surprises,
     note_views,
+    note_wrong,
     on_all,
     planned,
     probe,
@@ -42,6 +52,8 @@ from .context import Outcome, RunContext
 
 NAMES = 4
 SETTLE_S = 30.0
+HANDOVERS = 0.3  # the share of the operations that replace, wait, lock or cancel
+STEP_S = 0.1  # between two steps of a lock's block
 
 
 async def owner(self: Process) -> None:
@@ -50,11 +62,30 @@ async def owner(self: Process) -> None:
         await self.receive()
 
 
-async def _register_in_bulk(registry: Registry, name: str, pid: Pid) -> Claim:
-    (result,) = await registry.register_many([(name, pid)])
+async def _register_in_bulk(registry: Registry, name: str, pid: Pid, **options: Any) -> Claim:
+    (result,) = await registry.register_many([(name, pid)], **options)
     if isinstance(result, Exception):
         raise result
     return result
+
+
+def _draw_handover(stream: Stream) -> tuple[str, str, dict[str, Any]]:
+    """`cancel_s` is the time after which the client cancels the call. Most such times fall into a request to the store."""
+    name = f"name/{stream.below(NAMES)}"
+    cancel = {"cancel_s": round(stream.choice((0.003, 0.01, 0.03, 1.0)) * stream.uniform(0.0, 1.0), 5)}
+    perhaps = stream.choice(({}, {}, cancel))
+    match stream.choice(("replace",) * 3 + ("lock",) * 4 + ("cancel", "cancel", "wait", "break")):
+        case "replace":
+            return "register", name, {"replace": True, **perhaps}
+        case "wait":
+            return "register", name, {"wait_s": stream.choice((0.01, 1.0, 5.0)), **perhaps}
+        case "cancel":
+            return "register", name, cancel
+        case "break":
+            return "break", "lock", {}
+        case _:
+            wait_s, steps = stream.choice((0, 0.3, 5.0, None)), stream.choice((0, 1, 5, 20))
+            return "lock", "lock", {"wait_s": wait_s, "steps": steps, "cancel_s": 8.0, **perhaps}
 
 
 @dataclass(slots=True)
@@ -68,17 +99,24 @@ class Seat:
     paused_until: float | None = None  # when its session ends, by its own clock, if the pause lasts that long
     labels: dict[Pid, str] = field(default_factory=dict)  # of its processes, in the history
     dying: set[Pid] = field(default_factory=set)  # processes that were sent an exit signal
+    waiting: set[Pid] = field(default_factory=set)  # standbys whose calls have not returned
+    withdrawn: set[Pid] = field(default_factory=set)  # processes that live on, and must not get their name
+    locking: Counter[str] = field(default_factory=Counter)  # the calls of `lock` in progress, by key
 
     @property
     def holder(self) -> str:
         return f"{self.name}#{self.node.creation}.{self.epoch}"
+
+    def label(self, pid: Pid) -> str:
+        """Also for the process that stands for a lock's block."""
+        return self.labels.get(pid) or f"{self.name}#{self.node.creation}:{pid.serial}"
 
 
 class RegistryWorkload(Workload):
     """The workload that the module docstring describes."""
 
     name = "registry"
-    doc = "registrations and lookups of names, whose owners and nodes die"
+    doc = "names and locks that change hands, while owners and nodes die"
     leaves = "planned keys"
     excuses_losses = True
 
@@ -91,6 +129,8 @@ class RegistryWorkload(Workload):
         ] = {}  # by node: the holder, and until when its session lasts
         self._over: set[str] = set()  # holders whose sessions may be over
         self._held: dict[tuple[str, int, str], float] = {}  # by key, fence and owner: when last seen
+        self._withdrawn: set[str] = set()  # the pids in `Seat.withdrawn`
+        self._locks: set[str] = set()  # their keys
 
     def choose(self, stream: Stream) -> None:
         self.request_s = draw_request_s(stream)
@@ -98,9 +138,18 @@ class RegistryWorkload(Workload):
     def plan(self, stream: Stream, nodes: Sequence[str], time_s: float, rate: float) -> tuple[PlannedOp, ...]:
         kinds = ("register",) * 5 + ("whereis",) * 4 + ("unregister",) * 3 + ("exit",)
         names = [f"name/{number}" for number in range(NAMES)]
-        return planned(
-            stream, nodes, time_s, rate, lambda stream: (stream.choice(kinds), stream.choice(names), None)
+        plain = planned(
+            stream,
+            nodes,
+            time_s,
+            rate * (1 - HANDOVERS),
+            lambda stream: (stream.choice(kinds), stream.choice(names), None),
         )
+        slow = [  # on clients of their own, so that their waits delay no plain operation
+            replace(op, client=op.client + CLIENTS_PER_NODE * len(nodes))
+            for op in planned(stream, nodes, time_s, rate * HANDOVERS, _draw_handover)
+        ]
+        return tuple(sorted([*plain, *slow], key=lambda op: op.at_s))
 
     # -- clients -------------------------------------------------------------------------------------------
 
@@ -108,7 +157,13 @@ class RegistryWorkload(Workload):
         seat = self._seats[node]
         match op.f:
             case "register":
-                return await self._register(context, seat, process, op.key)
+                return await self._register(context, seat, process, op.key, op.value or {})
+            case "lock" | "break":
+                context.tell(self._is_lock, op.key)
+                action = self._lock if op.f == "lock" else self._break
+                return await context.operation(
+                    process, op.f, op.key, op.value, lambda: action(context, seat, op)
+                )
             case "unregister":
                 return await self._unregister(context, seat, process, op.key)
             case "exit":
@@ -118,17 +173,30 @@ class RegistryWorkload(Workload):
                     process, "whereis", op.key, None, lambda: self._whereis(context, seat, op.key)
                 )
 
-    async def _register(self, context: RunContext, seat: Seat, process: int, key: str) -> bool:
+    async def _register(
+        self, context: RunContext, seat: Seat, process: int, key: str, how: dict[str, Any]
+    ) -> bool:
         pid = self._spawn(context, seat)
         label = seat.labels[pid]
+        options = {name: how[name] for name in ("replace", "wait_s") if name in how}
+        waits = "wait_s" in how
+        register = _register_in_bulk if pid.serial % 3 == 0 and not waits else Registry.register
+
+        def on_lost(lost: ClaimLost) -> None:
+            self._lost(context, label, lost)
+            seat.node.exit(pid, lost)
 
         async def action() -> Outcome:
+            if waits:
+                seat.waiting.add(pid)
             try:
-                claim = await (_register_in_bulk if pid.serial % 3 == 0 else Registry.register)(
-                    seat.node.registry, key, pid
-                )
+                async with timeout(seat.node.runtime.clock, how.get("cancel_s")):
+                    claim = await register(seat.node.registry, key, pid, on_lost=on_lost, **options)
             except NameTaken as taken:
-                seat.node.exit(pid, "not needed")
+                if options:
+                    self._withdraw(context, seat, pid)
+                else:
+                    seat.node.exit(pid, "not needed")
                 return "fail", {
                     "error": "taken",
                     "owner": await context.ask(self._label, str(taken.owner)),
@@ -138,12 +206,40 @@ class RegistryWorkload(Workload):
                 seat.node.exit(pid, "not needed")
                 raise
             except ClaimLost as lost:
+                self._lost(context, label, lost)
                 return "info", {"error": "ClaimLost", "fence": lost.fence}
             except NotLocal:
                 return "info", {"error": "NotLocal"}  # the process lost its claim during the call
+            except TimeoutError:
+                self._withdraw(context, seat, pid)
+                return "fail", {"error": "cancelled"}
+            finally:
+                seat.waiting.discard(pid)
+            self._sees(context, seat, claim)
             return "ok", {"owner": label, "fence": claim.fence}
 
-        return await context.operation(process, "register", key, {"owner": label}, action)
+        certain = await context.operation(process, "register", key, {"owner": label, **how}, action)
+        if certain and pid in seat.withdrawn:
+            return await context.operation(
+                process, "whereis", key, None, lambda: self._whereis(context, seat, key, pid)
+            )
+        return certain
+
+    def _lost(self, context: RunContext, label: str, lost: ClaimLost) -> None:
+        if lost.owner is not None:
+            context.tell(self._replaced, str(lost.name), label, lost.fence, str(lost.owner), context.now)
+
+    def _replaced(self, context: RunContext, key: str, label: str, fence: int, by: str, at_s: float) -> None:
+        """The owner was told that it is replaced. Only from now on may its name become free."""
+        value = {"owner": label, "fence": fence, "by": self._label(context, by)}
+        context.invoke(f"replaced/{label}/{fence}", "unregister", key, value, at_s=at_s)
+
+    def _withdraw(self, context: RunContext, seat: Seat, pid: Pid) -> None:
+        seat.withdrawn.add(pid)
+        context.tell(self._has_withdrawn, str(pid))
+
+    def _has_withdrawn(self, context: RunContext, pid: str) -> None:
+        self._withdrawn.add(pid)
 
     async def _unregister(self, context: RunContext, seat: Seat, process: int, key: str) -> bool:
         claim = self._claim(seat, key)
@@ -165,18 +261,22 @@ class RegistryWorkload(Workload):
         seat.node.exit(claim.pid, "as planned")
         return True
 
-    async def _whereis(self, context: RunContext, seat: Seat, key: str) -> Outcome:
+    async def _whereis(
+        self, context: RunContext, seat: Seat, key: str, withdrawn: Pid | None = None
+    ) -> Outcome:
         entry = await seat.node.registry.lookup(key)
         if entry is None:
             if seat.node.store.peek(key_of(key)).value is not None:
                 # The node knows that the owner is dead and hides it, but the name is not free yet.
                 return "info", {"error": "the owner is dead"}
             return "ok", None
+        if entry.pid == withdrawn:
+            note_wrong(context, f"{seat.labels[entry.pid]} is found as {key!r} after its call gave up")
         return "ok", {"owner": await context.ask(self._label, str(entry.pid)), "fence": entry.fence}
 
     def _claim(self, seat: Seat, key: str) -> Claim:
         for claim in seat.node.registry.claims():
-            if claim.name == key and claim.pid not in seat.dying:
+            if claim.name == key and claim.pid not in seat.dying and claim.pid not in seat.waiting:
                 return claim
         raise Skipped
 
@@ -193,6 +293,56 @@ class RegistryWorkload(Workload):
         if pid not in self._labels:
             context.surprise("registry", LookupError(f"{pid} owns a name, but was never registered"))
         return self._labels.get(pid, pid)
+
+    # -- locks ---------------------------------------------------------------------------------------------
+
+    async def _lock(self, context: RunContext, seat: Seat, op: PlannedOp) -> Outcome:
+        seat.locking[op.key] += 1
+        try:
+            async with (
+                timeout(seat.node.runtime.clock, op.value["cancel_s"]),
+                seat.node.registry.lock(op.key, wait_s=op.value["wait_s"]) as claim,
+            ):
+                await self._block(context, seat, claim, op.value["steps"])
+                valid = claim.valid()
+        except NameTaken:
+            return "fail", {"error": "taken"}
+        except ClaimLost:
+            return "info", {"error": "ClaimLost"}
+        except TimeoutError:
+            return "info", {"error": "cancelled"}  # a part of the block may have run
+        finally:
+            seat.locking[op.key] -= 1
+        if not valid:
+            note_wrong(context, f"the block of {claim} has ended without ClaimLost")
+        return "ok", None
+
+    async def _block(self, context: RunContext, seat: Seat, claim: Claim, steps: int) -> None:
+        """Act as the owner after each `await`, whatever the claim says."""
+        self._sees(context, seat, claim)
+        for _ in range(steps):
+            before_s, valid = context.now, claim.valid()
+            await context.sleep(STEP_S)
+            if not valid:
+                note_wrong(context, f"the block of {claim} has gone on past an await")
+            # A real process can be paused between its resumption and its look at the clock.
+            at_s = before_s if context.real else context.now
+            context.tell(self._seen, seat.name, str(claim.name), claim.fence, seat.label(claim.pid), at_s)
+
+    async def _break(self, context: RunContext, seat: Seat, op: PlannedOp) -> Outcome:
+        """Replace the holder of a lock, and exit."""
+        pid = self._spawn(context, seat)
+        seat.dying.add(pid)
+        try:
+            self._sees(context, seat, await seat.node.registry.register(op.key, pid, replace=True))
+        except (NameTaken, ClaimLost, NotLocal) as error:
+            return "info", {"error": type(error).__name__}
+        finally:
+            seat.node.exit(pid, "as planned")
+        return "ok", None
+
+    def _is_lock(self, context: RunContext, key: str) -> None:
+        self._locks.add(key)
 
     # -- sessions and deaths -------------------------------------------------------------------------------
 
@@ -269,12 +419,17 @@ class RegistryWorkload(Workload):
         """Report that the owner could act now. The claim was valid before the clock is read, and must be afterwards."""
         now_s = context.now
         if claim.valid():
-            context.tell(self._seen, seat.name, str(claim.name), claim.fence, seat.labels[claim.pid], now_s)
+            key, label = str(claim.name), seat.label(claim.pid)
+            context.tell(self._seen, seat.name, key, claim.fence, label, now_s)
+            if claim.pid in seat.withdrawn or (claim.pid not in seat.labels and not seat.locking[key]):
+                note_wrong(context, f"{label} holds {key!r} after its call gave up")
+                seat.withdrawn.discard(claim.pid)  # so that it is reported once
+                seat.labels[claim.pid] = label
 
     def _seen(self, context: RunContext, node: str, key: str, fence: int, label: str, at_s: float) -> None:
         if (key, fence, label) not in self._held:
             context.note(node, "held", key, {"fence": fence, "owner": label}, at_s=at_s)
-        self._held[key, fence, label] = at_s
+        self._held[key, fence, label] = max(at_s, self._held.get((key, fence, label), at_s))
 
     def _watch_paused(self, context: RunContext, seat: Seat) -> None:
         """Expire the session of a paused node by its clock, since the node cannot report it. Looking ahead is safe."""
@@ -292,10 +447,13 @@ class RegistryWorkload(Workload):
         while True:
             truth = await context.on(reader, self._read_truth)
             views = await on_all(context, self._view)
-            if all(view == truth for view in views.values()) or context.now > until_s:
+            left = [key for key, (pid, _) in truth.items() if key in self._locks or pid in self._withdrawn]
+            if (not left and all(view == truth for view in views.values())) or context.now > until_s:
                 break
             await context.sleep(0.5)
         note_views(context, views, truth)
+        for key in left:
+            note_wrong(context, f"{key!r} is left behind by {truth[key][0]}, whose call is over")
         await context.sleep(3 * WITNESS_S)  # so that the witnesses observe the latest claims
         for (key, fence, label), last_s in self._held.items():
             context.note("witness", "released", key, {"fence": fence, "owner": label}, at_s=last_s)
@@ -323,6 +481,8 @@ class RegistryWorkload(Workload):
             check_views(context.history),
             no_surprises(context, len(context.history)),
         ]
+        if (handovers := check_handovers(context.history)).outcome != "unknown":  # a history may have none
+            verdicts.insert(2, handovers)
         return verdicts, list(linear.windows)
 
 

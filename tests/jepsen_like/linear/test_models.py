@@ -171,6 +171,18 @@ def maybe_registered(owner: str) -> Told:
     return "register", {"owner": owner}, "info", None
 
 
+def cancelled(owner: str) -> Told:
+    return "register", {"owner": owner}, "fail", {"error": "cancelled"}
+
+
+def waited(owner: str, fence: int, type_: str = "ok") -> Told:
+    return "register", {"owner": owner, "wait_s": 1.0}, type_, {"owner": owner, "fence": fence}
+
+
+def replaced(owner: str, fence: int) -> Told:
+    return "register", {"owner": owner, "replace": True}, "ok", {"owner": owner, "fence": fence}
+
+
 def unregistered(owner: str, fence: int | None, type_: str = "ok", released: bool = True) -> Told:
     return "unregister", {"owner": owner, "fence": fence}, type_, {"released": released}
 
@@ -210,6 +222,18 @@ def expired(holder: str, type_: str = "", **more: int) -> Told:
         ([maybe_registered(A), registered(A, 5), whereis(A, 5)], "valid"),
         ([registered(A, 4), unregistered(A, 4), maybe_registered(B), whereis(B, 4)], "invalid"),
         ([registered(A, 4), unregistered(A, 4), maybe_registered(B), unregistered(B, 6), registered(A, 6)], "invalid"),
+        # a replacement frees nothing by itself
+        ([registered(A, 1), unregistered(A, 1, ""), replaced(B, 2)], "valid"),
+        ([registered(A, 1), replaced(B, 2), unregistered(A, 1, "")], "invalid"),
+        # tentative registrations
+        ([cancelled(A), whereis(A, 1), registered(B, 2)], "valid"),
+        ([whereis(A, 1), cancelled(A)], "invalid"),
+        ([cancelled(A), whereis(A, 1), whereis(None), whereis(A, 1)], "invalid"),
+        ([cancelled(A), whereis(A, 2), registered(B, 1)], "invalid"),
+        ([registered(B, 1), cancelled(A), whereis(A, 2)], "invalid"),
+        ([registered(B, 1), cancelled(A), whereis(None)], "invalid"),
+        ([waited(A, 0, ""), whereis(A, 1), whereis(None), whereis(A, 3)], "valid"),
+        ([waited(A, 1), whereis(A, 1), whereis(None)], "invalid"),
         # sessions that end
         ([registered(A, 1), expired("n1#3"), registered(B, 2)], "valid"),
         ([registered(A, 1), whereis(None), expired("n1#3")], "invalid"),

@@ -1,0 +1,67 @@
+"""The workload `registry` finds wrong replacements, locks and cancellations."""
+
+from contextlib import nullcontext
+from functools import partial
+from unittest.mock import patch
+
+import pytest
+
+from quorate.core.scheduling.sentry import Sentry
+from quorate.jepsen_like.checkers.handovers import check_handovers
+from quorate.jepsen_like.history import History
+from quorate.jepsen_like.runs.campaign import quiet
+from quorate.jepsen_like.runs.runner import RunSpec, run
+from quorate.jepsen_like.workloads import PlannedOp
+from quorate.registry.names.lock import Lock
+from quorate.registry.names.registration import RegistrationCall
+from quorate.registry.names.strong import StrongNames
+from tests.planted.process_plants import replacement_does_not_wait
+
+BLOCK = {"wait_s": None, "steps": 10, "cancel_s": 8.0}
+OPERATIONS = (
+    PlannedOp(0.0, 3, "lock", "lock", BLOCK),
+    PlannedOp(0.0, 4, "register", "cancelled", {"cancel_s": 0.001}),
+    PlannedOp(0.0, 5, "lock", "other lock", BLOCK | {"cancel_s": 0.5}),
+    PlannedOp(0.4, 7, "break", "lock"),
+    *(PlannedOp(0.25 * turn, turn % 2, "register", "name", {"replace": True}) for turn in range(6)),
+)
+
+
+async def keep(*_: object, **__: object) -> None:
+    """Releases nothing."""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("plant", "expected"),
+    [
+        (nullcontext, ()),
+        (replacement_does_not_wait, ("linearizable: invalid",)),
+        (partial(patch.object, StrongNames, "replace", StrongNames.register), ("had no rival",)),
+        (partial(patch.object, Sentry, "_ring"), ("overlaps", "gone on past an await")),
+        (
+            partial(patch.object, RegistrationCall, "if_cancelled"),
+            ("holds 'cancelled'", "'cancelled' is left behind"),
+        ),
+        (
+            partial(patch.object, Lock, "_release", keep),
+            ("holds 'other lock'", "'other lock' is left behind"),
+        ),
+    ],
+    ids=["none", "hasty replacement", "no replacement", "block goes on", "name stays", "lock stays"],
+)
+def test_a_bug_in_a_handover_is_found(plant, expected: tuple[str, ...]) -> None:
+    spec = RunSpec("registry", nodes=3, seed=1, faults="none", time_s=2.0, operations=OPERATIONS)
+    with quiet(), plant(), patch("quorate.jepsen_like.workloads.registry.SETTLE_S", 1.0):
+        record = run(spec)
+    said = "\n".join(map(str, record.verdicts))
+    assert record.outcome == ("invalid" if expected else "valid"), said
+    assert all(part in said for part in expected), said
+
+
+@pytest.mark.parametrize(("key", "outcome"), [("name", "valid"), ("another", "invalid")])
+def test_an_owner_is_replaced_only_on_request(key: str, outcome: str) -> None:
+    history = History()
+    history.invoke(0.0, 0, "register", key, {"owner": "b", "replace": True})
+    history.invoke(0.1, 1, "unregister", "name", {"owner": "a", "fence": 1, "by": "b"})
+    assert check_handovers(history).outcome == outcome
