@@ -39,6 +39,29 @@ def seconds(time: str) -> int:
     return 3600 * hour + 60 * minute + second
 
 
+def test_commands_reach_the_newest_connection_of_a_device(tmp_path: Path) -> None:
+    with recipe("A gateway", tmp_path) as reader:
+        reader.type("python gateway.py serve")
+        first = reader.look("blink", lambda out: "old lamp" in out)
+        reader.type("kill -STOP")
+        reader.look("blink", lambda out: "new lamp" in out)
+        reader.type("kill -9 $b")
+        reader.look("blink", lambda out: out == first.replace("old", "new"))
+        reader.type("kill $a")
+
+
+def test_workers_take_a_lock_in_turn_and_a_dead_leader_has_a_successor(tmp_path: Path) -> None:
+    with recipe("A lock", tmp_path) as reader:
+        reader.type("python worker.py")
+        reader.wait(lambda: "leads" in reader.read("work.log"))
+        reader.type("kill -9")
+        log = reader.look("uniq", lambda out: len(set(re.findall(r"(\d+) leads", out))) == 2)
+        for verb in ("bills", "leads"):
+            held = [(int(fence), pid) for pid, fence in re.findall(rf"(\d+) {verb} with fence (\d+)", log)]
+            assert held == sorted(held) and len(dict(held)) == len(set(held))
+        reader.type("kill $a")
+
+
 def test_one_worker_of_three_polls_and_another_after_its_death(tmp_path: Path) -> None:
     with recipe("Run a loop", tmp_path) as reader:
         reader.type("uvicorn app:app --workers 3")
