@@ -72,7 +72,7 @@ async def _register_in_bulk(registry: Registry, name: str, pid: Pid, **options: 
 def _draw_handover(stream: Stream) -> tuple[str, str, dict[str, Any]]:
     """`cancel_s` is the time after which the client cancels the call. Most such times fall into a request to the store."""
     name = f"name/{stream.below(NAMES)}"
-    cancel = {"cancel_s": round(stream.choice((0.003, 0.01, 0.03, 1.0)) * stream.uniform(0.0, 1.0), 5)}
+    cancel = {"cancel_s": round(stream.choice((0.001, 0.003, 0.02, 1.0)) * stream.uniform(0.0, 1.0), 5)}
     perhaps = stream.choice(({}, {}, cancel))
     match stream.choice(("replace",) * 3 + ("lock",) * 4 + ("cancel", "cancel", "wait", "break")):
         case "replace":

@@ -18,12 +18,12 @@ from quorate.registry.names.strong import StrongNames
 from tests.planted.process_plants import replacement_does_not_wait
 
 BLOCK = {"wait_s": None, "steps": 10, "cancel_s": 8.0}
-OPERATIONS = (
-    PlannedOp(0.0, 3, "lock", "lock", BLOCK),
-    PlannedOp(0.0, 4, "register", "cancelled", {"cancel_s": 0.001}),
-    PlannedOp(0.0, 5, "lock", "other lock", BLOCK | {"cancel_s": 0.5}),
-    PlannedOp(0.4, 7, "break", "lock"),
-    *(PlannedOp(0.25 * turn, turn % 2, "register", "name", {"replace": True}) for turn in range(6)),
+OPERATIONS = (  # after the first election
+    PlannedOp(2.0, 3, "lock", "lock", BLOCK),
+    PlannedOp(2.0, 4, "register", "cancelled", {"cancel_s": 0.0004}),
+    PlannedOp(2.0, 5, "lock", "other lock", BLOCK | {"cancel_s": 0.5}),
+    PlannedOp(2.4, 7, "break", "lock"),
+    *(PlannedOp(2 + turn / 4, turn % 2, "register", "name", {"replace": True}) for turn in range(6)),
 )
 
 
@@ -51,7 +51,7 @@ async def keep(*_: object, **__: object) -> None:
     ids=["none", "hasty replacement", "no replacement", "block goes on", "name stays", "lock stays"],
 )
 def test_a_bug_in_a_handover_is_found(plant, expected: tuple[str, ...]) -> None:
-    spec = RunSpec("registry", nodes=3, seed=1, faults="none", time_s=2.0, operations=OPERATIONS)
+    spec = RunSpec("registry", nodes=3, seed=1, faults="none", time_s=4.0, operations=OPERATIONS)
     with quiet(), plant(), patch("quorate.jepsen_like.workloads.registry.SETTLE_S", 1.0):
         record = run(spec)
     said = "\n".join(map(str, record.verdicts))
