@@ -15,10 +15,11 @@ import itertools
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from quorate.consensus import (
     Event,
+    KeyValue,
     NoQuorum,
     OutcomeUnknown,
     Overloaded,
@@ -40,15 +41,13 @@ from quorate.core import (
     unpack,
 )
 from quorate.registry.errors import NameTaken
+from quorate.registry.groups.changes import Watchers
 from quorate.registry.local import local_cell
 from quorate.registry.records.keys import NAMES, REPLACEMENTS
 
 from .claim import Claim
-from .registration import RegistrationRequest, encode_record, fence_of, is_replaceable
+from .registration import Entry, RegistrationRequest, encode_record, fence_of, is_replaceable
 from .removals import Removals
-
-if TYPE_CHECKING:
-    from .strong import StrongNames
 
 BATCH = 120  # names in one request
 LOOK_S = 0.4  # between two checks that the replacers and their session are alive
@@ -58,6 +57,19 @@ TOO_OLD = "Its node runs Quorate 0.4.0, so it cannot be replaced. Upgrade that n
 _REFUSED = (NoQuorum, Overloaded)
 
 Wanted = tuple[bytes, RegistrationRequest]
+
+
+class _Names(Protocol):
+    """See `StrongNames`."""
+
+    watchers: Watchers
+
+    def living(self, item: KeyValue | None) -> Entry | None: ...
+    def surrender(self, key: bytes, fence: int, successor: Pid) -> None: ...
+    async def register(self, key: bytes, asked: RegistrationRequest, timeout_s: float | None) -> Claim: ...
+    async def register_free(
+        self, wanted: Sequence[Wanted], timeout_s: float | None
+    ) -> list[Claim | QuorateError | None]: ...
 
 
 @dataclass(slots=True, eq=False)
@@ -90,7 +102,7 @@ class _Bid:
 class Replacements:
     """One node's part in replacements: for its replacers, for its owners, and for registrations that have to give way."""
 
-    def __init__(self, names: "StrongNames", kernel: Kernel, store: Store, tasks: BackgroundTasks) -> None:
+    def __init__(self, names: _Names, kernel: Kernel, store: Store, tasks: BackgroundTasks) -> None:
         self._names, self._kernel, self._store, self._tasks = names, kernel, store, tasks
         self._numbers = itertools.count()
         self._bids: dict[bytes, dict[_Bid, None]] = {}  # by name
