@@ -33,6 +33,7 @@ MANY, ONE = "`Durable` writes, 64 clients", "`Durable` writes, 1 client"
 LINES = (
     Line("register", "Raft", "Registrations, 64 clients", headline=True),
     Line("register-one", "Raft", "Registrations, 1 client", headline=True),
+    Line("lock", "Raft", "Handovers of one lock, 64 waiters"),
     Line("look-up", "Raft", "Linearizable look-ups, 100 clients"),
     Line("owner-killed", "Raft", KILLED, headline=True),
     Line("owner-killed-leader", "Raft", f"{KILLED} of the leader"),

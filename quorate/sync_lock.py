@@ -2,9 +2,9 @@
 
 import asyncio
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import TYPE_CHECKING, cast
+from typing import Any, Protocol, cast
 
 from quorate.consensus.node_session import NodeSession
 from quorate.core.scheduling.sentry import Sentry
@@ -13,10 +13,24 @@ from quorate.registry.names.lock import Lock, lost_in_block, pop_block
 
 from .node import Node
 
-if TYPE_CHECKING:
-    from .client import LoopThread, SyncClient
-
 LOOK_S = 0.1  # how often another loop looks at the lease, because the node's may be blocked
+
+
+class _Thread(Protocol):
+    """See `LoopThread`."""
+
+    def is_current(self) -> bool: ...
+    def forked(self) -> bool: ...
+    def submit(self, work: Coroutine[Any, Any, None]) -> object: ...
+    def run(self, work: Coroutine[Any, Any, None]) -> None: ...
+    async def await_(self, work: Coroutine[Any, Any, None]) -> None: ...
+
+
+class _Client(Protocol):
+    """See `SyncClient`."""
+
+    def _running(self) -> tuple[Node, _Thread]: ...
+    def _if_running(self) -> tuple[Node, _Thread] | None: ...
 
 
 class SyncClaim:
@@ -25,7 +39,7 @@ class SyncClaim:
     name: object
     fence: int
 
-    def __init__(self, node: Node, thread: "LoopThread", lock: Lock, holder: object) -> None:
+    def __init__(self, node: Node, thread: _Thread, lock: Lock, holder: object) -> None:
         self._session = cast(NodeSession, node.store.session)
         self._thread = thread
         self._lock = lock
@@ -67,7 +81,7 @@ class SyncClaim:
 class SyncLock:
     """What `SyncClient.lock` returns. It can be used again, and by several threads or tasks at the same time."""
 
-    def __init__(self, client: "SyncClient", find: Callable[[Node], Lock]) -> None:
+    def __init__(self, client: _Client, find: Callable[[Node], Lock]) -> None:
         self._client = client
         self._find = find
         self._blocks: dict[object, SyncClaim] = {}

@@ -9,6 +9,7 @@ was suspended, as by `sleep(0)`, other callbacks may lie between the two. A paus
 
 import asyncio
 from collections.abc import Callable
+from typing import Any
 
 from quorate.core.runtime.ports import Timer
 
@@ -66,7 +67,8 @@ class Sentry:
             task.get_loop().call_soon(self._precede)
             return
         awaited.add_done_callback(self._precede)
-        for callback, context in list(getattr(awaited, "_callbacks", None) or ()):
+        callbacks: list[Any] = getattr(awaited, "_callbacks", None) or []
+        for callback, context in list(callbacks):
             if getattr(callback, "__self__", None) is task:
                 awaited.remove_done_callback(callback)
                 awaited.add_done_callback(callback, context=context)

@@ -247,7 +247,7 @@ class Registry:
 
         Releasing never fails. After a cancellation, or if the store does not reply within a second, it goes on in the background.
         """
-        from .lock import Lock
+        from quorate.registry.names.lock import Lock
 
         scope, key = self._address(name, None)
         if scope != "strong":

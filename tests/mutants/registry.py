@@ -272,8 +272,8 @@ MUTANTS = (
     Mutant(
         "a name registered although it is taken",
         "names/strong.py",
-        "[absent(key), absent(want)], [put]",
-        "[absent(want)], [put]",
+        "[absent(key), absent(want)]",
+        "[absent(want)]",
         first="names/test_registry.py::test_of_three_who_register_at_once_exactly_one_wins",
     ),
     Mutant(
