@@ -78,11 +78,11 @@ class Subscribers:
 
 
 class Watches:
-    """Watches of key prefixes. An event costs one look-up per length of watched prefixes, not one per watch."""
+    """Watches of key prefixes. An event costs one look-up per length of the prefixes that begin like its key."""
 
     def __init__(self) -> None:
         self._by_prefix: dict[bytes, dict[Subscription, tuple[WatchCallback, int]]] = {}
-        self._lengths: list[int] = []
+        self._lengths: dict[bytes, list[int]] = {}  # by the first byte of a key; a cache
 
     def add(self, prefix: bytes, callback: WatchCallback, revision: int = 0) -> Subscription:
         """Call `callback` with changes later than `revision`, the revision of the state that this node shows now."""
@@ -93,11 +93,13 @@ class Watches:
                 watching.pop(subscription, None)
                 if not watching:
                     del self._by_prefix[prefix]
-                    self._lengths = sorted({len(watched) for watched in self._by_prefix})
+                    self._lengths.clear()
 
         subscription = Subscription(forget)
         self._by_prefix.setdefault(prefix, {})[subscription] = callback, revision
-        self._lengths = sorted({*self._lengths, len(prefix)})
+        for head, lengths in self._lengths.items():
+            if prefix[:1] in (head, b""):
+                lengths[:] = sorted({*lengths, len(prefix)})
         return subscription
 
     def dispatch(self, events: Iterable[Event]) -> None:
@@ -106,7 +108,9 @@ class Watches:
         found: dict[bytes, list[Event]] = {}
         for event in events:
             key = event.key
-            for length in lengths:
+            if (head := key[:1]) not in lengths:
+                lengths[head] = sorted({len(one) for one in watched if one[:1] in (head, b"")})
+            for length in lengths[head]:
                 prefix = key[:length]
                 if prefix in watched and len(prefix) == length:
                     if prefix in found:

@@ -43,6 +43,16 @@ def test_a_watch_is_called_once_with_the_events_of_its_prefix_in_order() -> None
     assert other.calls == []
 
 
+@pytest.mark.parametrize("prefix", [b"", b"a", b"a/1"])
+def test_a_watch_hears_of_a_key_that_has_also_changed_before_it(prefix: bytes) -> None:
+    watches, heard = Watches(), list[Event]()
+    watches.add(b"a/", lambda _: None)
+    watches.dispatch([event(b"a/1")])
+    watches.add(prefix, heard.extend)
+    watches.dispatch([event(b"a/1", 2)])
+    assert heard == [event(b"a/1", 2)]
+
+
 def test_watches_of_one_prefix_are_called_in_the_order_in_which_they_came() -> None:
     watches, order = Watches(), list[int]()
     for number in range(3):
