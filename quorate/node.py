@@ -224,7 +224,7 @@ class Node(ProcessNode):
     @property
     def registry(self) -> Registry:
         """The names of the cluster: `register`, `unregister`, `whereis`, `watch` and more."""
-        return self._part(self._registry)
+        return self._registry or self._part(self._registry)
 
     @property
     def groups(self) -> Groups:

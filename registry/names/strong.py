@@ -208,8 +208,10 @@ class StrongNames:
                 await self._replacements.give_way(key, asked.pid)
             try:
                 if self._store.session.id and key not in self._held and (line := self._turns.take_free(key)):
-                    with line:
+                    try:
                         return await self._register(key, asked, line, timeout_s, again=False)
+                    finally:
+                        line.release()
                 return await self._register_in_turn(key, asked, timeout_s)
             except NameTaken:
                 item = self._store.peek(key).value
