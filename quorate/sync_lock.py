@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any, Protocol, cast
 
 from quorate.consensus.node_session import NodeSession
+from quorate.core import Pid
 from quorate.core.scheduling.sentry import Sentry
 from quorate.registry import Claim, ClaimLost
 from quorate.registry.names.lock import Lock, lost_in_block, pop_block
@@ -47,6 +48,7 @@ class SyncClaim:
         self._claim: Claim | None = None
         self._sentry: Sentry | None = None
         self._over = False
+        self._successor: Callable[[], Pid | None] = lambda: None
 
     def valid(self) -> bool:
         """Whether the lock is certainly held at this moment. It does not wait."""
@@ -58,11 +60,12 @@ class SyncClaim:
     def check(self) -> None:
         """Raise `ClaimLost` unless the claim is valid."""
         if not self.valid():
-            raise ClaimLost(self.name, self.fence)
+            raise ClaimLost(self.name, self.fence, self._successor())
 
     async def _acquire(self, on_lost: Callable[[], object]) -> None:
         self._claim = claim = await self._lock._acquire(self._holder, on_lost)
         self.name, self.fence = claim.name, claim.fence
+        self._successor = lambda: claim.successor
         if self._over:
             await self._release(waits=False)
 
@@ -110,7 +113,7 @@ class SyncLock:
         finally:
             claim._drop()
         if lost:
-            raise lost_in_block(claim.name, claim.fence)
+            raise lost_in_block(claim.name, claim.fence, claim._successor())
 
     async def __aenter__(self) -> SyncClaim:
         node, thread = self._client._if_running() or await asyncio.to_thread(self._client._running)
@@ -144,4 +147,4 @@ class SyncLock:
         finally:
             claim._drop()
         if lost:
-            raise lost_in_block(claim.name, claim.fence) from error
+            raise lost_in_block(claim.name, claim.fence, claim._successor()) from error

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from hashlib import blake2b
 from math import inf
+from typing import Protocol
 
 from quorate.consensus import (
     Delete,
@@ -39,7 +40,6 @@ from quorate.registry.records.keys import TICKETS
 from quorate.registry.records.txn_groups import TxnGroups
 
 from .claim import Claim
-from .name_ref import Names
 from .registration import Doubt, Doubts, RegistrationRequest, encode_record, want_key_of
 from .removals import RETRY_S, Removals
 
@@ -54,6 +54,15 @@ def _queue_of(key: bytes) -> bytes:
 
 def _standby_of(key: bytes, pid: Pid) -> bytes:
     return b"%s%016x" % (_queue_of(key), pid.serial)
+
+
+class _Scope(Protocol):
+    """The strong or the available names."""
+
+    watchers: Watchers
+
+    def peek_owner(self, key: bytes) -> Pid | None: ...
+    async def register(self, key: bytes, asked: RegistrationRequest, timeout_s: float | None) -> Claim: ...
 
 
 class Standbys:
@@ -85,7 +94,7 @@ class Standbys:
 
     async def register(
         self,
-        names: Names,
+        names: _Scope,
         key: bytes,
         asked: RegistrationRequest,
         wait_s: float | None,
