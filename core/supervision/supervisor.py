@@ -440,7 +440,9 @@ class Supervisor(GenServer):
         error = reason if isinstance(reason, BaseException) else None
         shown = type(error).__qualname__ if error is not None and pid is not None else safe_repr(reason)
         decision = verdict.action.value
-        if not verdict.counts:
+        if not verdict.counts and is_orderly(reason):
+            decision += '; that does not count. If it should leave its name to the new owner, give it restart="transient"'
+        elif not verdict.counts:
             decision = f"{decision}; that does not count, because the cluster had no majority"
         elif verdict.action is Action.RESTART:
             decision = f"{decision} ({verdict.restarts} of {self.intensity} in {self.period_s:g} s)"

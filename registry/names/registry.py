@@ -15,6 +15,7 @@ from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypedDict, TypeVar, Unpack, overload
 
 import quorate
@@ -172,7 +173,7 @@ class Registry:
         With `replace`, the process takes the name from its owner. First, the former claim becomes invalid, and its `on_lost` gets
         `ConflictLost`; `"regain"` then means `"exit"`. The former process need not respond. If its node does not, the call waits
         until that loses its session, or for an available name its link. The call raises `NameTaken` if a concurrent replacer has won,
-        or a node of 0.4.0 has the strong name. A call that is cancelled, or whose process exits, may have ended the former claim.
+        `wait_s` is over, or a node of 0.4.0 has the strong name. A call that gives up, or whose process exits, may have ended the former claim.
 
         If the call is cancelled, as by `asyncio.timeout`, the process does not get the name. A registration that is under way
         is undone, so other nodes may see it for a moment. Later registrations and `whereis` on this node wait for that.
@@ -211,10 +212,10 @@ class Registry:
             if isinstance(wait_s, bool) or not (isinstance(wait_s, int | float) and wait_s >= 0):
                 raise ConfigError(f"wait_s must be a number of seconds, 0 or more, not {wait_s!r:.100}")
             wait = True
-        if replace and wait:
+        if replace and wait and not wait_s:
             raise ConfigError(
                 "replace=True takes the name from its owner, and a standby leaves it there, so choose one. To limit the time of a "
-                "replacement, put asyncio.timeout around the call"
+                "replacement, pass a wait_s above 0"
             )
         if self._undoing.size:
             await self._undone()
@@ -223,6 +224,14 @@ class Registry:
             call, name, scope, process, metadata, on_lost, resolve_conflict, merge
         )
         names = self._scopes[scope]
+        if replace and wait_s:
+            with suppress(TimeoutError):
+                async with timeout(self._kernel.clock, None if wait_s == inf else wait_s):
+                    with call:
+                        return await names.replace(key, asked, timeout_s)
+            await self._undone()
+            call, replace, wait_s = RegistrationCall(self._undoing), False, 0
+            asked = dataclasses.replace(asked, call=call)
         with call:
             if replace:
                 return await names.replace(key, asked, timeout_s)

@@ -12,11 +12,14 @@ from quorate import (
     ConfigError,
     ConflictLost,
     EncodeError,
+    GenServer,
     Name,
     NameTaken,
     NotLocal,
     OutcomeUnknown,
     SingletonConflict,
+    Supervisor,
+    child,
 )
 from quorate.consensus import Put
 from quorate.jepsen_like import Simulation
@@ -102,6 +105,41 @@ async def test_an_owner_on_a_paused_node_is_replaced_and_does_not_fight_back(
     sim.resume(there)
     await sim.run_for(4)
     assert new.valid() and not alive(sim, old)
+
+
+@both_scopes
+@simulated()
+async def test_wait_s_limits_the_wait_for_a_paused_node(sim: Simulation, scope: Scope) -> None:
+    here, there = [short for short in sim.names if not sim.node(short).store.leads()]
+    await claim_on(sim, here, scope=scope)
+    old = await claim_on(sim, there, scope=scope, replace=True, wait_s=1)
+    await sim.run_for(0.1)
+    sim.pause(there)
+    with pytest.raises(NameTaken) as taken:
+        await claim_on(sim, here, scope=scope, replace=True, wait_s=0.3)
+    assert taken.value.owner == old.pid
+    await sim.run_for(10)
+    assert not sim.node(here).registry.claims()
+    assert not sim.node(here).store.peek_range(REPLACEMENTS).value
+    sim.resume(there)
+
+
+@simulated()
+async def test_the_restart_of_a_replaced_child_names_the_cure(
+    sim: Simulation, caplog: pytest.LogCaptureFixture
+) -> None:
+    class Device(GenServer):
+        def __init__(self) -> None:
+            self.continue_with("register")
+
+        async def handle_continue(self, info: object) -> None:
+            await sim.node("n1").registry.register("x", self.pid, replace=True)
+
+    await sim.start("n1", sim.node("n1").start(Supervisor, [child(Device)]))
+    await sim.run_for(0.5)
+    await claim_on(sim, "n2", replace=True)
+    await sim.run_for(0.5)
+    assert 'restart="transient"' in caplog.text and "majority" not in caplog.text
 
 
 @both_scopes
