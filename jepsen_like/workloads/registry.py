@@ -52,7 +52,8 @@ from .context import Outcome, RunContext
 
 NAMES = 4
 SETTLE_S = 30.0
-HANDOVERS = 0.3  # the share of the operations that replace, wait, lock or cancel
+CONTESTED = 2  # further names. Replacers would take the others from a failing node before its session ends
+HANDOVERS = 0.5  # operations on those and on the lock, for each plain one
 STEP_S = 0.1  # between two steps of a lock's block
 
 
@@ -69,9 +70,11 @@ async def _register_in_bulk(registry: Registry, name: str, pid: Pid, **options: 
     return result
 
 
-def _draw_handover(stream: Stream) -> tuple[str, str, dict[str, Any]]:
+def _draw_handover(stream: Stream) -> tuple[str, str, dict[str, Any] | None]:
     """`cancel_s` is the time after which the client cancels the call. Most such times fall into a request to the store."""
-    name = f"name/{stream.below(NAMES)}"
+    name = f"contested/{stream.below(CONTESTED)}"
+    if stream.below(5) < 2:
+        return stream.choice(("register", "whereis", "unregister", "unregister", "exit")), name, None
     cancel = {"cancel_s": round(stream.choice((0.001, 0.003, 0.02, 1.0)) * stream.uniform(0.0, 1.0), 5)}
     perhaps = stream.choice(({}, {}, cancel))
     match stream.choice(("replace",) * 3 + ("lock",) * 4 + ("cancel", "cancel", "wait", "break")):
@@ -139,11 +142,7 @@ class RegistryWorkload(Workload):
         kinds = ("register",) * 5 + ("whereis",) * 4 + ("unregister",) * 3 + ("exit",)
         names = [f"name/{number}" for number in range(NAMES)]
         plain = planned(
-            stream,
-            nodes,
-            time_s,
-            rate * (1 - HANDOVERS),
-            lambda stream: (stream.choice(kinds), stream.choice(names), None),
+            stream, nodes, time_s, rate, lambda stream: (stream.choice(kinds), stream.choice(names), None)
         )
         slow = [  # on clients of their own, so that their waits delay no plain operation
             replace(op, client=op.client + CLIENTS_PER_NODE * len(nodes))
