@@ -6,7 +6,7 @@
 
 So the two nodes need no link, and a request gives no right to a name. Because of the fence, it never affects a later owner.
 
-Between 2 and 3, all nodes leave the name to the newest request for a moment. If another process gets it anyway, the replacer
+Until 3, all nodes leave the name to the newest request for a moment. If another process gets it anyway, the replacer
 begins again, unless a newer replacer has overtaken it.
 """
 
@@ -109,7 +109,7 @@ class Replacements:
         self._unsent: dict[tuple[int, float | None], _Request] = {}  # by the owners' session and time limit
         self._requests: dict[bytes, _Request] = {}  # of this node, while they have bids
         self._stored: dict[bytes, list[bytes]] = {}  # the names in the requests of all nodes
-        self._newest: dict[bytes, tuple[bytes, Pid]] = {}  # for each of these names: request and replacer
+        self._newest: dict[bytes, tuple[bytes, Pid, int]] = {}  # by name: request, replacer, owner's fence
         self._removals = Removals(store, kernel.clock, tasks)
         self._reading, self._waking = Backlog(kernel.clock, 4), Backlog(kernel.clock, 2 * BATCH)
         self._watch = store.watch(NAMES, self._names_changed)
@@ -284,7 +284,7 @@ class Replacements:
         self._stored[request] = [key for key, _, _ in bids]
         concerns_us = owners == self._store.session.id and self._store.peek(request).value is not None
         for key, fence, pid in bids:
-            self._newest[key] = request, pid
+            self._newest[key] = request, pid, fence
             for bid in self._bids.get(key, ()):
                 bid.stored = bid.stored or (bid.request.key == request and bid.pid == pid)
                 bid.newer = pid if bid.stored and bid.pid != pid else None
@@ -295,8 +295,11 @@ class Replacements:
         return self._newest[key][1] if key in self._newest else None
 
     def is_reserved(self, key: bytes, pid: Pid) -> bool:
-        """Whether a name is free only because a process other than `pid` is about to register it."""
-        return key in self._newest and self._newest[key][1] != pid and self._store.peek(key).value is None
+        """Whether a name is free, or is being given up, for a process other than `pid`."""
+        if key not in self._newest:
+            return False
+        _, replacer, fence = self._newest[key]
+        return replacer != pid and fence_of(self._store.peek(key).value) in (0, fence)
 
     async def give_way(self, key: bytes, pid: Pid) -> None:
         """Wait while a name `is_reserved`, but no longer than `PRECEDENCE_S`."""

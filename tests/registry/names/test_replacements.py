@@ -125,7 +125,7 @@ async def test_wait_s_limits_the_wait_for_a_paused_node(sim: Simulation, scope: 
 
 
 @simulated()
-async def test_the_restart_of_a_replaced_child_names_the_cure(
+async def test_a_child_that_restarts_does_not_starve_its_replacer_and_the_log_names_the_cure(
     sim: Simulation, caplog: pytest.LogCaptureFixture
 ) -> None:
     class Device(GenServer):
@@ -137,9 +137,10 @@ async def test_the_restart_of_a_replaced_child_names_the_cure(
 
     await sim.start("n1", sim.node("n1").start(Supervisor, [child(Device)]))
     await sim.run_for(0.5)
-    await claim_on(sim, "n2", replace=True)
+    replacing = claim_on(sim, "n2", replace=True)
     await sim.run_for(0.5)
-    assert 'restart="transient"' in caplog.text and "majority" not in caplog.text
+    assert replacing.result().name == "x"
+    assert caplog.text.count('restart="transient"') == 1 and "majority" not in caplog.text
 
 
 @both_scopes
