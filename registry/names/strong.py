@@ -159,7 +159,11 @@ class StrongNames:
                     await self._renewal_or_end(item.session)
                     item = await self._store.get(key)
         entry = self.living(item)
-        if entry is not None and self._is_given_up(key, entry.fence):
+        if entry is not None and (
+            self._is_given_up(key, entry.fence)
+            # It is of a session that this node has lost.
+            or (self._is_here(entry.pid) and entry.session != self._store.session.id)
+        ):
             await self._remove(key, entry.fence, timeout_s)  # so that no later look-up finds it, on any node
             return await self.lookup(key, timeout_s)
         return entry

@@ -9,6 +9,7 @@ from quorate.consensus import Delete, NoQuorum, OutcomeUnknown
 from quorate.consensus.state.commands import CloseSession
 from quorate.core import ConfigError, ExitSignal, GenServer, Pid, Process, ProcessNode
 from quorate.registry import Claim, ClaimLost, ClaimRegained, Name, NameTaken, NotLocal, Registry
+from quorate.registry.names.registration import key_of
 from quorate.registry.names.removals import Removals
 from quorate.registry.names.strong import StrongNames
 from tests.registry.support import TIMING, Cluster
@@ -881,5 +882,24 @@ def test_a_request_that_was_refused_changes_nothing() -> None:
                 await updating
             await names.clock.pass_time(TIMING.session_ttl_s + 1.0)
             assert names.nodes["a"].process_info(pid) is not None, "it was notified"
+
+    run(main())
+
+
+def test_a_cancelled_registration_is_not_found_on_its_node_after_the_end_of_its_lease() -> None:
+    async def main() -> None:
+        async with Names() as names:
+            call = asyncio.ensure_future(names["c"].register("x", names.sleeper("c")))
+            while names.backend.machine.get(key_of("x")) is None:
+                await asyncio.sleep(0)
+            names.cut_off("c")
+            call.cancel()
+            while names.stores["c"].session.id:
+                await names.clock.pass_time(0.01)
+            assert await names["a"].whereis("x") is not None, "the store still has the session"
+            names.heal("c")
+            found = asyncio.ensure_future(names["c"].whereis("x"))
+            await names.clock.pass_time(TIMING.session_ttl_s)
+            assert await found is None
 
     run(main())
