@@ -120,7 +120,7 @@ def test_a_run_in_which_clients_are_hardly_served_is_repeated_with_other_faults(
 
     plans = iter([jump(0.1), jump(0.2), jump(2.0)])
     monkeypatch.setattr("quorate.jepsen_like.runs.spec.plan", lambda *_, **__: next(plans))
-    monkeypatch.setattr("quorate.jepsen_like.runs.runner.SERVED_MIN", 10)
+    monkeypatch.setattr("quorate.jepsen_like.runs.runner.SERVED_MIN", 17)
     result = run_one(SPEC)
     assert result.outcome == "valid"
     assert result.spec == replace(SPEC, attempt=2)

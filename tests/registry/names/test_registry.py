@@ -891,7 +891,7 @@ def test_a_cancelled_registration_is_not_found_on_its_node_after_the_end_of_its_
         async with Names() as names:
             call = asyncio.ensure_future(names["c"].register("x", names.sleeper("c")))
             while names.backend.machine.get(key_of("x")) is None:
-                await asyncio.sleep(0)
+                await turns(1)
             names.cut_off("c")
             call.cancel()
             while names.stores["c"].session.id:
