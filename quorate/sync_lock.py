@@ -8,9 +8,9 @@ from typing import Any, Protocol, cast
 
 from quorate.consensus.node_session import NodeSession
 from quorate.core import Pid
-from quorate.core.scheduling.sentry import Sentry
 from quorate.registry import Claim, ClaimLost
 from quorate.registry.names.lock import Lock, lost_in_block, pop_block
+from quorate.registry.names.sentry import Sentry
 
 from .node import Node
 
@@ -60,7 +60,7 @@ class SyncClaim:
     def check(self) -> None:
         """Raise `ClaimLost` unless the claim is valid."""
         if not self.valid():
-            raise ClaimLost(self.name, self.fence, self._successor())
+            raise lost_in_block(self.name, self.fence, self._successor())
 
     async def _acquire(self, on_lost: Callable[[], object]) -> None:
         self._claim = claim = await self._lock._acquire(self._holder, on_lost)
@@ -127,12 +127,13 @@ class SyncLock:
                 loop.call_soon_threadsafe(claim._sentry.check)
 
         try:
-            await thread.await_(claim._acquire(on_lost))
-            claim.check()
+            await Sentry.unless_awaited(node.kernel, claim._lock._key, thread.await_(claim._acquire(on_lost)))
+            if claim._claim is None or not claim.valid():
+                raise ClaimLost(claim.name, claim.fence, claim._successor())
         except BaseException:
             claim._drop()
             raise
-        claim._sentry = Sentry(lambda: LOOK_S if claim.valid() else 0, loop.call_later)
+        claim._sentry = Sentry(node.kernel, claim._claim, lambda: LOOK_S if claim.valid() else 0)
         self._blocks[claim._holder] = claim
         return claim
 

@@ -20,11 +20,14 @@ def check_internals() -> None:
     expect(asyncio.Queue[None](), "_getters", otherwise=otherwise)
 
 
-def tasks_awaiting(future: "asyncio.Future[Any]") -> "Iterator[asyncio.Task[Any]]":
-    """Directly, or through other tasks, `gather`, `shield`, `wait_for`, `wait`, `as_completed` and the end of a `TaskGroup`."""
+def tasks_awaiting(future: "asyncio.Future[Any]", *, owning: bool = False) -> "Iterator[asyncio.Task[Any]]":
+    """Directly, or through other tasks, `gather`, `shield`, `wait_for`, `wait`, `as_completed` and the end of a `TaskGroup`.
+
+    With `owning`, a `TaskGroup` counts from its beginning, and `shield` does not count.
+    """
     seen, stack = {future}, [future]
     while stack:
-        for outer in _outers(stack.pop()):
+        for outer in _outers(stack.pop(), owning):
             if asyncio.isfuture(outer) and not outer.done() and outer not in seen:
                 seen.add(outer)
                 stack.append(outer)
@@ -41,12 +44,12 @@ def is_abandoned(future: "asyncio.Future[Any]") -> bool:
     )
 
 
-def _outers(future: "asyncio.Future[Any]") -> Iterator[object]:
+def _outers(future: "asyncio.Future[Any]", owning: bool = False) -> Iterator[object]:
     for callback, _ in getattr(future, "_callbacks", None) or ():
-        yield from _woken_by(callback, future)
+        yield from _woken_by(callback, future, owning)
 
 
-def _woken_by(callback: Any, future: object) -> Iterable[object]:
+def _woken_by(callback: Any, future: object, owning: bool) -> Iterable[object]:
     """The futures that stay pending until `future` calls this callback."""
     owner: Any = getattr(callback, "__self__", None)
     if isinstance(owner, asyncio.Task):
@@ -57,6 +60,10 @@ def _woken_by(callback: Any, future: object) -> Iterable[object]:
     match function.__name__, _closure(function) if owner is None else getattr(owner, "__dict__", None):
         case "_release_waiter", _:  # `wait_for`, before Python 3.12
             return list(callback.args)
+        case "_on_task_done", {"_parent_task": parent} if owning:
+            return [parent]
+        case "_inner_done_callback", _ if owning:
+            return []
         case "_on_task_done", {"_on_completed_fut": end}:
             return [end]
         case (("_done_callback" | "_inner_done_callback"), {"outer": outer}):  # `gather` and `shield`

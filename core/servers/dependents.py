@@ -52,6 +52,9 @@ class _Mark:
 
 _MARK: ContextVar[_Mark | None] = ContextVar("quorate_mark", default=None)
 
+WATCHERS: ContextVar[tuple[Callable[..., Any], ...]] = ContextVar("quorate_watchers", default=())
+"""The factory creates a task by `watcher(constructor, steps, **options)`. A watcher keeps it installed by being in its `marks`."""
+
 
 class Dependents:
     """The tasks, processes, threads and commands that belong to one gated process."""
@@ -483,7 +486,7 @@ class TaskFactory:
     def __init__(self, loop: asyncio.AbstractEventLoop, earlier: TaskFinder | None) -> None:
         self._loop = loop
         self.kernels: dict[Kernel, _Mark] = {} if earlier is None else earlier.kernels
-        self.marks: WeakSet[_Mark] = WeakSet() if earlier is None else earlier.marks
+        self.marks: WeakSet[object] = WeakSet() if earlier is None else earlier.marks
         self.inner = cast("Any", loop.get_task_factory())
         self.installed: Any = self
         make_eager = getattr(asyncio, "create_eager_task_factory", None)  # from Python 3.12
@@ -535,8 +538,17 @@ class TaskFactory:
             self.leave_if_unused()
         context = options.get("context")
         owner = DEPENDENTS.get() if context is None else context.get(DEPENDENTS)
+        watchers = WATCHERS.get() if context is None else context.get(WATCHERS, ())
         # If a later one is installed, it has gated the coroutine already, and calls this one through the program's factory.
-        if owner is None or type(steps) is DependentSteps or self.of(self._loop) not in (self, None):
+        if (
+            (owner is None and not watchers)
+            or type(steps) is DependentSteps
+            or self.of(self._loop) not in (self, None)
+        ):
+            return constructor(steps, **options)
+        for watcher in watchers:
+            constructor = partial(watcher, constructor)
+        if owner is None:
             return constructor(steps, **options)
         return owner.start(steps, partial(constructor, **options), context is not None)
 

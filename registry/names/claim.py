@@ -38,6 +38,7 @@ class Claim:
         "fence",
         "key",
         "name",
+        "of_block",
         "pid",
         "session_id",
         "successor",
@@ -52,6 +53,7 @@ class Claim:
         self.fence = fence
         self.session_id = session_id
         self.successor: Pid | None = None  # the process that has replaced this one
+        self.of_block = False  # for the registry: it is a lock's, so the name stays until its block has ended
         self._session = session
         self._over = False
         self._leaving = False
@@ -69,7 +71,9 @@ class Claim:
     def check(self) -> None:
         """Raise `ClaimLost` unless the claim is valid."""
         if not self.valid():
-            raise ClaimLost(self.name, self.fence, self.successor)
+            raise ClaimLost(self.name, self.fence, self.successor).with_outcome(
+                "unknown" if self.of_block else "no"
+            )
 
     async def lost(self) -> None:
         """Return when the claim is lost, or has ended because of `unregister` or the exit of the process."""

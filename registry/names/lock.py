@@ -7,17 +7,48 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from quorate.consensus import Session, StoreError, StoreStopped
-from quorate.core import Kernel, NotCallable, Pid
+from quorate.core import Kernel, MailboxFull, NotCallable, Pid
 from quorate.core.processes.calls import Request
-from quorate.core.processes.proxy import start_proxy
-from quorate.core.scheduling.sentry import Sentry
+from quorate.core.processes.proxy import Proxy
 from quorate.registry.errors import ClaimLost, NotLocal
 
 from .claim import Claim
+from .sentry import Sentry
 
 T = TypeVar("T")
 
 RELEASE_S = 1.0  # then the release goes on in the background
+
+
+class _Holder(Proxy):
+    """Owns the name. If its node stops while the block is open, it ends the claim, but exits only with the block."""
+
+    __slots__ = ("claim", "on_lost")
+
+    def __init__(
+        self, kernel: Kernel, accept: Callable[[object], None], on_lost: Callable[[], object]
+    ) -> None:
+        super().__init__(kernel, kernel.new_pid(), accept, "Lock", int, None, MailboxFull, int)
+        self.claim: Claim | None = None
+        self.on_lost = on_lost
+        kernel.adopt(self)
+
+    def begin_shutdown(self) -> None:
+        if self.claim is None:
+            self.finish()
+        else:
+            self.claim.end()
+            self.arm_deadline()
+            self.on_lost()
+
+    def overdue(self, deadline_s: float) -> None:
+        self.log().warning(
+            "the block of the lock %r still runs %g s after its node began to stop. The lock is released now, so another holder "
+            "may act at the same time. End the block before the stop, call claim.check() more often, or raise exit_deadline_s",
+            self.claim and self.claim.name,
+            deadline_s,
+        )
+        self.finish()
 
 
 @dataclass(eq=False, repr=False)
@@ -40,8 +71,9 @@ class Lock:
                 "this is not the event loop of the node, so nothing was locked: write `async with cluster.lock(name)`"
             )
         sentry: Sentry | None = None
-        claim = await self._acquire(task, lambda: sentry and kernel.loop.call_soon(sentry.check))
-        sentry = Sentry(lambda: self._session.valid_for_s() if claim.valid() else 0, kernel.clock.call_later)
+        acquiring = self._acquire(task, lambda: sentry and kernel.loop.call_soon(sentry.check))
+        claim = await Sentry.unless_awaited(kernel, self._key, acquiring)
+        sentry = Sentry(kernel, claim, lambda: self._session.valid_for_s() if claim.valid() else 0)
         self._blocks[task] = claim, sentry
         return claim
 
@@ -61,15 +93,15 @@ class Lock:
                 "Take it once, and pass the claim on"
             )
         if not kernel.stopping:
-            pid = start_proxy(kernel, self._refuse, "Lock").pid
+            process = _Holder(kernel, self._refuse, on_lost)
             try:
                 with suppress(NotLocal):  # the process has exited with its node
-                    claim = await self._register(pid, on_lost=lambda _: on_lost())
-                    kernel.watch(pid, lambda _: claim.leaving or on_lost())
+                    claim = await self._register(process.pid, on_lost=lambda _: on_lost())
+                    process.claim, claim.of_block = claim, True
                     self._holders.add((self._key, holder))
                     return claim
             except BaseException:
-                kernel.stop_process(pid, "normal")
+                kernel.stop_process(process.pid, "normal")
                 raise
         raise StoreStopped(f"{kernel.name} is stopping, so {self.name!r} was not locked")
 
@@ -81,7 +113,9 @@ class Lock:
                     await self._unregister(claim, timeout_s=RELEASE_S)
         finally:
             claim.leaving = True
-            self._kernel.stop_process(claim.pid, "normal")
+            if (process := self._kernel.find(claim.pid)) is not None:
+                process.mark_exiting("normal")
+                process.finish()
 
     def _refuse(self, message: object) -> None:
         if type(message) is Request:
@@ -109,6 +143,4 @@ def pop_block(blocks: dict[object, T], holder: object) -> tuple[object, T]:
 
 
 def lost_in_block(name: object, fence: int, owner: Pid | None = None) -> ClaimLost:
-    error = ClaimLost(name, fence, owner)
-    error.outcome = "unknown"  # the block may have done any part of its work
-    return error
+    return ClaimLost(name, fence, owner).with_outcome("unknown")  # any part of the work may be done

@@ -71,12 +71,14 @@ Resolver = Callable[[object, Entry, Entry], Entry]
 class RegistrationCall:
     """One call of `register` or `register_many`. If it is cancelled, it gives up what it has won, and what it wins later."""
 
-    __slots__ = ("_backlog", "_cancelled", "_undos")
+    __slots__ = ("_backlog", "_cancelled", "_undos", "known")
 
     def __init__(self, backlog: Backlog) -> None:
         self._backlog = backlog
         self._undos: list[Callable[[], object]] | None = []
         self._cancelled = False
+        # A replacer's first session, and the highest fence that it has seen in that.
+        self.known: tuple[int, int] = 0, 0
 
     def in_progress(self) -> bool:
         return self._undos is not None

@@ -168,7 +168,7 @@ class Registry:
         strong name in the order of their arrival. One that loses its session begins again at the end.
 
         `wait_s` makes a standby that gives up after so many seconds, with a last attempt; 0 tries once. If that raises, the process
-        does not get the name, as after a cancellation. Without a majority, the attempt may take its `timeout_s` in addition.
+        does not get the name, as after a cancellation. Without a majority, the attempt may take `timeout_s` (default: 1) in addition.
 
         With `replace`, the process takes the name from its owner. First, the former claim becomes invalid, and its `on_lost` gets
         `ConflictLost`; `"regain"` then means `"exit"`. The former process need not respond. If its node does not, the call waits
@@ -248,11 +248,14 @@ class Registry:
         """`async with registry.lock(name) as claim:` holds a strong name for the length of the block.
 
         It waits as a standby of `register` does, by default without a limit, and raises the same errors. If the task holds the
-        lock already, it raises `RuntimeError`. Any other task waits, even one that the block has started.
+        lock already, or the block that holds it has started this task and waits for it, it raises `RuntimeError`.
 
         If the claim is lost, the block is cancelled at its `await`, and again each second until it ends. `ClaimLost` is then
         raised, unless the block has an error of its own, or was also cancelled by the caller. Code between two `await`s, threads
         and requests that were sent go on, so pass `claim.fence` to what the lock protects.
+
+        A replacement or the node's stop ends the claim immediately, but frees the name only when the block has ended. A stop
+        waits `exit_deadline_s` for that, and then warns.
 
         Releasing never fails. After a cancellation, or if the store does not reply within a second, it goes on in the background.
         """

@@ -7,7 +7,7 @@
 So the two nodes need no link, and a request gives no right to a name. Because of the fence, it never affects a later owner.
 
 Until 3, all nodes leave the name to the newest request for a moment. If another process gets it anyway, the replacer
-begins again, unless a newer replacer has overtaken it.
+begins again, unless a newer replacer has overtaken it. In a later session than its first, it leaves new owners alone.
 """
 
 import asyncio
@@ -63,6 +63,7 @@ class _Names(Protocol):
     """See `StrongNames`."""
 
     watchers: Watchers
+    last_session: int
 
     def living(self, item: KeyValue | None) -> Entry | None: ...
     def surrender(self, key: bytes, fence: int, successor: Pid) -> None: ...
@@ -144,6 +145,14 @@ class Replacements:
                 if item is not None and fence_of(item) == taken.fence and not is_replaceable(item):
                     self._kernel.limited_log.warning("%s. %s", taken, TOO_OLD)
                     raise NameTaken(asked.term, taken.owner, taken.fence, TOO_OLD) from None
+                if not self._may_replace(asked, taken.fence):
+                    late = NoQuorum(
+                        f"this node had lost its session, and {taken.owner} has got the name {asked.term!r} meanwhile. That "
+                        "owner may be newer than this call, so it was not replaced"
+                    )
+                    raise (
+                        OutcomeUnknown(f"{late}, but its predecessor may have been") if has_asked else late
+                    ) from None
             except _REFUSED as error:
                 if has_asked:
                     raise _half_done(error) from error
@@ -190,9 +199,19 @@ class Replacements:
                 self._withdraw(bid)
         return results
 
+    def _may_replace(self, asked: RegistrationRequest, fence: int) -> bool:
+        """After an outage, a call cannot tell whether an owner that it has not seen before is newer than itself."""
+        assert asked.call is not None
+        (first, highest), session = asked.call.known, self._store.session.id
+        if first in (0, session):
+            asked.call.known = session or self._names.last_session, max(highest, fence)
+        return fence <= asked.call.known[1]
+
     def _bid(self, key: bytes, asked: RegistrationRequest, timeout_s: float | None) -> _Bid | None:
         """Ask the owner to give the name up. Returns None if this node knows no owner that can be asked now."""
         item, kernel, session = self._store.peek(key).value, self._kernel, self._store.session.id
+        if not self._may_replace(asked, fence_of(item)):
+            return None
         if item is None or not session or self._names.watchers.closed or not is_replaceable(item):
             return None
         request = self._unsent.get((item.session, timeout_s))

@@ -14,7 +14,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from hashlib import blake2b
-from math import inf
+from math import ceil, inf
 from typing import Protocol
 
 from quorate.consensus import (
@@ -42,6 +42,8 @@ from quorate.registry.records.txn_groups import TxnGroups
 from .claim import Claim
 from .registration import Doubt, Doubts, RegistrationRequest, encode_record, want_key_of
 from .removals import RETRY_S, Removals
+
+ATTEMPT_S, LAST_ATTEMPT_S = 5, 1  # of a limited wait
 
 # A ticket's key has a hash of the name, which may be as long as a key; the serial of the process; the session; the attempt.
 _QUEUE_BYTES = len(TICKETS) + 32
@@ -103,11 +105,18 @@ class Standbys:
         """Wait for a name. After `wait_s`, leave the queue, and make a last attempt."""
         kernel, pid, ticket, expired = self._kernel, asked.pid, b"", wait_s == 0
         queues = names.watchers is self._watchers  # an available name has no store to queue in
+        until = inf if wait_s is None else kernel.clock.monotonic() + wait_s
 
         def expire() -> None:
             nonlocal expired
             expired = True
             changed.set()
+
+        def limit_s() -> float | None:
+            """For one operation of the store. Whole seconds, so that waiters can share a transaction."""
+            if timeout_s is not None or until == inf:
+                return timeout_s
+            return min(max(ceil(until - kernel.clock.monotonic()), LAST_ATTEMPT_S), ATTEMPT_S)
 
         with names.watchers.expect(_standby_of(key, pid) if queues else key) as changed, ExitStack() as stack:
             stack.callback(lambda: self._withdraw(ticket))
@@ -121,19 +130,19 @@ class Standbys:
                     if expired:
                         if ticket in self._own:
                             await self._writes.txn(
-                                self._store.session.id, [], [Delete(ticket)], timeout_s=timeout_s
+                                self._store.session.id, [], [Delete(ticket)], timeout_s=limit_s()
                             )
-                        return await names.register(key, asked, timeout_s)
+                        return await names.register(key, asked, limit_s())
                     first, owner = self.first(key) if queues else None, names.peek_owner(key)
                     if is_next := first is not None and first.key == ticket and owner is None:
-                        await self.pass_on(key, timeout_s)
+                        await self.pass_on(key, limit_s())
                     if is_next or first is None or owner == pid:
                         with suppress(NameTaken):
-                            return await names.register(key, asked, timeout_s)
+                            return await names.register(key, asked, limit_s())
                     if queues and ticket not in self._own:
                         put = self._new_ticket(key, asked)
                         ticket = put.key
-                        await self._enqueue(put, timeout_s)
+                        await self._enqueue(put, limit_s())
                     await changed.wait()
                     await asyncio.sleep(
                         0

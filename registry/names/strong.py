@@ -90,6 +90,7 @@ class StrongNames:
         self.watchers = Watchers()
         self.refs: dict[str | None, Ref[Any]] = {}  # results of `Registry.peek`, until their names change
         self.age_s = store.age_s
+        self.last_session = store.session.id  # it may have ended
         self._node = node
         self._kernel = node.kernel
         self._codec = node.kernel.codec
@@ -524,6 +525,7 @@ class StrongNames:
 
     def _session_changed(self, session: int, opened: bool) -> None:
         if opened:
+            self.last_session = session
             self._session_opened.set()
             self._regain_soon()
             return
@@ -586,8 +588,11 @@ class StrongNames:
             return
         claim, asked = held.claim, held.asked
         claim.successor = successor
-        self._give_up(key, claim)
-        self._removals.hurry()
+        if claim.of_block:
+            claim.end()
+        else:
+            self._give_up(key, claim)
+            self._removals.hurry()
         if not self._kernel.has_ended(claim.pid) and not (held.unreturned is not None and held.unreturned()):
             asked = replace(asked, on_lost="exit") if asked.on_lost == "regain" else asked
             report_lost(self._node, self._tasks, asked, ConflictLost(claim.name, fence, successor))
@@ -699,13 +704,13 @@ class StrongNames:
         self._give_up(key, held.claim)
 
     def _forget(self, key: bytes, claim: Claim) -> bool:
-        """End a claim. Returns False if it had ended before."""
+        """End a claim. Returns False if it was forgotten before."""
         claims = self._owners.get(claim.pid.serial, {})
-        if claims.get(key) is claim:
+        if was_held := claims.get(key) is claim:
             del self._held[key], claims[key]
             if not claims:
                 del self._owners[claim.pid.serial]
-        return claim.end()
+        return claim.end() or was_held
 
     def _give_up(self, key: bytes, claim: Claim) -> None:
         """End a claim. The name is removed as soon as the store responds."""

@@ -17,8 +17,9 @@ class Booker(quorate.Durable):
 
 @pytest.fixture
 def cluster():
+    brief = quorate.ProcessConfig(exit_deadline_s=0.1)
     with quorate.start(
-        store="memory", exports=[Booker], preset="wan", cookie="only-for-this-test"
+        store="memory", exports=[Booker], preset="wan", cookie="only-for-this-test", processes=brief
     ) as started:
         started.ready()
         yield started
@@ -50,10 +51,13 @@ def test_threads_tasks_and_entities_share_a_lock(cluster):
     assert fences == sorted(set(fences)) and len(fences) == 24
 
 
-def test_a_thread_learns_of_a_loss_from_its_claim_and_at_the_end(cluster):
+def test_a_thread_learns_of_a_loss_from_its_claim_and_at_the_end(cluster, caplog):
     with pytest.raises(quorate.ClaimLost), cluster.lock("x") as claim:
         cluster.stop()
-        assert not claim.valid()
+        assert not claim.valid() and "still runs" in caplog.text
+        with pytest.raises(quorate.ClaimLost) as checked:
+            claim.check()
+        assert checked.value.outcome == "unknown"
 
 
 def test_a_block_on_another_loop_is_stopped_by_a_timeout_or_a_loss(cluster):
@@ -63,6 +67,8 @@ def test_a_block_on_another_loop_is_stopped_by_a_timeout_or_a_loss(cluster):
                 limit.reschedule(0)
                 await asyncio.Event().wait()
         async with cluster.lock("x"):
+            with pytest.raises(RuntimeError, match="already"):
+                await asyncio.gather(cluster.lock("x").__aenter__())
             cluster.stop()
             await asyncio.sleep(0)
             pytest.fail("the block went on")

@@ -1,19 +1,20 @@
 """The workload `registry` finds wrong replacements, locks and cancellations."""
 
-from contextlib import nullcontext
+from contextlib import contextmanager, nullcontext
 from functools import partial
-from unittest.mock import patch
+from unittest.mock import PropertyMock, patch
 
 import pytest
 
-from quorate.core.scheduling.sentry import Sentry
 from quorate.jepsen_like.checkers.handovers import check_handovers
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.runs.campaign import quiet
 from quorate.jepsen_like.runs.runner import RunSpec, run
 from quorate.jepsen_like.workloads import PlannedOp
+from quorate.registry import Claim
 from quorate.registry.names.lock import Lock
 from quorate.registry.names.registration import RegistrationCall
+from quorate.registry.names.sentry import Sentry
 from quorate.registry.names.strong import StrongNames
 from tests.planted.process_plants import replacement_does_not_wait
 
@@ -27,6 +28,13 @@ OPERATIONS = (  # after the first election
 )
 
 
+@contextmanager
+def broken_lock(*what):
+    """A replacement does not wait for its block either, which would hide an overlap."""
+    with patch.object(*what), patch.object(Claim, "of_block", PropertyMock(return_value=False)):
+        yield
+
+
 async def keep(*_: object, **__: object) -> None:
     """Releases nothing."""
 
@@ -38,13 +46,13 @@ async def keep(*_: object, **__: object) -> None:
         (nullcontext, ()),
         (replacement_does_not_wait, ("linearizable: invalid",)),
         (partial(patch.object, StrongNames, "replace", StrongNames.register), ("had no rival",)),
-        (partial(patch.object, Sentry, "_ring"), ("overlaps", "gone on past an await")),
+        (partial(broken_lock, Sentry, "_ring"), ("overlaps", "gone on past an await")),
         (
             partial(patch.object, RegistrationCall, "if_cancelled"),
             ("holds 'cancelled'", "'cancelled' is left behind"),
         ),
         (
-            partial(patch.object, Lock, "_release", keep),
+            partial(broken_lock, Lock, "_release", keep),
             ("holds 'other lock'", "'other lock' is left behind"),
         ),
     ],

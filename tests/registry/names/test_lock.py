@@ -1,7 +1,7 @@
 """Locks, and the queue that they share with standbys."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import AsyncExitStack, aclosing, suppress
 
 import pytest
 
@@ -148,12 +148,161 @@ def test_a_limited_wait_gets_a_free_name_and_else_names_the_owner(scope, wait_s)
     play(scenario)
 
 
-def test_a_limited_wait_ends_in_an_outage():
+@pytest.mark.parametrize("wait_s", [0, 1, 7])
+def test_a_limited_wait_ends_in_an_outage(wait_s):
     async def scenario(names):
         await lose_session(names, "c")
-        waiter = await begun(names, hold(names["c"].lock("x", wait_s=1)))
-        await names.clock.pass_time(10)
+        waiter = await begun(names, hold(names["c"].lock("x", wait_s=wait_s)))
+        await names.clock.pass_time(wait_s + 1.3)
         assert isinstance(waiter.exception(), NoQuorum)
+
+    play(scenario)
+
+
+async def in_group(work):
+    async with asyncio.TaskGroup() as group:
+        group.create_task(work)
+        await turns()
+
+
+async def in_slow_group(work):
+    async with asyncio.TaskGroup() as group:
+        group.create_task(in_group(work))
+        try:
+            await forever()
+        finally:
+            await turns()
+
+
+async def in_wait_for(work):
+    await asyncio.wait_for(work, 999)
+
+
+@pytest.mark.parametrize("join", [asyncio.gather, in_wait_for, in_group, in_slow_group])
+@pytest.mark.parametrize("times_out", [False, True])
+def test_the_tasks_of_a_block_only_clean_up_after_a_pause(join, times_out):
+    async def scenario(names):
+        steps = []
+
+        async def child():
+            await turns()
+            try:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(0 if times_out else None):
+                        names.clock.skip(TIMING.session_ttl_s)
+                        await asyncio.sleep(0)
+                steps.append("went on")
+            finally:
+                if not times_out:
+                    await turns()
+                steps.append("cleaned up")
+
+        with pytest.raises(ClaimLost):
+            async with names["c"].lock("x"), names["c"].lock("y"):
+                await join(child())
+        assert steps == ["cleaned up"]
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("lost", [False, True])
+def test_background_tasks_outlive_a_block_and_the_task_factory_does_not(lost):
+    async def scenario(names):
+        loop, done = asyncio.get_running_loop(), asyncio.Event()
+        factory = loop.get_task_factory()
+        with suppress(ClaimLost):
+            async with names["c"].lock("x"):
+                tasks = [asyncio.create_task(done.wait()) for _ in range(2)]
+                tasks.append(await begun(names, hold(names["a" if lost else "c"].lock("x"))))
+                if lost:
+                    tasks.pop().cancel()
+                    names.clock.skip(TIMING.session_ttl_s)
+                    await asyncio.shield(tasks[0])
+        done.set()
+        assert all(await asyncio.gather(*tasks)) and loop.get_task_factory() is factory
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("join", [asyncio.gather, in_group])
+def test_a_failed_check_leaves_the_block_as_claim_lost_with_an_unknown_outcome(join):
+    async def scenario(names):
+        async def child():
+            names.clock.skip(TIMING.session_ttl_s)
+            with pytest.raises(ClaimLost) as checked:
+                claim.check()
+            assert checked.value.outcome == "unknown"
+            raise checked.value
+
+        with pytest.raises(ClaimLost) as lost:
+            async with names["c"].lock("x") as claim:
+                await join(child())
+        assert lost.value.outcome == "unknown"
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("join", [asyncio.gather, in_wait_for, in_group])
+def test_a_task_cannot_wait_for_the_block_that_waits_for_it(join):
+    async def scenario(names):
+        async def child():
+            with pytest.raises(RuntimeError, match="already"):
+                await hold(names["a"].lock("x"))
+
+        task = await begun(names, hold(names["a"].lock("x"), lambda: join(child())))
+        await names.clock.pass_time(2)
+        assert task.result()
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("how", ["another task", "a generator"])
+def test_a_block_that_has_left_its_task_is_reported(how, caplog):
+    async def scenario(names):
+        async def rows():
+            async with names["c"].lock("x"):
+                yield
+
+        async def read():
+            async with aclosing(rows()) as some:
+                async for _ in some:
+                    await forever()
+
+        async with AsyncExitStack() as stack:
+            if how == "another task":
+                await begun(names, stack.enter_async_context(names["c"].lock("x")))
+            else:
+                await begun(names, read())
+                await lose_session(names, "c")
+        assert caplog.text.count("in the task that does the work") == 1
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("why", ["replaced", "stopped", "stopped, and overdue"])
+def test_a_healthy_node_frees_the_name_only_when_the_block_has_ended(why, caplog):
+    async def scenario(names):
+        async def stubborn():
+            while not done.is_set():
+                with suppress(asyncio.CancelledError):
+                    await done.wait()
+
+        done = asyncio.Event()
+        holder = await begun(names, hold(names["a"].lock("x"), stubborn))
+        [claim], replace = names["a"].claims(), why == "replaced"
+        after = await begun(
+            names, names["b"].register("x", names.sleeper("b"), replace=replace, wait=not replace)
+        )
+        stop = after if replace else await begun(names, names.nodes["a"].kernel.stop())
+        try:
+            assert not claim.valid()
+            await claim.lost()
+            await names.clock.pass_time(3 if why == "stopped" else 6)
+            assert after.done() == stop.done() == ("exit_deadline_s" in caplog.text) == ("overdue" in why)
+        finally:
+            done.set()
+        await names.clock.pass_time(0.1)
+        assert isinstance(holder.exception(), ClaimLost) and after.result().valid() and stop.done()
 
     play(scenario)
 

@@ -15,6 +15,7 @@ from quorate import (
     GenServer,
     Name,
     NameTaken,
+    NoQuorum,
     NotLocal,
     OutcomeUnknown,
     SingletonConflict,
@@ -286,6 +287,33 @@ def test_the_newest_of_those_that_wait_for_a_session_wins(last: str) -> None:
             (winner,) = [one for one in results if isinstance(one, Claim) and one.valid()]
             assert winner is results[2 if last == "stays" else 1]
             assert not names.stores["b"].peek_range(REPLACEMENTS).value
+
+    run(main())
+
+
+@pytest.mark.parametrize("newer", [False, True])
+@pytest.mark.parametrize("many", [False, True])
+def test_a_call_that_outlasts_its_session_replaces_only_the_owner_that_it_knew(
+    newer: bool, many: bool
+) -> None:
+    async def main() -> None:
+        async with Names() as names:
+            claim = await names["a"].register("x", names.sleeper("a"))
+            await turns()
+            names.cut_off("c")
+            await names.clock.pass_time(10)
+            wanted = "x", names.sleeper("c")
+            call = asyncio.ensure_future(
+                names["c"].register_many([wanted], replace=True)
+                if many
+                else asyncio.gather(names["c"].register(*wanted, replace=True), return_exceptions=True)
+            )
+            await turns()
+            if newer:
+                claim = await names["b"].register("x", names.sleeper("b"), replace=True)
+            names.heal("c")
+            await names.clock.pass_time(5)
+            assert claim.valid() == newer and isinstance(call.result()[0], NoQuorum if newer else Claim)
 
     run(main())
 
