@@ -4,15 +4,20 @@
 2. Only then does it open sessions. Their nonces end with its *life*: the name of the file, and a fingerprint of it.
 3. A `Witness` that gets the lock, and afterwards finds that fingerprint, has the proof.
 
-The fingerprint covers the kernel's boot, the mount, the inode and the time of its last change. No other file can get that inode
+The fingerprint covers the kernel's boot, the mount, the inode and the time of its last write. No other file can get that inode
 while the node has it open. So a file that is missing, changed, replaced, copied, or seen through another kernel or overlay proves
 nothing. Nor does a node that closes, whose threads may still run: it deletes its file first. Without a proof, the session expires.
+
+During outside work (`lifelines.py`) the node changes its own file. It restores the file one lease after that work, because a fork
+has a copy of the lease, and cancelled work may still be cleaning up. A `shared` file is never suspended: SQLite promises an
+immediate takeover, and nodes of 0.4.0 would not see the change.
 """
 
 import logging
 import os
 import stat
 import sys
+import threading
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
@@ -23,7 +28,7 @@ from pathlib import Path
 from quorate.core import Clock, QuorateError, Timer, sleep
 from quorate.core.runtime.background import BackgroundTasks
 from quorate.core.runtime.fork_guard import FORK_GUARD
-from quorate.core.runtime.lifelines import LIFELINES
+from quorate.core.runtime.lifelines import LIFELINES, PROOFS
 
 if sys.platform != "win32":
     import fcntl
@@ -36,6 +41,7 @@ PRINT_BYTES = 12  # the rest
 LOOK_S = 0.05
 SOON_S = 0.003  # after a hint. A dying process may close its connections before its lock
 RETRY_S = 0.25
+REVIEW_S = 1.0  # between a node's looks at its own file
 STALE_S = 120.0  # for which a free file is kept, since another cluster may still need its proof
 SWEPT = 1000  # files at each start
 FREE = ".free"  # ends the name of an empty file, whose age says since when a lock is known to be free
@@ -54,6 +60,12 @@ class LockFiles:
         self._boot = _boot()
         self._own: tuple[str, int, int] | None = None  # the name, the descriptor and the process
         self.life = b""
+        self._mutex = threading.RLock()  # for changes of the own file
+        self._written_ns = 0
+        self._work: dict[Callable[[], bool], bool] = {}  # outside work, by the check whether it runs
+        self._has_worked = False  # since the last review
+        self._resume_at: float | None = None  # None unless the proof is suspended
+        self._warns = True
 
     def hold(self, name: bytes, mode: int = 0o600) -> None:
         """Lock this node's file, and remove stale ones. Blocks only if the folder is `shared`. Raises `OSError`."""
@@ -73,18 +85,64 @@ class LockFiles:
         self._own = name.hex(), descriptor, os.getpid()
         with suppress(OSError):
             if self._boot and self._is_held(name.hex()):  # some file systems only pretend to lock
-                self.life = name + self._fingerprint(os.fstat(descriptor))
+                file = os.fstat(descriptor)
+                self.life, self._written_ns = name + self._fingerprint(file), file.st_mtime_ns
+                if not self._shared:
+                    PROOFS.add(self._suspend)
             self._sweep()
 
     def release(self) -> None:
         if self._own is not None:
             (name, descriptor, process), self._own, self.life = self._own, None, b""
             LIFELINES.discard(descriptor)
+            PROOFS.discard(self._suspend)
             with suppress(OSError):
                 if process == os.getpid():
                     self._remove(name)
-                    os.ftruncate(descriptor, 1)  # spoils the fingerprint, even if the folder was moved
+                    with self._mutex:
+                        os.ftruncate(descriptor, 1)  # spoils the fingerprint, even if the folder was moved
                 os.close(descriptor)
+
+    def _suspend(self, runs: Callable[[], bool]) -> Callable[[], object]:
+        with self._mutex:
+            self._work[runs] = self._has_worked = True
+            if (own := self._own) is not None and self._resume_at is None:
+                self._resume_at = 0.0
+                try:
+                    os.ftruncate(own[1], 1)
+                except OSError:
+                    self._remove(own[0])
+        return lambda: self._work.pop(runs, None)
+
+    def review(self, now: float, lease_s: float) -> None:
+        """Call this regularly. It ends a suspension of the proof, and warns if the file is lost."""
+        if (own := self._own) is None or self._suspend not in PROOFS:
+            return
+        name, descriptor, _ = own
+        with self._mutex, suppress(OSError):
+            if self._has_worked:
+                self._resume_at, self._has_worked = now + lease_s, self._works()
+            elif self._resume_at is not None and now > self._resume_at:
+                self._resume_at = None
+                os.ftruncate(descriptor, 0)
+                os.utime(descriptor, ns=(self._written_ns, self._written_ns))
+            file = os.lstat(self._folder / name)
+            if self._resume_at is not None or self._fingerprint(file) == self.life[NAME_BYTES:]:
+                return
+        if self._warns:
+            self._warns = False
+            log.warning(
+                "the lock file %s was deleted or changed. If this node dies, others take over only when its session has expired. "
+                "Keep cleaners away from that folder (with systemd, set RemoveIPC=no in logind.conf), and restart the node",
+                self._folder / name,
+            )
+
+    def _works(self) -> bool:
+        """Forget the work that has ended, and return whether any is left."""
+        for runs in self._work.copy():
+            if not runs():
+                self._work.pop(runs, None)
+        return bool(self._work)
 
     def is_here(self, life: bytes) -> bool:
         """Whether the folder has a file for this life."""
@@ -97,6 +155,13 @@ class LockFiles:
             return free is not None and self._fingerprint(free) == life[NAME_BYTES:]
         except OSError:
             return False
+
+    def has_parent_ended(self) -> bool:
+        """In a forked child: whether the node's own lock is free."""
+        try:
+            return bool(self.life) and self._if_free(self.life[:NAME_BYTES].hex()) is not None
+        except OSError:  # a witness removes the file, unless the fork has suspended it
+            return self._shared
 
     def any_held(self) -> bool:
         """Raises `OSError`."""
@@ -129,7 +194,7 @@ class LockFiles:
         if file.st_mode & _OTHERS_WRITE or not (self._shared or file.st_uid == os.geteuid()):
             raise PermissionError("another user can write to the lock file")
         place = self._boot, self._checked_folder().st_dev, file.st_dev, file.st_ino
-        state = file.st_ctime_ns, file.st_mode, file.st_nlink, file.st_size
+        state = file.st_mtime_ns, file.st_mode, file.st_nlink, file.st_size
         return sha256(repr((place, state)).encode()).digest()[:PRINT_BYTES]
 
     def _checked_folder(self) -> os.stat_result:
@@ -204,7 +269,8 @@ class Witness:
     """Watches the other nodes of this machine, and calls `close(session)` for a dead one until its session is gone.
 
     `lives()` returns the lives of all sessions, oldest first. Each look tries two locks, however many nodes there are: that of the
-    node before this one in a ring, and another one in turn, whose own witness may be paused. A node that is alone sets no timer.
+    node before this one in a ring, and another one in turn, whose own witness may be paused.
+    It also has the node's own file reviewed. `lease_s()` returns the lifetime of the node's session.
     """
 
     def __init__(
@@ -214,7 +280,9 @@ class Witness:
         tasks: BackgroundTasks,
         lives: Callable[[], Mapping[int, bytes]],
         close: Callable[[int], Awaitable[object]],
+        lease_s: Callable[[], float],
     ) -> None:
+        self._lease_s = lease_s
         self.locks = locks
         self._clock = clock
         self._tasks = tasks
@@ -226,6 +294,7 @@ class Witness:
         self._turn = 0
         self._hinted = self._stopped = False
         self._timer: Timer | None = None
+        self._next_review = clock.call_later(REVIEW_S, self._review)
         self.hint()
 
     def hint(self) -> None:
@@ -237,12 +306,17 @@ class Witness:
 
     def stop(self) -> None:
         self._stopped = True
+        self._next_review.cancel()
         if self._timer is not None:
             self._timer.cancel()
         self._tasks.cancel()
 
     async def stopped(self) -> None:
         await self._tasks.close()
+
+    def _review(self) -> None:
+        self._next_review = self._clock.call_later(REVIEW_S, self._review)
+        self.locks.review(self._clock.monotonic(), self._lease_s())
 
     def _look(self) -> None:
         if self._hinted:

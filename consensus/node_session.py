@@ -5,6 +5,7 @@ subscribers. It notifies them only from `settle`, which an engine calls from the
 """
 
 from collections.abc import Callable
+from math import inf
 
 from quorate.core import Clock
 from quorate.core.goals import reachable
@@ -12,6 +13,16 @@ from quorate.core.goals import reachable
 from .sessions import HolderSession
 from .store import NO_SESSION
 from .watches import Subscribers, Subscription
+
+
+class _ForkClock:
+    """The time for a fork's copy of a lease. It runs out when the node dies, since the session may then be closed early."""
+
+    def __init__(self, now: Callable[[], float], has_died: Callable[[], bool]) -> None:
+        self._now, self._has_died = now, has_died
+
+    def monotonic(self) -> float:
+        return inf if self._has_died() else self._now()
 
 
 class NodeSession:
@@ -22,7 +33,7 @@ class NodeSession:
     """
 
     def __init__(self, clock: Clock, holder: HolderSession, lapsed: Callable[[], object]) -> None:
-        self._clock = clock
+        self._clock: Clock | _ForkClock = clock
         self._holder = holder
         self._lapsed = lapsed
         self._subscribers = Subscribers()
@@ -69,6 +80,10 @@ class NodeSession:
     def unsubscribe_all(self) -> None:
         """Drop all subscribers without notifying them."""
         self._subscribers.clear()
+
+    def forked(self, has_died: Callable[[], bool]) -> None:
+        """Call this in a forked child, with a check of the node's process."""
+        self._clock = _ForkClock(self._clock.monotonic, has_died)
 
     def settle(self) -> None:
         """Notify subscribers of what has changed since the last call: a loss first, then an opening.

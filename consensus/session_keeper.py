@@ -173,10 +173,9 @@ class SessionKeeper:
         self._holder.gone(session)
         self._settle_soon()
 
-    def forked(self) -> None:
-        """In a forked child, which must not rely on the session: that ends as soon as the parent dies."""
-        self._closing = True
-        self._holder.closing()
+    def lifetime_s(self) -> float:
+        """The lifetime of the latest session."""
+        return self._lifetime_s
 
     def stopped(self) -> None:
         """The store has stopped, so nothing may rely on the session any more."""

@@ -5,6 +5,7 @@ import signal
 import threading
 from collections.abc import Callable, Iterable
 
+from .lifelines import PROOFS, suspend_proofs
 from .patches import Patches, at_every_fork
 
 _LOOP_PACKAGES = ("asyncio", "uvloop", "quorate")  # their signal handlers act through the parent's event loop
@@ -25,6 +26,7 @@ class ForkGuard:
     def __init__(self) -> None:
         self._held: dict[int, tuple[int, int]] = {}  # `_file_of` each descriptor, since numbers are reused
         self._masks: dict[int, Iterable[int]] = {}  # of the threads that are forking, from before the fork
+        self._resumes: dict[int, Callable[[], object]] = {}  # of the same threads
         self._registered = False
         self._users: set[Patches] = set()
         self.in_child: set[Callable[[], object]] = set()
@@ -47,27 +49,31 @@ class ForkGuard:
         if not self._registered:
             self._registered = True  # for other threads
             self._registered = at_every_fork(
-                before=self._block_signals,
-                after_in_parent=self._unblock_signals,
+                before=self._before,
+                after_in_parent=self._after,
                 after_in_child=self._separate,
             )
 
     def _is_needed(self) -> bool:
         return bool(self._users) or any(_file_of(fd) == known for fd, known in self._held.copy().items())
 
-    def _block_signals(self) -> None:
+    def _before(self) -> None:
         """A signal may reach the child before its handlers are reset. It has to wait until then."""
         if self._is_needed():
             self._masks[threading.get_ident()] = signal.pthread_sigmask(
                 signal.SIG_BLOCK, signal.valid_signals()
             )
+            self._resumes[threading.get_ident()] = suspend_proofs()
 
-    def _unblock_signals(self) -> None:
+    def _after(self) -> None:
+        if resume := self._resumes.pop(threading.get_ident(), None):
+            resume()
         mask = self._masks.pop(threading.get_ident(), None)
         if mask is not None:  # None: the guard was not needed when this fork began
             signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
     def _separate(self) -> None:
+        PROOFS.clear()
         try:
             if self._is_needed():
                 _reset_signals()
@@ -75,7 +81,7 @@ class ForkGuard:
                 while self.in_child:
                     self.in_child.pop()()
         finally:
-            self._unblock_signals()
+            self._after()
 
     def _let_go(self) -> None:
         """Redirect the descriptors to the null device. Objects in the child still close their numbers."""

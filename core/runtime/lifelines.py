@@ -5,16 +5,28 @@ Whoever has that proof takes the node's singletons over immediately. There are t
 * `LIFELINES` are the file descriptors whose closing is the proof, such as that of a file lock. Each guard inherits all of them,
   also those of other nodes in this process. So a node that closes has to unlock its own explicitly.
 * The watchdog's proof is that it has another parent. It then waits until no guard is on the `ROLL`.
+
+*Outside work* has no guard, and may outlive this process: an owner's command, an owner's call on a pool, and a fork with its
+copy of the lease. It suspends the proofs of the lock files, so that the others wait for the lease.
 """
 
 import os
 import sys
 import tempfile
+from collections.abc import Callable
 
 if sys.platform != "win32":
     import fcntl
 
 LIFELINES: set[int] = set()
+PROOFS: set[Callable[[Callable[[], bool]], Callable[[], object]]] = set()
+"""For each lock file of this process, its part of `suspend_proofs`."""
+
+
+def suspend_proofs(runs: Callable[[], bool] | None = None) -> Callable[[], object]:
+    """Call this in any thread, before outside work begins. It lasts until the result is called, or `runs()` is false."""
+    ends = [suspend(runs or (lambda: True)) for suspend in tuple(PROOFS)]
+    return lambda: [end() for end in ends]
 
 
 class Roll:

@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from math import ceil
+from pathlib import Path
 
 from .fork_guard import FORK_GUARD
 from .guard import process_exists
@@ -24,6 +25,7 @@ _ROLL = "QUORATE_ROLL"  # in the environment: its descriptor
 LOOK_S = 1.0  # between looks at the parent, in case that another process holds the pipe open
 EXIT_S = 5.0  # for the parent to exit after the pipe has ended
 _BRIEF_INITS = (b"tini", b"tini-static", b"docker-init", b"dumb-init", b"catatonit", b"podman-init")
+_SHELLS = (b"sh", b"ash", b"dash", b"bash", b"zsh")
 # All else is left out, because it may contain secrets.
 _ENVIRONMENT = (
     "PYTHONHOME",
@@ -48,11 +50,22 @@ def can_be_watched() -> bool:
 
 
 def ends_its_container() -> bool:
-    """Whether this is process 1, or the child of one that is known to exit with it. The kernel then kills a watchdog too."""
-    if os.getppid() == 1:
-        with suppress(OSError), open("/proc/1/comm", "rb") as file:
-            return file.read().strip() in _BRIEF_INITS
+    """Whether this is process 1, or all its ancestors normally exit with their child. The kernel then kills a watchdog too."""
+    process = os.getppid()
+    with suppress(OSError):
+        while process and _is_brief(process):
+            if process == 1:
+                return True
+            process = int(Path(f"/proc/{process}/stat").read_bytes().rpartition(b")")[2].split()[1])
     return os.getpid() == 1
+
+
+def _is_brief(process: int) -> bool:
+    """Whether it is a minimal init, or a shell with a command or a script. Raises `OSError`."""
+    program, *arguments = Path(f"/proc/{process}/cmdline").read_bytes().rstrip(b"\0").split(b"\0")
+    if program.rpartition(b"/")[2] in _SHELLS:
+        return any(not one.startswith(b"-") for one in arguments)
+    return Path(f"/proc/{process}/comm").read_bytes().strip() in _BRIEF_INITS
 
 
 class WatchdogProcess:

@@ -14,9 +14,9 @@ thread needs it. Neither changes a call from code that belongs to no gated proce
 import asyncio
 import os
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar
 from functools import partial
 from inspect import iscoroutinefunction
@@ -26,6 +26,7 @@ from typing import Any, Protocol, cast
 from quorate.core.processes.cell import DEPENDENTS
 from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.commands import Commands, Reaper, marked
+from quorate.core.runtime.lifelines import suspend_proofs
 from quorate.core.runtime.orm import Watch, borrowing, borrowing_work
 from quorate.core.runtime.orm_pool import Borrower
 from quorate.core.runtime.patches import Patches
@@ -396,12 +397,25 @@ def _interruption() -> Callable[[], bool]:
     return lambda: task is not None and task.cancelling() > 0
 
 
+@contextmanager
+def _starting(sets: list[Commands]) -> Generator[None]:
+    """An owner's command survives a kill of the node, so the next owner has to wait for the lease."""
+    started = suspend_proofs() if sets else None
+    try:
+        yield
+    finally:
+        if started is not None:
+            suspend_proofs(sets[0].running)
+            started()
+
+
 async def _start_command(start: Callable[..., Any], *args: Any, **options: Any) -> Any:
     if sets := _sets_of_command():
         options["env"] = marked(options.get("env"), sets)
-    transport, protocol = await start(*args, **options)
-    for one in sets:
-        one.add(transport.get_pid(), _interruption())
+    with _starting(sets):
+        transport, protocol = await start(*args, **options)
+        for one in sets:
+            one.add(transport.get_pid(), _interruption())
     return transport, protocol
 
 
@@ -412,8 +426,9 @@ def _hook_popen(patches: Patches) -> None:
 def _open_command(init: Callable[..., None], command: "Popen[Any]", /, *args: Any, **options: Any) -> None:
     if (sets := _sets_of_command()) and len(args) <= _ENV_POSITION:
         options["env"] = marked(options.get("env"), sets)
-    init(command, *args, **options)
-    for one in sets:
-        one.add(command.pid, _interruption())
+    with _starting(sets):
+        init(command, *args, **options)
+        for one in sets:
+            one.add(command.pid, _interruption())
     if (call := _THREAD.own_call()) is not None and call.abandoned:  # during the start
         command.kill()

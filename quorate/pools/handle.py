@@ -28,7 +28,9 @@ from quorate.core import (
 )
 from quorate.core.goals import reachable
 from quorate.core.processes.calls import Request
+from quorate.core.processes.cell import DEPENDENTS
 from quorate.core.processes.tasks.task import TaskResult, start_task
+from quorate.core.runtime.lifelines import suspend_proofs
 from quorate.core.scheduling.call_context import CURRENT_PID
 from quorate.core.servers.repeats import IDEMPOTENT
 from quorate.core.servers.streams import ReplyStream
@@ -164,6 +166,7 @@ class PoolRef:
         kernel, slots, turn = self._kernel, self._slots, turn or Turn()
         while True:
             slot = slot or slots.spare() or await self._take(turn)
+            resume = None if kind == DETACH or DEPENDENTS.get() is None else suspend_proofs()
             try:
                 code, value, *_ = await kernel.call(
                     slot.runner, "work", (slot.ticket, kernel.name, kind, name, *args), kwargs, None
@@ -186,6 +189,9 @@ class PoolRef:
                     elif kind == SERVER:
                         self._tie(value, partial(self._cancel, slot))
                     return value
+            finally:
+                if resume is not None:
+                    resume()
             slot = None
 
     async def _stream(self, fn: object, name: str, args: Any, kwargs: Any) -> AsyncGenerator[Any, None]:
@@ -293,6 +299,9 @@ class PoolRef:
         kernel, owner = self._kernel, CURRENT_PID.get()
         watch = None if owner is None or kernel.find(owner) is None else kernel.watch(owner, lambda _: end())
         kernel.watch(work, lambda _: None if watch is None else kernel.unwatch(watch))
+        if DEPENDENTS.get() is not None:  # an owner's work takes a moment to end after a kill of this node
+            resume = suspend_proofs()
+            kernel.watch(work, lambda _: resume())
 
 
 class _Reading:

@@ -91,7 +91,7 @@ class WatchdogKeeper:
         self._subscription = store.session.subscribe(lambda session, opened: self._tell())
         if ends_its_container():
             log.warning(
-                "the watchdog of %s cannot help: the node's death ends process 1, and with it the whole container. "
+                "the watchdog of %s cannot help if the node's death ends process 1, and with it the whole container, as is likely here. "
                 "Leave the watchdog out, or run the node under a supervisor that outlives it",
                 name,
             )

@@ -10,7 +10,7 @@ import pytest
 from quorate.consensus import NoQuorum, lock_files
 from quorate.consensus.lock_files import LOOK_S, NAME_BYTES, LockFiles, Witness
 from quorate.core.runtime.background import BackgroundTasks
-from quorate.core.runtime.lifelines import LIFELINES
+from quorate.core.runtime.lifelines import LIFELINES, suspend_proofs
 from tests.support import ManualClock, run
 
 
@@ -66,6 +66,30 @@ def test_only_the_untouched_file_proves_a_death(hold, harm):
     assert not other.has_ended(node.life)
 
 
+@pytest.mark.parametrize("polled", [False, True])
+def test_a_file_proves_nothing_during_outside_work_and_for_a_lease_after_it(hold, polled, caplog):
+    node, runs = hold(), [True]
+    node.die()
+    end = suspend_proofs(lambda: bool(runs))
+    suspend_proofs()()
+    for now in (0, 100, 200, 209):
+        if now == 200:
+            (runs.clear if polled else end)()
+        node.review(now, 10)
+        assert not node.has_ended(node.life)
+    node.review(211, 10)
+    assert node.has_ended(node.life) and not caplog.records
+
+
+@pytest.mark.parametrize("harm", HARMS)
+def test_a_node_warns_once_of_a_file_that_can_prove_nothing(hold, harm, caplog):
+    node = hold()
+    HARMS[harm](node.file)
+    for now in range(3):
+        node.review(now, 10)
+    assert caplog.text.count("was deleted or changed") == 1
+
+
 def test_the_folder_of_another_user_is_not_used(hold, monkeypatch):
     node, user = hold(), os.geteuid()
     node.die()
@@ -109,7 +133,9 @@ def test_one_witness_among_fifty_finds_any_death_with_two_locks_a_look_and_repea
             del lives[session]
             witness.hint()
 
-        witness = Witness(nodes[20], clock, BackgroundTasks(asyncio.get_running_loop()), lambda: lives, close)
+        witness = Witness(
+            nodes[20], clock, BackgroundTasks(asyncio.get_running_loop()), lambda: lives, close, lambda: 10
+        )
         await clock.pass_time(LOOK_S / 2)
         nodes[20].looks = 0
         nodes[19].die()

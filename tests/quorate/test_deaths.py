@@ -5,6 +5,7 @@ import shutil
 import signal
 import subprocess
 import sys
+from contextlib import suppress
 from uuid import uuid4
 
 import psutil
@@ -21,22 +22,40 @@ from .node_in_thread import COOKIE, free_port
 pytestmark = [pytest.mark.long, pytest.mark.skipif(sys.platform != "linux", reason="uses namespaces")]
 
 NODE = """
-import asyncio, logging, os, sys, quorate
+import asyncio, logging, os, sys, time, quorate
 from quorate.core.runtime.guarded_child import GuardedChild
-from tools import say, wait
+from tools import say
 
 class Idle(quorate.GenServer):
     pass
 
+async def work():
+    open("works", "w").close()
+    await asyncio.Event().wait()
+
+pool = quorate.Pool("p", quorate.pools.Subprocess("runner:runner"), max=1, boot_s=120)
+
+@quorate.only_one("commands")
+async def commanding(own):
+    await (await asyncio.create_subprocess_shell("touch works; cat", stdin=-1)).wait()
+
+@quorate.only_one("calls")
+async def calling(own):
+    await (await node.pool(pool).start(work))
+
 async def main(name, options):
+    global node
+    exports = {"commanding": [commanding], "calling": [calling, pool, work]}.get(name, [])
     lifetime_s = 2 if name == "voter" else 3600  # a founder waits that long
-    async with quorate.Node(timing=quorate.Timing(session_ttl_s=lifetime_s, request_s=60), weight=0, **eval(options)) as node:
+    async with quorate.Node(timing=quorate.Timing(session_ttl_s=lifetime_s, request_s=60), weight=len(exports), exports=exports, **eval(options)) as node:
         await node.ready()
         ref = await node.start(Idle)
         claim = name != "voter" and await node.registry.register(name, ref)
         if name == "forking" and not os.fork():
             say("valid in the child:", claim.valid())
-            wait()
+            while claim.valid():
+                time.sleep(0.01)
+            say("no longer valid")
             os._exit(0)
         if name == "guarding":
             GuardedChild(["sh", "-c", "echo guard $PPID; sleep 600"], lambda: 600, grace_s=1, environment={})
@@ -45,10 +64,13 @@ async def main(name, options):
             question, name = line.split()
             say(question, "free" if await node.registry.whereis(name) is None else "owned")
 
-logging.basicConfig()
-asyncio.run(main(*sys.argv[1:]))
+if __name__ == "__main__":
+    from node import main
+    logging.basicConfig()
+    asyncio.run(main(*sys.argv[1:]))
 """
 ISOLATED = ["unshare", "--map-current-user", "--keep-caps", "--pid", "--mount-proc", "--kill-child"]
+SHELL = ["sh", "-c", '"$@"; exit $?', "sh"]
 OWN_FOLDER = ["sh", "-c", 'mount -t tmpfs -o mode=700 none /dev/shm/quorate-$(id -u) && exec "$@"', "sh"]
 
 
@@ -73,6 +95,12 @@ def start(tmp_path):
         one.stdin.close()
 
 
+@pytest.fixture
+def url():
+    with servers.folder() as folder, servers.postgres(folder) as url:
+        yield url
+
+
 def is_free(node, name):
     question = uuid4().hex
     os.write(node.stdin.fileno(), f"{question} {name}\n".encode())
@@ -90,13 +118,35 @@ def test_on_postgresql_only_a_death_frees_a_name_even_without_links(start):
         kill(start("alone", **options))
         witness = start("witness", **options)
         until(lambda: is_free(witness, "alone"))
-        assert delete_lock_files([start("deleted", **options).pid]) == 1
-        forking, paused = start("forking", **options), start("paused", **options)
-        forking.says("valid in the child: False")
+        deleted, plain, paused = (start(one, **options) for one in ("deleted", "plain", "paused"))
+        assert delete_lock_files([deleted.pid]) == 1
+        deleted.says("lock file .* was deleted or changed")
         paused.send_signal(signal.SIGSTOP)
-        kill(forking)
-        until(lambda: is_free(witness, "forking"))
+        kill(plain)
+        until(lambda: is_free(witness, "plain"))
         assert not is_free(witness, "paused") and not is_free(witness, "deleted")
+
+
+@pytest.mark.parametrize("kind", ["commanding", "calling", "forking"])
+def test_the_lease_applies_while_work_may_outlive_the_node(url, start, tmp_path, kind):
+    (tmp_path / "runner.py").write_text(
+        f"from node import *\nrunner = quorate.Node(store={url!r}, exports=[pool, work])"
+    )
+    witness, plain, busy = (start(one, store=url) for one in ("witness", "plain", kind))
+    if kind == "forking":
+        assert busy.says("valid in the child: (True|False)")[1] == "True"
+    else:
+        until((tmp_path / "works").exists, busy.output)
+    runners = psutil.Process(busy.pid).children(recursive=True) if kind == "calling" else []
+    kill(busy)
+    for one in runners:
+        with suppress(psutil.NoSuchProcess):
+            one.kill()
+    kill(plain)
+    until(lambda: is_free(witness, "plain"))
+    assert not is_free(witness, kind)
+    if kind == "forking":
+        until(lambda: "no longer valid" in busy.output())
 
 
 def test_on_raft_a_death_counts_only_when_the_guards_have_ended(start):
@@ -127,8 +177,11 @@ def test_a_member_reports_a_death_in_another_namespace_to_a_voter_with_another_f
     name = f"v@127.0.0.1:{run(free_port())}"
     voter = start("voter", *ISOLATED, *OWN_FOLDER, name=name, cookie=COOKIE, data_dir="v")
     first = start("first", *ISOLATED, name="m@127.0.0.1", cluster=[name], cookie=COOKIE, watchdog=True)
-    start("second", *ISOLATED, name="m@127.0.0.1", cluster=[name], cookie=COOKIE)
-    first.says("the watchdog of .* cannot help")
+    second = start(
+        "second", *ISOLATED, *SHELL, name="m@127.0.0.1", cluster=[name], cookie=COOKIE, watchdog=True
+    )
+    for one in (first, second):
+        one.says("the watchdog of .* cannot help")
     assert not is_free(voter, "first")
     kill(first)
     until(lambda: is_free(voter, "first"))

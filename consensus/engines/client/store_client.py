@@ -288,9 +288,15 @@ class StoreClient(ABC):
             if info is not None and not (info.holder == self._name and self._records_session):
                 await (report or self._close_for_dead)(info)
 
-        FORK_GUARD.in_child.add(self._keeper.forked)
+        FORK_GUARD.in_child.add(self._forked)
         tasks = BackgroundTasks(self._loop)
-        self._witness = Witness(locks, self._clock, tasks, lambda: lives_in(self._machine), close)
+        self._witness = Witness(
+            locks, self._clock, tasks, lambda: lives_in(self._machine), close, self._keeper.lifetime_s
+        )
+
+    def _forked(self) -> None:
+        if self._witness is not None:
+            self._keeper.session.forked(self._witness.locks.has_parent_ended)
 
     async def _life(self) -> bytes:
         return b"" if self._witness is None else self._witness.locks.life
@@ -540,7 +546,7 @@ class StoreClient(ABC):
             self._timer.cancel()
         if self._witness is not None:
             self._witness.stop()
-            FORK_GUARD.in_child.discard(self._keeper.forked)
+            FORK_GUARD.in_child.discard(self._forked)
         self._outbox.close()
         self._keeper.stopped()
         self._admission.fail_all(lambda: _ended(reason, 0))
