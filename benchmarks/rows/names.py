@@ -79,7 +79,7 @@ def rows() -> list[Row]:
     return [
         Row(
             "register",
-            [Figure("Start a server and register it, 64 clients", "/s", Target(least=2.5))],
+            [Figure("Start a server and register it, 64 clients", "/s", Target(least=3))],
             "Three voters. The clients are tasks on those nodes, a third on each. Each client starts a server and registers it. "
             "etcd has three members. Its clients run in one more "
             "process, a third of them on one connection to each member. These clients only create a key with a lease, if it is absent.",
@@ -88,7 +88,7 @@ def rows() -> list[Row]:
         ),
         Row(
             "register-one",
-            [Figure("Start a server and register it, 1 client", "/s", Target(least=1))],
+            [Figure("Start a server and register it, 1 client", "/s", Target(least=1.25))],
             "As `register`. Both systems are asked through a follower. Erlang's `global` has three nodes, and is not durable.",
             partial(_ours, work=register, clients=1),
             etcd.clients("register", 1) | {"Erlang `global`": erlang.workload("registrations", nodes=3)},
