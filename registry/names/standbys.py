@@ -45,6 +45,8 @@ from .removals import RETRY_S, Removals
 
 ATTEMPT_S, LAST_ATTEMPT_S = 5, 1  # of a limited wait
 
+LONG_QUEUE, GATHER_S = 16, 0.02  # behind so many tickets, a new one may wait so long
+
 # A ticket's key has a hash of the name, which may be as long as a key; the serial of the process; the session; the attempt.
 _QUEUE_BYTES = len(TICKETS) + 32
 _STANDBY_BYTES = _QUEUE_BYTES + 16
@@ -91,6 +93,7 @@ class Standbys:
         self._queues: dict[bytes, OrderedDict[bytes, KeyValue]] = {}  # without withdrawn tickets of this node
         self._own: dict[bytes, tuple[bytes, Doubt[RegistrationRequest]]] = {}  # with the key of the name
         self._writes = TxnGroups(store, kernel.clock, tasks.start, urgent=False)
+        self._gathering: asyncio.Event | None = None
         self._servings = TxnGroups(store, kernel.clock, tasks.start, urgent=False)
         self._removals = Removals(store, kernel.clock, tasks)
 
@@ -133,6 +136,8 @@ class Standbys:
                                 self._store.session.id, [], [Delete(ticket)], timeout_s=limit_s()
                             )
                         return await names.register(key, asked, limit_s())
+                    if queues and not ticket and len(self._queues.get(_queue_of(key), ())) >= LONG_QUEUE:
+                        await self._gathered()
                     first, owner = self.first(key) if queues else None, names.peek_owner(key)
                     if is_next := first is not None and first.key == ticket and owner is None:
                         await self.pass_on(key, limit_s())
@@ -144,9 +149,8 @@ class Standbys:
                         ticket = put.key
                         await self._enqueue(put, limit_s())
                     await changed.wait()
-                    await asyncio.sleep(
-                        0
-                    )  # a predecessor on this node finishes first, or the next commit is split
+                    # A predecessor on this node finishes first, or the next commit is split.
+                    await asyncio.sleep(0)
                 except (NoQuorum, OutcomeUnknown, Overloaded, ClaimLost, SessionLost) as error:
                     if expired and not isinstance(error, ClaimLost | SessionLost):
                         raise
@@ -155,6 +159,13 @@ class Standbys:
                         ticket = b""
                     await sleep(kernel.clock, RETRY_S)
         raise StoreStopped(f"{kernel.name} has stopped; nothing was registered")
+
+    async def _gathered(self) -> None:
+        """Let the tickets of a moment share a commit. One for each would delay the handovers of those ahead."""
+        if self._gathering is None or self._gathering.is_set():
+            self._gathering = asyncio.Event()
+            self._kernel.clock.call_later(GATHER_S, self._gathering.set)
+        await self._gathering.wait()
 
     def _new_ticket(self, key: bytes, asked: RegistrationRequest) -> Put:
         session, attempt = self._store.session.id, next(self._attempts)
