@@ -220,6 +220,7 @@ def a_watch_is_told_of_what_a_snapshot_skipped() -> bool:
     nothing = SimpleNamespace(skipped=lambda now: None)
     store = SimpleNamespace(
         _machine=after,
+        _witness=None,
         _keeper=SimpleNamespace(session=SimpleNamespace(id=0)),
         _watches=SimpleNamespace(dispatch=told.extend),
         _caught_up=lambda: None,
