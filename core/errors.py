@@ -153,8 +153,8 @@ class OutcomeUnknown(StoreError):
     """A request was sent, but no reply arrived. It may or may not have happened, or may still happen.
 
     The store raises this class itself. `except OutcomeUnknown` also catches the errors of a call whose outcome may be
-    unknown: any `CallTimeout`, `CalleeExited`, `SaveInterrupted`, and any `NodeDown` but `NotConnected`.
-    `except StoreError` does not catch those. A `CallTimeout` has the `outcome` "no" if its call was refused or withdrawn.
+    unknown: any `CallTimeout` but `CallRefused`, `CalleeExited`, `SaveInterrupted`, and any `NodeDown` but `NotConnected`.
+    `except StoreError` does not catch those. A `CallTimeout` has the `outcome` "no" if its call was withdrawn.
     """
 
     __module__ = "quorate.consensus.errors"  # as above
@@ -163,7 +163,7 @@ class OutcomeUnknown(StoreError):
 
 
 class _CaughtByOutcome(type):
-    """The metaclass of call errors that are an `OutcomeUnknown` if their `outcome` is "unknown", or they are timeouts.
+    """The metaclass of call errors that are an `OutcomeUnknown` if, and only if, their class's `outcome` is "unknown".
 
     Inheritance cannot say that. It would make a timeout a `StoreError`, and `NotConnected`, which is a `NodeDown`, an
     `OutcomeUnknown`. `except` ignores `__subclasscheck__`, and looks only at the method resolution order.
@@ -171,8 +171,7 @@ class _CaughtByOutcome(type):
 
     def mro(cls) -> list[type]:
         order = super().mro()
-        outcome = next(vars(kind)["outcome"] for kind in order if "outcome" in vars(kind))
-        if outcome != "unknown" and CallTimeout not in order:
+        if next(vars(kind)["outcome"] for kind in order if "outcome" in vars(kind)) != "unknown":
             return [kind for kind in order if kind is not OutcomeUnknown]
         if OutcomeUnknown not in order:
             order.insert(order.index(CallError) + 1, OutcomeUnknown)
@@ -197,9 +196,7 @@ class CallRefused(CallTimeout, Busy):
     """The callee gets more calls than it can serve, so this one was not sent. Nothing happened: call again later, or less often.
 
     Refusals begin when a method's queue has grown for 1 to 2 s, and calls would no longer finish within their timeouts. From then on,
-    the queue is kept short until the overload ends. A call without a timeout is never refused.
-
-    A clause that catches the timeout of a call also catches its refusal. That includes `OutcomeUnknown` and `OwnerTimeout`.
+    the queue is kept short until the overload ends. A call without a timeout is never refused. This is no `OutcomeUnknown`.
     """
 
     outcome: ErrorOutcome = "no"

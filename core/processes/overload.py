@@ -117,7 +117,7 @@ class Overload:
         """Log an overload, and return the text of its refusals."""
         self._log.warning(
             "%s is overloaded. The calls that it cannot serve raise CallRefused, and have no effect. "
-            "To tell them from timeouts, catch CallRefused before OutcomeUnknown and CallTimeout",
+            "Catch CallRefused or CallTimeout: a refusal is no OutcomeUnknown or OwnerTimeout",
             what,
         )
         return f"{what} is overloaded, so the call was refused; nothing happened. Call again later, or less often"

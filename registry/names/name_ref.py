@@ -21,7 +21,6 @@ from quorate.core import (
     BackgroundTasks,
     Busy,
     CalleeExited,
-    CallRefused,
     CallTimeout,
     Code,
     DecodeError,
@@ -69,10 +68,6 @@ CLOSE_S = 1.0  # for them, when the node closes
 SLICE = 200  # of them, sent in one turn of the loop
 RETRY_S = 0.2  # before an owner that has refused a call, or cannot be reached, is tried again
 _NO_SERIAL = 2**63 - 1
-
-
-class OwnerRefused(CallRefused, OwnerTimeout):
-    """The refusal of a call by name, which programs for 0.3.0 catch as its timeout."""
 
 
 class NameRef(Ref[S_co]):
@@ -238,10 +233,7 @@ class NameRouter:
                 if owner is None or (left_s is not None and left_s <= 0):
                     raise self._no_owner(address, timeout_s, refusal)
             overload, way = self.kernel.overload, (owner.node, "", request.method)
-            try:
-                passage = await overload.admit(owner, way, left_s, owner) if overload.watching else None
-            except CallRefused as error:
-                raise OwnerRefused(*error.args) from None
+            passage = await overload.admit(owner, way, left_s, owner) if overload.watching else None
             try:
                 return await self._ask(address, owner, request, left_s, passage)
             except (NoProcess, NotConnected) as error:

@@ -44,11 +44,8 @@ def test_each_exported_error_has_its_outcome():
     assert {name: kind.outcome for name, kind in ERRORS.items()} == expected
 
 
-def test_outcome_unknown_catches_the_errors_that_are_unknown_or_timeouts_and_no_others():
-    assert {name for name, kind in ERRORS.items() if catches(quorate.OutcomeUnknown, kind)} == {
-        *UNKNOWN,
-        "CallRefused",
-    }
+def test_outcome_unknown_catches_the_errors_that_are_always_unknown_and_no_others():
+    assert {name for name, kind in ERRORS.items() if catches(quorate.OutcomeUnknown, kind)} == UNKNOWN
 
 
 def test_the_errors_of_a_call_to_a_process_are_no_errors_of_the_store():

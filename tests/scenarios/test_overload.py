@@ -97,8 +97,6 @@ def test_the_excess_is_refused_without_an_effect_and_the_rest_is_served(kind, wh
 
         refused = {number for number, end in enumerate(ends) if isinstance(end, CallRefused)}
         assert len(refused) == sim.node("n1").kernel.overload.refused > 200
-        released = quorate.OwnerTimeout if kind == "name" else quorate.OutcomeUnknown
-        assert all(isinstance(ends[one], released) and ends[one].outcome == "no" for one in refused)
         assert not refused & set(await sim.start("n1", ref.call(Desk.read)))
         assert ends[:-20].count(None) >= 0.6 * 15 * CAPACITY
         assert ends[-10:] == [None] * 10
@@ -209,7 +207,7 @@ def test_a_refusal_is_a_timeout_with_a_known_outcome_and_is_repeated_only_to_end
     error = CallRefused("overloaded")
 
     assert isinstance(error, quorate.CallTimeout)
-    assert isinstance(error, quorate.OutcomeUnknown) and not isinstance(error, quorate.StoreError)
+    assert not isinstance(error, quorate.OutcomeUnknown)
     assert error.outcome == "no"
     assert [IDEMPOTENT.allows(error, 1), KEYED.allows(error, 1), KEYED.allows(error, 2)] == [
         False,
