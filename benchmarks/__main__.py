@@ -6,6 +6,7 @@ import signal
 import sys
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
@@ -38,6 +39,7 @@ from .rows import (
 from .site import TINY, Size
 
 GROUPS: dict[str, Callable[[], list[Row]]] = {
+    "postgres": writes.postgres_rows,
     "writes": writes.rows,
     "models": models.rows,
     "names": names.rows,
@@ -118,6 +120,9 @@ def main(
     ] = None,
     show: Annotated[bool, typer.Option("--list", help="list the rows and their methods")] = False,
     tiny: Annotated[bool, typer.Option("--tiny", help="only show that the rows run")] = False,
+    first_peer: Annotated[
+        bool, typer.Option("--first-peer", help="only the peer that a target refers to")
+    ] = False,
     files: Annotated[bool, typer.Option("--files", help=f"with {COUNTS}: the calls in each file")] = False,
     against: Annotated[
         Path | None, typer.Option(exists=True, file_okay=False, help="another checkout, as one more peer")
@@ -135,7 +140,7 @@ def main(
             print(f"{group}:", *(f"  {row.name}: {row.method}" for row in chosen([group])), sep="\n")
         print(f"{COUNTS}: the Python function calls of an operation")
         return
-    if publish and (wanted or tiny or against):
+    if publish and (wanted or tiny or against or first_peer):
         raise typer.BadParameter(
             "--evidence measures its own rows at their full size, so it takes no other argument"
         )
@@ -144,6 +149,8 @@ def main(
     load, absent = os.getloadavg()[0], set[str]()
     wanted = evidence.ROWS if publish else wanted or [COUNTS, *(one for one in GROUPS if one not in LARGE)]
     rows = chosen([name for name in wanted if name != COUNTS])
+    if first_peer:
+        rows = [replace(row, peers=dict(list(row.peers.items())[:1])) for row in rows]
     if COUNTS in wanted:
         calls.show(files)
     try:

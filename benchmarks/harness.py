@@ -16,7 +16,7 @@ from .site import NotInstalled, Site, Size
 
 OURS = "Quorate"
 TURN_LIMIT_MS = 20.0
-FEW_ROUNDS = 3  # of a row without a target
+ROUNDS = 3
 REST_S = 0.05  # after a round, so that its remaining work does not slow the next system
 
 Values = float | Sequence[float]
@@ -43,7 +43,7 @@ class Figure:
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """`method` is printed by `--list` and on the evidence page. `rounds` limits the rounds of a slow row, which also gets no warm-up."""
+    """`method` is printed by `--list` and on the evidence page. A slow row has its own number of `rounds`, and no warm-up."""
 
     name: str
     figures: Sequence[Figure]
@@ -102,10 +102,7 @@ async def measure(row: Row, size: Size, against: Path | None, absent: set[str]) 
             return []
         if row.rounds is None:
             await _in_turns(systems, 1)
-        has_target = any(figure.target for figure in row.figures)
-        found = await _in_turns(
-            systems, min(size.rounds, row.rounds or (size.rounds if has_target else FEW_ROUNDS))
-        )
+        found = await _in_turns(systems, min(size.rounds, row.rounds or ROUNDS))
         turn_ms = await site.finish()
     return [
         Result(

@@ -34,8 +34,8 @@ _ports = itertools.cycle(random.sample(PORTS, len(PORTS)))
 
 @dataclass(frozen=True, slots=True)
 class Size:
-    rounds: int = 5
-    round_s: float = 0.4
+    rounds: int = 5  # at most
+    round_s: float = 2.0
     divisor: int = 1  # of the numbers of names, entities and the like
     preset: str = "lan"  # of the nodes that run entities on a database, and of a fleet
 
@@ -193,7 +193,7 @@ class Site:
         log = self.folder() / "log"
         with log.open("wb") as errors:
             process = await asyncio.create_subprocess_exec(
-                *map(str, command), stdin=PIPE, stdout=PIPE, stderr=errors, **options
+                *map(str, command), stdin=PIPE, stdout=PIPE, stderr=errors, limit=worker.LINE_BYTES, **options
             )
         return process, log
 

@@ -17,6 +17,7 @@ import quorate
 
 COOKIE = "only-for-the-benchmarks"
 TICK_S, BUSY_TICK_S = 0.004, 0.001
+LINE_BYTES = 1 << 24  # of a request or an answer
 LIMIT_S = 120.0  # of an operation that prepares a row
 
 
@@ -140,7 +141,7 @@ async def for_each(
 
 
 async def _serve() -> None:
-    host, lines = Host(), asyncio.StreamReader()
+    host, lines = Host(), asyncio.StreamReader(LINE_BYTES)
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
     while line := await lines.readline():
         path, arguments = line.decode().split(" ", 1)

@@ -1,9 +1,10 @@
-"""A PostgreSQL on loopback with its default settings, so each commit is synced."""
+"""A PostgreSQL on loopback. Except for more connections, it has its default settings, so each commit is synced."""
 
 import asyncio
 import os
 import shutil
 import signal
+import time
 from pathlib import Path
 
 import asyncpg
@@ -30,7 +31,7 @@ async def start(site: Site, *settings: str) -> str:
     init = await site.start(folder / "initdb", *options, data, user=user, cwd="/")
     if await init.process.wait():
         raise init.failure("could not create the database")
-    listen = ("-k", "", "-h", "127.0.0.1", "-p", port)
+    listen = ("-k", "", "-h", "127.0.0.1", "-p", port, "--max_connections=200")
     server = await site.start(folder / "postgres", "-D", data, *listen, *settings, user=user, cwd="/")
     site.stack.push_async_callback(_stop, server)
     url = f"postgresql://bench@127.0.0.1:{port}/postgres"
@@ -42,6 +43,15 @@ async def start(site: Site, *settings: str) -> str:
         else:
             return url
     raise server.failure("did not start")
+
+
+async def new_database(server: str, tables: str) -> str:
+    """Create a database on the server with this URL, run the statements `tables` in it, and return its URL."""
+    name = f"db{time.monotonic_ns()}"
+    await execute(server, f"CREATE DATABASE {name}")
+    url = f"{server.rpartition('/')[0]}/{name}"
+    await execute(url, tables)
+    return url
 
 
 async def execute(url: str, statements: str) -> None:

@@ -3,6 +3,7 @@
 import asyncio
 import random
 from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from statistics import median
 from typing import cast
@@ -12,17 +13,24 @@ from benchmarks.fleet import CLIENTS, NONE, Fleet, keys_by_partition, partitions
 from benchmarks.harness import Figure, Round, Row, Target
 from benchmarks.site import Site
 from benchmarks.worker import LIMIT_S, Host, for_each, until
+from quorate.registry.records.keys import PARTITIONS
 
 CLASSES = 30
 CALLS_PER_S = 50
 IDLE_S = 1.0
 RELEASE_S = 30.0  # for which idle partitions may keep their owners
-AFTER_ROUNDS = 10  # for which calls go on after a stop
+AFTER_ROUNDS = 2  # for which calls go on after a stop
 
 
-class Counter(quorate.Durable):
-    def add(self) -> None:
-        self.state["n"] = self.state.get("n", 0) + 1
+@dataclass
+class Count:
+    n: int = 0
+
+
+class Counter(quorate.Durable[Count]):
+    def add(self) -> int:
+        self.state.n += 1
+        return self.state.n
 
 
 def _classes(prefix: str, **attributes: float) -> list[type[Counter]]:
@@ -34,14 +42,27 @@ RUNNING, IDLE = _classes("running"), _classes("idle", idle_after_s=IDLE_S)
 
 
 async def start_entities(host: Host, classes: int, partitions: int, *, idle: bool) -> None:
-    keys = await asyncio.to_thread(keys_by_partition, partitions, partitions)
-    kinds, count = IDLE if idle else RUNNING, classes * partitions
+    """The number of entities does not depend on `classes`."""
+    kinds, count = IDLE if idle else RUNNING, CLASSES * partitions
+    keys = [
+        key
+        for some in await asyncio.to_thread(keys_by_partition, partitions, count // classes)
+        for key in some
+    ]
+    acknowledged, sent = [1] * count, [1] * count
 
     def entity(number: int) -> quorate.Ref[Counter]:
-        return host.node.entity(kinds[number // partitions], keys[number % partitions][0])
+        return host.node.entity(kinds[number // len(keys)], keys[number % len(keys)])
+
+    async def add() -> None:
+        number = random.randrange(count)
+        sent[number] += 1
+        before, found = acknowledged[number], await entity(number).call(Counter.add)
+        assert before < found <= sent[number], f"{entity(number)} has lost or repeated a write"
+        acknowledged[number] += 1
 
     await for_each(lambda number: entity(number).within(LIMIT_S).call(Counter.add), range(count), CLIENTS)
-    host.kept["calls"] = [lambda: entity(random.randrange(count)).call(Counter.add)]
+    host.kept["calls"] = [add]
 
 
 async def await_releases(host: Host) -> int:
@@ -94,7 +115,8 @@ def rows() -> list[Row]:
                 Figure(f"{running}: memory of the largest worker", "MB"),
                 *troubles(running),
             ],
-            "Three workers with only `store`. Each class has 1,024 entities, one in each partition. The leader drains and closes, "
+            "Three workers with only `store`. Each class has a model and 1,024 entities, one in each partition. The peer is one class "
+            f"with all {CLASSES * PARTITIONS:,} entities. The leader drains and closes, "
             f"while a node that owns nothing makes {CALLS_PER_S} writes a second to random entities.",
             partial(_round, classes=CLASSES, idle=False),
             {"one class": partial(_round, classes=1, idle=False)},

@@ -5,6 +5,7 @@ import itertools
 import time
 from collections.abc import Iterator
 from contextlib import closing, suppress
+from dataclasses import dataclass
 from statistics import median
 from urllib.parse import urlsplit
 
@@ -21,9 +22,14 @@ TRIP_S = 0.04  # many times what the nodes and the server compute for a statemen
 CALLS = 9  # of each kind in a round
 
 
-class Counter(quorate.Durable):
+@dataclass
+class Count:
+    n: int = 0
+
+
+class Counter(quorate.Durable[Count]):
     def add(self) -> None:
-        self.state["count"] = self.state.get("count", 0) + 1
+        self.state.n += 1
 
 
 class Distance:

@@ -3,6 +3,7 @@
 import asyncio
 import random
 import time
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
 from statistics import median
@@ -23,16 +24,22 @@ COPIERS = 4
 AGAIN_S = 0.05
 
 
-class Subscription(quorate.Durable, name="subscription"):
+@dataclass
+class Usage:
+    until: int = 0
+    uses: int = 0
+
+
+class Subscription(quorate.Durable[Usage], name="subscription"):
     idle_after_s = 10.0  # only the samples keep running
 
     async def create(self, at: int) -> None:
-        self.state["uses"] = 0
+        self.state.until = at
         await self.set_reminder(self.use, at=datetime.fromtimestamp(at, UTC))
 
     def use(self) -> int:
-        self.state["uses"] += 1
-        return int(self.state["uses"])
+        self.state.uses += 1
+        return self.state.uses
 
     async def due(self) -> list[float]:
         return [at.timestamp() for at in (await self.list_reminders()).values()]
@@ -160,7 +167,7 @@ def rows() -> list[Row]:
         _row(
             "postgres",
             "PostgreSQL",
-            "Three workers with only `store`. Each entity has a number, and a reminder for the same time tomorrow. Calls create up to "
+            "Three workers with only `store`. Each entity has a model with two numbers, and a reminder for the same time tomorrow. Calls create up to "
             f"{ORIGINALS} in each partition, and the others are [copies of their records](../benchmarks/copies.py). A node that owns "
             "nothing keeps one entity of each partition running. A new worker is measured until it is ready, without its imports "
             f"(median of {NEW_WORKERS}). The kill hits the leader. The deploy restarts one worker at a time, under {CALLS_PER_S} "

@@ -31,6 +31,9 @@ class Room(quorate.Durable[Count], name="room"):
     def add(self) -> None:
         self.state.n += 1
 
+    def read(self) -> int:
+        return self.state.n
+
 
 async def join(host: Host, options: dict[str, Any]) -> None:
     host.node = quorate.Node(exports=[Room], **options)
@@ -42,6 +45,10 @@ async def join(host: Host, options: dict[str, Any]) -> None:
 
 async def warm(host: Host, keys: int) -> None:
     await for_each(lambda key: host.node.entity(Room, key).within(LIMIT_S).call(Room.add), range(keys), 16)
+
+
+async def total(host: Host, keys: int) -> int:
+    return sum([await host.node.entity(Room, key).within(LIMIT_S).call(Room.read) for key in range(keys)])
 
 
 async def capacity(host: Host, keys: int, seconds: float) -> float:
@@ -67,6 +74,7 @@ async def burst(host: Host, keys: int, share: float, burst_s: float, after_s: fl
         except quorate.QuorateError as error:
             counts[error.outcome] += 1
         else:
+            counts["yes"] += 1
             counts["served"] += now() < ends
             if now() - began <= NORMAL_S:
                 return
@@ -100,15 +108,21 @@ async def _overload(site: Site, keys: int) -> Round:
         return sum(await asyncio.gather(*(one.run(capacity, keys, capacity_s) for one in workers)))
 
     async def figures() -> list[float]:
-        before = await measured()
+        before, first = await measured(), await workers[0].run(total, keys)
         found = await asyncio.gather(
             *(one.run(burst, keys, before / WORKERS, burst_s, after_s) for one in workers)
         )
+        added = await workers[0].run(total, keys) - first
         per_s = (before + await measured()) / 2  # the speed of a machine drifts
 
         def each(name: str) -> list[float]:
             return [one.get(name, 0) for one in found]
 
+        done, unknown = sum(each("yes")), sum(each("unknown"))
+        if not done <= added <= done + unknown:
+            raise RuntimeError(
+                f"{added} writes were saved, but {done} were acknowledged and {unknown} unknown"
+            )
         return [
             per_s,
             *(100 * sum(each(name)) / (per_s * burst_s) for name in ("offered", "served", "unknown")),

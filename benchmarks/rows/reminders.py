@@ -3,11 +3,13 @@
 import asyncio
 import random
 import time
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import partial
 from typing import ClassVar
 
 import quorate
+from benchmarks.bank import ACCOUNTS
 from benchmarks.copies import Copier
 from benchmarks.fleet import forget_turns, keys_by_partition
 from benchmarks.harness import Figure, Round, Row, Target
@@ -26,14 +28,19 @@ AHEAD = 12  # idle times until they are due: entities stop within two, and a par
 LOOK_S = 0.2
 
 
-class Alarm(quorate.Durable, name="alarm"):
+@dataclass
+class Bell:
+    rung: bool = False
+
+
+class Alarm(quorate.Durable[Bell], name="alarm"):
     rung: ClassVar[set[object]] = set()
 
     async def arm(self, at: float) -> None:
         await self.set_reminder(self.ring, at=datetime.fromtimestamp(at, UTC))
 
     def ring(self) -> None:
-        self.state["rung"] = True
+        self.state.rung = True
         self.rung.add(self.name)
 
 
@@ -69,9 +76,7 @@ async def begin_calls(host: Host) -> None:
 
     async def call(due: float) -> None:
         try:
-            await host.node.entity(writes.Account, random.randrange(writes.ENTITIES)).call(
-                writes.Account.add, 1
-            )
+            await host.node.entity(writes.Account, random.randrange(ACCOUNTS)).call(writes.Account.add, 1)
         except quorate.QuorateError as error:
             failures.append(repr(error))
         times_s.append(time.monotonic() - due)
@@ -124,7 +129,7 @@ async def _burst(nodes: list[Worker], count: int, url: str) -> list[float]:
 
 
 async def _due_together(site: Site) -> Round:
-    nodes = await writes.without_voters(site, postgres.start, [writes.Account, Alarm])
+    nodes = await writes.without_voters(site, await site.shared(postgres.start), [writes.Account, Alarm])
     idle_s = LOOK_S if site.size is TINY else IDLE_S
     for node in nodes:
         await node.run(set_idle_time, idle_s)

@@ -4,11 +4,13 @@ import asyncio
 import itertools
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
 from functools import partial
 
 from prometheus_client import CollectorRegistry, generate_latest
 
 import quorate
+from benchmarks.bank import Load
 from benchmarks.harness import Figure, Round, Row, Setup, Target
 from benchmarks.peers import erlang
 from benchmarks.site import Site, Voters, Worker
@@ -24,10 +26,15 @@ IDLE_SERVERS = 100_000
 MEMORY = Figure("The same: memory of the largest node", "MB")
 
 
-class Ledger(quorate.Durable, name="ledger"):
+@dataclass
+class Amounts:
+    rows: quorate.Table[str, int]
+
+
+class Ledger(quorate.Durable[Amounts], name="ledger"):
     def put(self, first: int, end: int, amount: int) -> None:
         for number in range(first, end):
-            self.state["rows"][f"row/{number}"] = amount
+            self.state.rows[f"row/{number}"] = amount
 
 
 async def hold_names(host: Host, count: int) -> None:
@@ -179,7 +186,7 @@ async def _entities(site: Site, count: int) -> Round:
     await asyncio.gather(
         *(node.run(writes.open_accounts, first, count, 3) for first, node in enumerate(nodes))
     )
-    return _with_memory(nodes, writes.writers(site, nodes, min(64, count), count))
+    return _with_memory(nodes, await writes.writers(site, nodes, Load(min(64, count), count)))
 
 
 async def _rows(site: Site, count: int) -> Round:

@@ -91,11 +91,7 @@ async def _server(site: Site) -> str:
 
 
 async def _new_postgres(site: Site) -> str:
-    server, name = await site.shared(_server), f"store{time.monotonic_ns()}"
-    await postgres.execute(server, f"CREATE DATABASE {name}")
-    url = f"{server.rpartition('/')[0]}/{name}"
-    await postgres.execute(url, by_hand.TABLE)
-    return url
+    return await postgres.new_database(await site.shared(_server), by_hand.TABLE)
 
 
 async def _new_sqlite(site: Site) -> str:

@@ -1,6 +1,7 @@
 """What a node costs the web worker in which it runs."""
 
 import asyncio
+from dataclasses import dataclass
 from functools import partial
 
 import quorate
@@ -13,11 +14,16 @@ AT_A_TURN = 10  # requests; a few collections happen in them
 CLIENTS = 64
 
 
-class Visitor(quorate.Durable, name="visitor"):
+@dataclass
+class Visits:
+    visits: int = 0
+
+
+class Visitor(quorate.Durable[Visits], name="visitor"):
     idle_after_s = None
 
     def come(self) -> None:
-        self.state["visits"] = 1
+        self.state.visits = 1
 
 
 def start_visitors(count: int) -> None:

@@ -1,260 +1,193 @@
-"""Writes of a `Durable`, beside the `UPDATE` that each replaces."""
+"""Writes and transfers of a `Durable` with a model, beside the SQL that a team would write instead."""
 
 import asyncio
 import itertools
-import sqlite3
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Awaitable, Sequence
 from functools import partial
-from typing import Any
 
-import asyncpg
+from pydantic import BaseModel
 
 import quorate
-from benchmarks.harness import Figure, Round, Row, Target
-from benchmarks.peers import postgres
-from benchmarks.site import Site, Voters, Worker, spread
-from benchmarks.worker import LIMIT_S, Host, for_each, rate, until
+from benchmarks.bank import ACCOUNTS, MANY, ONE_CLIENT, ONE_KEY, TRANSFERS, Bank, Clients, Load
+from benchmarks.harness import Figure, Round, Row, Setup, Target
+from benchmarks.peers import orm, outbox, postgres, tables
+from benchmarks.site import Site, Voters, Worker
+from benchmarks.worker import LIMIT_S, Host, for_each, until
 
-ENTITIES = 64
-TABLE = f"""
-    CREATE TABLE accounts (id int PRIMARY KEY, balance bigint NOT NULL);
-    INSERT INTO accounts SELECT generate_series(0, {ENTITIES - 1}), 0
-"""
-SQLITE_TABLE = """
-    PRAGMA journal_mode = WAL;
-    PRAGMA synchronous = FULL;
-    CREATE TABLE accounts (id integer PRIMARY KEY, balance bigint NOT NULL)
-"""
-UPDATE = "UPDATE accounts SET balance = balance + $2 WHERE id = $1 RETURNING balance"
+TRANSACTION, ORM, UPDATE = "asyncpg transaction", "SQLAlchemy", "bare `UPDATE`"
+PEERS = {TRANSACTION: tables.with_transactions, ORM: orm.with_sessions, UPDATE: tables.with_updates}
 
 
-class Account(quorate.Durable, name="account"):
-    def add(self, amount: int) -> int:
-        self.state["balance"] = balance = self.state.get("balance", 0) + amount
-        return int(balance)
-
-
-@dataclass
-class Balance:
+class Balance(BaseModel):
+    opened: bool = False
     balance: int = 0
 
 
-class TypedAccount(quorate.Durable[Balance], name="typed account"):
+class Account(quorate.Durable[Balance], name="account"):
+    def open_account(self) -> None:
+        self.state.opened = True
+
     def add(self, amount: int) -> int:
         self.state.balance += amount
         return self.state.balance
 
+    def pay(self, to: int, amount: int) -> None:
+        self.state.balance -= amount
+        self.node.entity(Account, to).after_save(Account.add, amount)
+
+    def read(self) -> int:
+        return self.state.balance
+
 
 async def open_accounts(host: Host, first: int, end: int, step: int = 1) -> None:
+    def store(key: int) -> Awaitable[None]:
+        return host.node.entity(Account, key).within(LIMIT_S).call(Account.open_account)
+
+    await for_each(store, range(first, end, step), ACCOUNTS)
+
+
+async def open_bank(host: Host, keyed: bool = False) -> None:
+    entity, keys = host.node.entity, itertools.count()
+
     def add(key: int) -> Awaitable[int]:
-        return host.node.entity(Account, key).within(LIMIT_S).call(Account.add, 0)
-
-    await for_each(add, range(first, end, step), ENTITIES)
-
-
-def _share(client: int, clients: int, entities: int) -> Iterator[int]:
-    return itertools.cycle(range(client % entities, entities, clients))
-
-
-async def write(
-    host: Host, own: list[int], clients: int, seconds: float, entities: int = ENTITIES, keyed: bool = False
-) -> float:
-    """Run the clients with the numbers `own`. Each goes round its share of the entities."""
-    entity, keys = host.node.entity, host.kept.setdefault("keys", itertools.count())
-
-    def add(share: Iterator[int]) -> Awaitable[int]:
-        ref = entity(Account, next(share))
+        ref = entity(Account, key)
         return (ref.once(next(keys)) if keyed else ref).call(Account.add, 1)
 
-    return await rate([partial(add, _share(one, clients, entities)) for one in own], seconds)
-
-
-async def write_one_key(host: Host, clients: int, seconds: float) -> float:
-    return await rate(
-        [lambda: host.node.entity(TypedAccount, 0).call(TypedAccount.add, 1)] * clients, seconds
+    host.kept["bank"] = Bank(
+        read=lambda key: entity(Account, key).within(LIMIT_S).call(Account.read),
+        add=add,
+        pay=lambda key, to: entity(Account, key).call(Account.pay, to, 1),
     )
-
-
-async def update(host: Host, url: str, own: list[int], clients: int, seconds: float, rows: int) -> float:
-    if not host.kept:
-        host.kept["statements"] = [await (await asyncpg.connect(url)).prepare(UPDATE) for _ in own]
-
-    def add(statement: Any, share: Iterator[int]) -> Any:
-        return statement.fetchval(next(share), 1)
-
-    shares = [_share(one, clients, rows) for one in own]
-    return await rate(
-        [partial(add, *pair) for pair in zip(host.kept["statements"], shares, strict=True)], seconds
-    )
-
-
-async def update_sqlite(host: Host, path: str, seconds: float) -> float:
-    if not host.kept:
-        host.kept["db"] = db = sqlite3.connect(path, isolation_level=None)
-        db.executescript(SQLITE_TABLE)
-        db.executemany("INSERT INTO accounts VALUES (?, 0)", [(key,) for key in range(ENTITIES)])
-    db, keys = host.kept["db"], itertools.cycle(range(ENTITIES))
-
-    async def add() -> None:
-        db.execute(UPDATE, {"1": next(keys), "2": 1}).fetchall()
-
-    return await rate([add], seconds)
 
 
 async def know_members(host: Host, count: int) -> None:
     await until(lambda: len(host.node.members()) >= count)
 
 
-def writers(
-    site: Site, nodes: Sequence[Worker], clients: int, entities: int = ENTITIES, keyed: bool = False
-) -> Round:
-    async def total() -> float:
-        work = [
-            node.run(write, own, clients, site.size.round_s, entities, keyed)
-            for node, own in spread(nodes, clients)
-        ]
-        return sum(await asyncio.gather(*work))
-
-    return total
+async def writers(site: Site, nodes: Sequence[Worker], load: Load, keyed: bool = False) -> Round:
+    await asyncio.gather(*(node.run(open_bank, keyed) for node in nodes))
+    return Clients(site, nodes, load, credits_later=True)
 
 
-async def _accounts(site: Site, states: str | None = None) -> list[Worker]:
-    nodes = await Voters(site, [Account], states=states).start()
-    await nodes[0].run(open_accounts, 0, ENTITIES)
-    return nodes
-
-
-async def _durable(site: Site, clients: int, keyed: bool = False) -> Round:
-    return writers(site, await site.shared(_accounts), clients, keyed=keyed)
-
-
-async def _durable_in_postgres(site: Site, clients: int) -> Round:
-    return writers(site, await _accounts(site, await site.shared(postgres.start)), clients)
-
-
-async def _sqlite(site: Site) -> str:
-    return f"sqlite://{site.folder()}/store.db"
-
-
-async def without_voters(
-    site: Site, store: Callable[[Site], Awaitable[str]], exports: Sequence[type]
-) -> list[Worker]:
+async def without_voters(site: Site, url: str, exports: Sequence[type]) -> list[Worker]:
     """Start three nodes on a database, and open the accounts."""
-    url = await site.shared(store)
     nodes = [await site.node(exports, store=url, preset=site.size.preset) for _ in range(3)]
     for node in nodes:
         await node.run(know_members, len(nodes))
-    await nodes[0].run(open_accounts, 0, ENTITIES)
+    await nodes[0].run(open_accounts, 0, ACCOUNTS)
     return nodes
 
 
-async def _durable_without_voters(site: Site, store: Callable[[Site], Awaitable[str]], clients: int) -> Round:
-    return writers(site, await without_voters(site, store, [Account]), clients)
+async def _on_raft(site: Site, load: Load, keyed: bool = False, states_in_postgres: bool = False) -> Round:
+    states = await site.shared(postgres.start) if states_in_postgres else None
+    nodes = await Voters(site, [Account], states=states).start()
+    await nodes[0].run(open_accounts, 0, ACCOUNTS)
+    return await writers(site, nodes, load, keyed)
 
 
-async def _one_key(site: Site, clients: int) -> Round:
-    shares = spread(await without_voters(site, postgres.start, [Account, TypedAccount]), clients)
-
-    async def total() -> float:
-        work = [node.run(write_one_key, len(own), site.size.round_s) for node, own in shares]
-        return sum(await asyncio.gather(*work))
-
-    return total
+async def on_postgres(site: Site, load: Load) -> Round:
+    return await writers(site, await without_voters(site, await site.shared(postgres.start), [Account]), load)
 
 
-async def _sqlite_updates(site: Site) -> Round:
-    return (await site.worker()).bind(update_sqlite, str(site.folder() / "peer.db"), site.size.round_s)
+async def _on_sqlite(site: Site, load: Load) -> Round:
+    url = f"sqlite://{site.folder()}/store.db"
+    return await writers(site, await without_voters(site, url, [Account]), load)
 
 
-async def _updates(site: Site, clients: int, rows: int = ENTITIES) -> Round:
-    url = await site.shared(postgres.start)
-    await postgres.execute(url, TABLE)
-    shares = spread([await site.worker() for _ in range(min(3, clients))], clients)
-
-    async def total() -> float:
-        work = [one.run(update, url, own, clients, site.size.round_s, rows) for one, own in shares]
-        return sum(await asyncio.gather(*work))
-
-    return total
+def _peers(load: Load, *names: str) -> dict[str, Setup]:
+    return {name: partial(tables.in_postgres, connect=PEERS[name], load=load) for name in names}
 
 
-def rows() -> list[Row]:
-    peer, in_sqlite = "PostgreSQL `UPDATE`", {"SQLite `UPDATE`": _sqlite_updates}
+def postgres_rows() -> list[Row]:
     return [
         Row(
-            "durable",
-            [Figure("`Durable` writes, 64 clients", "/s", Target(least=1.5))],
-            "Three voters. The clients are tasks on those nodes, a third on each, and each adds to an entity of its own by "
-            "`node.entity(...).call`. Entities are placed by their keys, so about two calls in three go to another node. The peer's "
-            "clients are tasks in three processes with uvloop and asyncpg. Each client has its own row, its own connection and a prepared "
-            "`UPDATE ... RETURNING`, without `BEGIN` or a pool. PostgreSQL is one server that syncs each commit, without a standby.",
-            partial(_durable, clients=64),
-            {peer: partial(_updates, clients=64)},
-        ),
-        Row(
-            "durable-postgres",
-            [Figure("`Durable` writes, 64 clients, states in PostgreSQL", "/s", Target(least=1.5))],
-            'As `durable`, with `states="postgresql://..."` on the same server as the peer.',
-            partial(_durable_in_postgres, clients=64),
-            {peer: partial(_updates, clients=64)},
-        ),
-        Row(
-            "durable-one",
-            [Figure("`Durable` writes, 1 client", "/s", Target(least=0.5))],
-            "As `durable`. The client runs on a follower, and writes to the 64 entities or rows in turn.",
-            partial(_durable, clients=1),
-            {peer: partial(_updates, clients=1)},
-        ),
-        Row(
-            "durable-one-postgres",
-            [Figure("`Durable` writes, 1 client, states in PostgreSQL", "/s", Target(least=0.5))],
-            "As `durable-one`, with the states of `durable-postgres`.",
-            partial(_durable_in_postgres, clients=1),
-            {peer: partial(_updates, clients=1)},
-        ),
-        Row(
             "postgres-writes",
-            [Figure("PostgreSQL: `Durable` writes, 64 clients", "/s", Target(least=1.5))],
-            'As `durable`, on three nodes with only `store="postgresql://..."`. They use the same server as the peer.',
-            partial(_durable_without_voters, store=postgres.start, clients=64),
-            {peer: partial(_updates, clients=64)},
+            [Figure("PostgreSQL: writes, 64 clients on 64 keys", "/s", Target(least=3))],
+            'Three nodes with only `store="postgresql://..."`. The clients are tasks on those nodes. Each adds to its own `Durable`, whose '
+            "state is a pydantic model with two fields. About two calls in three go to another node. [The peers](../benchmarks/peers/tables.py) "
+            "use the same server, from three processes with uvloop. asyncpg and SQLAlchemy's ORM run `BEGIN`, `SELECT FOR UPDATE`, `UPDATE` "
+            f"and `COMMIT`, on pools of {tables.POOL}. The bare `UPDATE` is prepared, with a connection for each client. "
+            "All balances are checked after each round.",
+            partial(on_postgres, load=MANY),
+            _peers(MANY, *PEERS),
         ),
         Row(
             "postgres-one-key",
-            [Figure("PostgreSQL: `Durable[Model]` writes, 64 clients on one key", "/s", Target(least=3))],
-            "As `postgres-writes`, but all clients add to the same entity, or to the same row. The class has a model, so its queued calls "
-            "share commits.",
-            partial(_one_key, clients=64),
-            {peer: partial(_updates, clients=64, rows=1)},
+            [Figure("PostgreSQL: writes, 64 clients on one key", "/s", Target(least=6))],
+            "As `postgres-writes`, but all clients add to the same entity, or to the same row. The entity's queued calls share commits.",
+            partial(on_postgres, load=ONE_KEY),
+            _peers(ONE_KEY, *PEERS),
         ),
         Row(
             "postgres-writes-one",
-            [Figure("PostgreSQL: `Durable` writes, 1 client", "/s", Target(least=0.35))],
-            "As `postgres-writes`, with one client.",
-            partial(_durable_without_voters, store=postgres.start, clients=1),
-            {peer: partial(_updates, clients=1)},
+            [Figure("PostgreSQL: writes, 1 client", "/s", Target(least=0.8))],
+            "As `postgres-writes`. One client writes to the 64 keys in turn.",
+            partial(on_postgres, load=ONE_CLIENT),
+            _peers(ONE_CLIENT, *PEERS),
+        ),
+        Row(
+            "transfers",
+            [Figure("PostgreSQL: transfers until the credit is saved, 64 clients", "/s", Target(least=1))],
+            "As `postgres-writes`. Each client pays from its own account to a random other one by `after_save`, and goes on when the "
+            "debit is saved. A round ends when all credits are saved. asyncpg and SQLAlchemy lock both rows in one transaction. "
+            "[The outbox table](../benchmarks/peers/outbox.py) takes one statement for each debit, and one for up to "
+            f"{outbox.BATCH:,} credits.",
+            partial(on_postgres, load=TRANSFERS),
+            {**_peers(TRANSFERS, TRANSACTION, ORM), "outbox table": outbox.transfers},
+        ),
+    ]
+
+
+def rows() -> list[Row]:
+    return [
+        Row(
+            "durable",
+            [Figure("Raft: writes, 64 clients on 64 keys", "/s")],
+            "As `postgres-writes`, on three voters. They sync three copies to one disk, and the peer's PostgreSQL syncs one.",
+            partial(_on_raft, load=MANY),
+            _peers(MANY, TRANSACTION, UPDATE),
+        ),
+        Row(
+            "durable-postgres",
+            [Figure("Raft: writes, 64 clients, states in PostgreSQL", "/s")],
+            'As `durable`, with `states="postgresql://..."` on the same server as the peer.',
+            partial(_on_raft, load=MANY, states_in_postgres=True),
+            _peers(MANY, TRANSACTION),
+        ),
+        Row(
+            "durable-one",
+            [Figure("Raft: writes, 1 client", "/s")],
+            "As `durable`. The client runs on a follower, and writes to the 64 keys in turn.",
+            partial(_on_raft, load=ONE_CLIENT),
+            _peers(ONE_CLIENT, TRANSACTION, UPDATE),
+        ),
+        Row(
+            "durable-one-postgres",
+            [Figure("Raft: writes, 1 client, states in PostgreSQL", "/s")],
+            "As `durable-one`, with the states of `durable-postgres`.",
+            partial(_on_raft, load=ONE_CLIENT, states_in_postgres=True),
+            _peers(ONE_CLIENT, TRANSACTION),
         ),
         Row(
             "sqlite-writes",
-            [Figure("SQLite: `Durable` writes, 64 clients", "/s")],
-            'As `durable`, on three nodes with only `store="sqlite://..."`. SQLite has one writer at a time, so the peer is one '
+            [Figure("SQLite: writes, 64 clients on 64 keys", "/s")],
+            "As `postgres-writes`, on one SQLite file. SQLite has one writer at a time, so the peer is one "
             "connection in WAL mode, which syncs each `UPDATE`.",
-            partial(_durable_without_voters, store=_sqlite, clients=64),
-            in_sqlite,
+            partial(_on_sqlite, load=MANY),
+            {UPDATE: tables.in_sqlite},
         ),
         Row(
             "sqlite-writes-one",
-            [Figure("SQLite: `Durable` writes, 1 client", "/s")],
+            [Figure("SQLite: writes, 1 client", "/s")],
             "As `sqlite-writes`, with one client.",
-            partial(_durable_without_voters, store=_sqlite, clients=1),
-            in_sqlite,
+            partial(_on_sqlite, load=ONE_CLIENT),
+            {UPDATE: tables.in_sqlite},
         ),
         Row(
             "keyed",
-            [Figure("`Durable` writes with a key, 1 client", "/s")],
+            [Figure("Raft: writes with an idempotency key, 1 client", "/s")],
             "As `durable-one`, through `ref.once(key)` with a new key for each call.",
-            partial(_durable, clients=1, keyed=True),
-            {"without a key": partial(_durable, clients=1)},
+            partial(_on_raft, load=ONE_CLIENT, keyed=True),
+            {"without a key": partial(_on_raft, load=ONE_CLIENT)},
         ),
     ]
