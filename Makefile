@@ -19,7 +19,7 @@ TESTS = $(BIN)/python -m pytest -q -p tests.durations -n $(WORKERS) --dist works
 # Tests start many processes. Without bytecode files, each of them would compile the library again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo test long nightly fast lint lowest pins docs bench large evidence sim explore jepsen jepsen-ci fuzz etcd restores soak planted mutants format clean
+.PHONY: help demo test long nightly fast lint lowest pins docs bench large evidence restate sim explore jepsen jepsen-ci fuzz etcd restores soak planted mutants format clean
 help:            ## what there is
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 12
 
@@ -81,14 +81,20 @@ docs: $(READY)   ## the documentation site, in build/site
 	@$(BIN)/$(INSTALL) --constraint $(PINS) --group docs
 	@$(BIN)/python -m website
 
-bench: $(READY)  ## most figures beside their peers and targets, in about ten minutes; ROWS="durable call" for some
+bench: $(READY)  ## most figures beside their peers and targets, in about 25 minutes; ROWS="durable call" for some
 	@$(BIN)/python -m benchmarks $(ROWS)
 
 large: $(READY)  ## the figures on size and load: a million entities, 30 classes, overload, reminders; run it on an idle machine
-	@$(BIN)/python -m benchmarks million classes overload reminders trips postgres-one-key postgres-writes postgres-writes-one
+	@$(BIN)/python -m benchmarks million classes overload reminders trips many-entities
 
-evidence: $(READY) ## measures the rows of docs/evidence.md, and writes them there and in the README; run it on an idle machine
-	@$(BIN)/python -m benchmarks --evidence
+evidence: $(READY) ## measures the rows of docs/evidence.md, and writes them there and in the README; run it on an idle machine; ROWS="lock transfers" for some
+	@$(BIN)/python -m benchmarks --evidence $(ROWS)
+
+# Without npm's scripts, because one of them reports the installation. Never run the server by hand: see benchmarks/peers/restate_server.py.
+restate: $(READY) ## installs Restate, an optional peer of the benchmarks, into .venv/restate; needs npm
+	@$(BIN)/$(INSTALL) --upgrade --target $(VENV)/restate/python 'restate-sdk[serve]==1.5.5' httptools
+	@npm install --prefix $(VENV)/restate --ignore-scripts --no-audit --no-fund --no-update-notifier @restatedev/restate-server@1.8.1
+	@chmod +x $(VENV)/restate/node_modules/@restatedev/restate-server-linux-*/bin/restate-server
 
 sim: $(READY)    ## a campaign: all workloads under all faults, which must reach every recovery branch; SEEDS=1..1000 for more, WORKLOADS="jobs store" for some
 	@$(BIN)/python -m tests.campaign --seeds $(SEEDS) --workloads $(WORKLOADS) --shrink

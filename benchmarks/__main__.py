@@ -1,7 +1,6 @@
 """The command `python -m benchmarks`: measures rows beside their peers, and prints each as soon as it is known."""
 
 import asyncio
-import os
 import signal
 import sys
 import time
@@ -30,6 +29,7 @@ from .rows import (
     pools,
     reminders,
     scale,
+    served,
     sessions,
     simulation,
     sql,
@@ -41,6 +41,7 @@ from .site import TINY, Size
 GROUPS: dict[str, Callable[[], list[Row]]] = {
     "postgres": writes.postgres_rows,
     "writes": writes.rows,
+    "http": served.rows,
     "models": models.rows,
     "names": names.rows,
     "remote": messages.remote_rows,
@@ -82,9 +83,9 @@ def chosen(wanted: Sequence[str]) -> list[Row]:
     return list({row.name: row for name in wanted for row in known[name]}.values())
 
 
-async def run(rows: Sequence[Row], size: Size, against: Path | None, absent: set[str]) -> list[Result] | None:
-    """Measure and print the rows. If one fails, the others are still measured, and the result is `None`."""
-    task, results, failed = asyncio.current_task(), [], []
+async def run(rows: Sequence[Row], size: Size, against: Path | None) -> tuple[list[Result], list[str]]:
+    """Measure and print the rows. Returns the results, and the names of the rows that have failed."""
+    task, results, failed, absent = asyncio.current_task(), [], [], set[str]()
     assert task is not None
     asyncio.get_running_loop().add_signal_handler(
         signal.SIGTERM, task.cancel
@@ -110,7 +111,7 @@ async def run(rows: Sequence[Row], size: Size, against: Path | None, absent: set
     for title, listed in summary.items():
         if listed:
             print(f"{title}: {', '.join(dict.fromkeys(listed))}")
-    return None if failed else results
+    return results, failed
 
 
 def main(
@@ -130,7 +131,7 @@ def main(
     publish: Annotated[
         bool,
         typer.Option(
-            "--evidence", help="measure the rows of docs/evidence.md and the README, and write them"
+            "--evidence", help="write docs/evidence.md and the README: all their rows, or the named ones"
         ),
     ] = False,
 ) -> None:
@@ -140,27 +141,48 @@ def main(
             print(f"{group}:", *(f"  {row.name}: {row.method}" for row in chosen([group])), sep="\n")
         print(f"{COUNTS}: the Python function calls of an operation")
         return
-    if publish and (wanted or tiny or against or first_peer):
+    if publish and (tiny or against or first_peer):
         raise typer.BadParameter(
-            "--evidence measures its own rows at their full size, so it takes no other argument"
+            "--evidence measures rows at their full size and with their own peers, so it takes no other option"
         )
     if against is not None and not (against / "quorate" / "__init__.py").exists():
         raise typer.BadParameter(f"{against} is not a checkout of Quorate")
-    load, absent = os.getloadavg()[0], set[str]()
-    wanted = evidence.ROWS if publish else wanted or [COUNTS, *(one for one in GROUPS if one not in LARGE)]
+    if publish:
+        _publish(wanted or [])
+        return
+    wanted = wanted or [COUNTS, *(one for one in GROUPS if one not in LARGE)]
     rows = chosen([name for name in wanted if name != COUNTS])
     if first_peer:
         rows = [replace(row, peers=dict(list(row.peers.items())[:1])) for row in rows]
     if COUNTS in wanted:
         calls.show(files)
+    _, failed = _run_until_signal(rows, TINY if tiny else Size(), against)
+    if failed:
+        raise typer.Exit(1)
+
+
+def _publish(wanted: Sequence[str]) -> None:
+    """A run of all rows keeps no earlier figure, not even of a row that fails."""
+    rows, conditions = evidence.published(chosen(wanted or evidence.ROWS)), report.conditions()
+    record = evidence.Record.read() if wanted else evidence.Record(conditions)
+    record.resume(conditions)
+    results, failed = _run_until_signal(rows, Size(), None)
+    if results:
+        record.add(results)
+        record.write()
+    if failed:
+        raise SystemExit(
+            f'The failed rows were not written. Repeat them: make evidence ROWS="{" ".join(failed)}"'
+        )
+
+
+def _run_until_signal(
+    rows: Sequence[Row], size: Size, against: Path | None
+) -> tuple[list[Result], list[str]]:
     try:
-        results = asyncio.run(run(rows, TINY if tiny else Size(), against, absent))
+        return asyncio.run(run(rows, size, against))
     except asyncio.CancelledError:
         raise typer.Exit(128 + signal.SIGTERM) from None
-    if results is None:
-        raise typer.Exit(1)
-    if publish:
-        evidence.write(results, report.conditions(load, absent))
 
 
 if __name__ == "__main__":

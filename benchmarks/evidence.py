@@ -1,57 +1,76 @@
-"""The tables of `docs/evidence.md` and of the README: which figures they show, and in what form.
+"""The figures of `docs/evidence.md` and of the README: which they are, and in what form they are shown.
 
-They are for users, so they have no targets, and each ratio is above 1 if Quorate is better.
+They are for users, so they have no targets, and each ratio is above 1 if Quorate is better. The page is the only record. New
+results replace their rows there, and the README's chart and table are made from the page.
 """
 
 import re
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from statistics import median
+from typing import NamedTuple, Self
 
-from .harness import OURS, Result
+from . import chart
+from .harness import OURS, Result, Row
 from .report import amount, rounded, with_range
 from .site import HERE
 
-PAGE, README = Path("docs/evidence.md"), Path("README.md")
+PAGE, README, CHART = Path("docs/evidence.md"), Path("README.md"), Path("docs/images/ratios.svg")
 GENERATED = re.compile(r"(?<=<!-- make evidence: begin -->\n).*(?=<!-- make evidence: end -->)", re.DOTALL)
+LOAD = re.compile(r"(?<=load average )[\d.]+")
 
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """A line of the table: the figure with the index `figure` of a row. A `headline` is also in the README."""
+    """A line of the table: the figure with the index `figure` of a row."""
 
     row: str
     store: str
     what: str
     figure: int = 0
-    headline: bool = False
 
 
-KILLED = "Takeover after `kill -9`"
-MANY, ONE = "`Durable` writes, 64 clients", "`Durable` writes, 1 client"
+KILLED, MILLION, STOP = (
+    "Takeover after `kill -9`",
+    "A million stored entities",
+    "30 classes of 1,024 running entities",
+)
+MANY, ONE_KEY, ONE = "Writes, 64 clients on 64 keys", "Writes, 64 clients on one key", "Writes, 1 client"
+TRANSFERS, SERVED = "Transfers, 64 clients", "PostgreSQL, behind HTTP"
 LINES = (
-    Line("register", "Raft", "Registrations, 64 clients", headline=True),
-    Line("register-one", "Raft", "Registrations, 1 client", headline=True),
+    Line("register", "Raft", "Registrations, 64 clients"),
+    Line("register-one", "Raft", "Registrations, 1 client"),
     Line("lock", "Raft", "Handovers of one lock, 64 waiters"),
     Line("look-up", "Raft", "Linearizable look-ups, 100 clients"),
-    Line("owner-killed", "Raft", KILLED, headline=True),
+    Line("owner-killed", "Raft", KILLED),
     Line("owner-killed-leader", "Raft", f"{KILLED} of the leader"),
-    Line("owner-lost", "Raft", "Takeover from a lost machine", headline=True),
+    Line("owner-lost", "Raft", "Takeover from a lost machine"),
     Line("owner-killed-watchdog", "Raft", f"{KILLED}, with the watchdog"),
-    Line("postgres-takeover", "PostgreSQL", KILLED, headline=True),
+    Line("postgres-takeover", "PostgreSQL", KILLED),
     Line("postgres-takeover", "PostgreSQL", "Takeover after SIGTERM", figure=1),
-    Line("sqlite-takeover", "SQLite", KILLED, headline=True),
+    Line("sqlite-takeover", "SQLite", KILLED),
+    Line("postgres-writes", "PostgreSQL", MANY),
+    Line("postgres-one-key", "PostgreSQL", ONE_KEY),
+    Line("postgres-writes-one", "PostgreSQL", ONE),
+    Line("transfers", "PostgreSQL", TRANSFERS),
+    Line("http-writes", SERVED, MANY),
+    Line("http-one-key", SERVED, ONE_KEY),
+    Line("http-writes-one", SERVED, ONE),
+    Line("http-transfers", SERVED, TRANSFERS),
     Line("durable", "Raft", MANY),
     Line("durable-one", "Raft", ONE),
-    Line("postgres-writes", "PostgreSQL", MANY, headline=True),
-    Line("postgres-writes-one", "PostgreSQL", ONE, headline=True),
-    Line("transfers", "PostgreSQL", "Transfers by `after_save`, 64 clients"),
-    Line("sqlite-writes", "SQLite", MANY, headline=True),
-    Line("sqlite-writes-one", "SQLite", ONE, headline=True),
-    Line("many-entities", "Raft", "`Durable` writes among 100,000 entities"),
-    Line("many-entities", "Raft", "Memory of a node with 100,000 entities in the cluster", figure=1),
+    Line("sqlite-writes", "SQLite", MANY),
+    Line("sqlite-writes-one", "SQLite", ONE),
+    Line(
+        "million-postgres", "PostgreSQL", f"{MILLION}: until all partitions answer after `kill -9`", figure=4
+    ),
+    Line("million-postgres", "PostgreSQL", f"{MILLION}: failed calls in a rolling deploy", figure=5),
+    Line("million-postgres", "PostgreSQL", f"{MILLION}: memory of the largest worker", figure=7),
+    Line("classes-running", "PostgreSQL", f"{STOP}: an orderly stop"),
+    Line("classes-running", "PostgreSQL", f"{STOP}: memory of the largest worker", figure=3),
     Line("postgres-idle", "PostgreSQL", "Processor time of an idle worker"),
+    Line("postgres-idle", "PostgreSQL", "Connections of an idle worker", figure=2),
     Line("blocking-jobs", "SQLite", "Memory of a node with 20 idle `def` jobs"),
     Line("singleton-call", "Raft", "Call to a singleton on another node"),
     Line("local-send", "none", "One-way messages within a node"),
@@ -59,31 +78,103 @@ LINES = (
     Line("pool-cold", "Raft", "First call on an empty pool"),
 )
 ROWS = list(dict.fromkeys(line.row for line in LINES))
+ALONE = ("million-postgres", "classes-running")  # their peer is Quorate itself, and would take minutes
+
+# The README shows the first line of each of these rows.
+CHARTED = (
+    *("register", "register-one"),
+    *("postgres-writes", "postgres-one-key", "postgres-writes-one", "transfers"),
+    *("http-writes", "http-writes-one", "sqlite-writes", "sqlite-writes-one"),
+)
+QUOTED = ("owner-killed", "owner-lost", "postgres-takeover", "sqlite-takeover", *ALONE)
 
 
-def write(results: Sequence[Result], conditions: str, root: Path = HERE.parent) -> None:
-    """Replace the tables of both pages. A line whose row was not measured is left out."""
-    figures = ["| what | store | Quorate (range) | peers | ratio | row |", "|---|---|--:|---|--:|---|"]
-    headlines = ["| what | store | Quorate | peers |", "|---|---|--:|---|"]
-    methods = ["| row | how it is measured |", "|---|---|"]
-    for line, result in _measured(results):
-        unit, row = result.figure.unit, f"`{line.row}`"
-        theirs = {name: median(values) for name, values in result.rounds.items() if name != OURS}
-        peers = "<br>".join(f"{name} {amount(value, unit)}" for name, value in theirs.items()) or "none"
-        ratios = "<br>".join(_ratio(result.value, value, unit) for value in theirs.values())
-        figures.append(f"| {line.what} | {line.store} | {with_range(result)} | {peers} | {ratios} | {row} |")
-        methods.append(f"| {row} | {result.row.method} |")
-        if line.headline:
-            headlines.append(f"| {line.what} | {line.store} | {amount(result.value, unit)} | {peers} |")
-    _replace(root / PAGE, [*figures, "", conditions, "", *dict.fromkeys(methods)])
-    _replace(root / README, headlines)
+class Cells(NamedTuple):
+    """A line as the page shows it, without the name of its row."""
+
+    what: str
+    store: str
+    ours: str
+    peers: str
+    ratios: str
+
+    @property
+    def value(self) -> str:
+        return self.ours.partition(" (")[0]
 
 
-def _measured(results: Sequence[Result]) -> Iterator[tuple[Line, Result]]:
-    for line in LINES:
-        for result in results:
-            if result.row.name == line.row and result.figure is result.row.figures[line.figure]:
-                yield line, result
+@dataclass(slots=True)
+class Record:
+    """The generated part of the page. `lines` and `methods` have the names of rows as keys."""
+
+    conditions: str
+    lines: dict[str, list[Cells]] = field(default_factory=dict)
+    methods: dict[str, str] = field(default_factory=dict)
+
+    @classmethod
+    def read(cls, root: Path = HERE.parent) -> Self:
+        figures, conditions, methods = _generated(root / PAGE)[0].strip().split("\n\n")
+        record = cls(conditions, methods={row.strip("`"): method for row, method in _cells(methods)})
+        for *cells, row in _cells(figures):
+            record.lines.setdefault(row.strip("`"), []).append(Cells(*cells))
+        return record
+
+    def resume(self, conditions: str) -> None:
+        """Prepare for more results. The machine and the peers must be the same, and the higher load is recorded."""
+        old, new = (
+            set(re.split(r"[,.:]\s", LOAD.sub("", one) + "\n")) for one in (self.conditions, conditions)
+        )
+        if differing := old - new:
+            raise SystemExit(
+                f"The other rows were measured with {', '.join(sorted(differing))}. That differs here, so measure all rows."
+            )
+        self.conditions = LOAD.sub(max(LOAD.findall(self.conditions + conditions), key=float), conditions)
+
+    def add(self, results: Sequence[Result]) -> None:
+        for name, row in {result.row.name: result.row for result in results}.items():
+            figures = [result for result in results if result.row is row]
+            self.lines[name] = [_shown(line, figures[line.figure]) for line in LINES if line.row == name]
+            self.methods[name] = row.method
+
+    def write(self, root: Path = HERE.parent) -> None:
+        """Write the page, the README and the chart."""
+        rows = [row for row in ROWS if row in self.lines]
+        figures = [(*cells, f"`{row}`") for row in rows for cells in self.lines[row]]
+        _replace(
+            root / PAGE,
+            _table(
+                "| what | store | Quorate (range) | peers | ratio | row |\n|---|---|--:|---|--:|---|", figures
+            ),
+            self.conditions,
+            _table(
+                "| row | how it is measured |\n|---|---|", [(f"`{row}`", self.methods[row]) for row in rows]
+            ),
+        )
+        quoted = [(one.what, one.store, one.value, one.peers) for one in self._first_lines(QUOTED)]
+        _replace(
+            root / README,
+            f"![A bar chart of {chart.TITLE}. The page Evidence has the same figures as a table.]({CHART})",
+            _table("| what | store | Quorate | peers |\n|---|---|--:|---|", quoted),
+        )
+        (root / CHART).write_text(chart.svg([_bars(one) for one in self._first_lines(CHARTED) if one.ratios]))
+
+    def _first_lines(self, rows: Sequence[str]) -> list[Cells]:
+        return [self.lines[row][0] for row in rows if row in self.lines]
+
+
+def published(rows: Sequence[Row]) -> list[Row]:
+    """Return the rows as they are measured for the page."""
+    if others := [row.name for row in rows if row.name not in ROWS]:
+        raise SystemExit(f"{PAGE} does not show {', '.join(others)}. Its rows are: {', '.join(ROWS)}")
+    return [replace(row, peers={}) if row.name in ALONE else row for row in rows]
+
+
+def _shown(line: Line, result: Result) -> Cells:
+    unit = result.figure.unit
+    theirs = {name: median(values) for name, values in result.rounds.items() if name != OURS}
+    peers = "<br>".join(f"{name} {amount(value, unit)}" for name, value in theirs.items()) or "none"
+    ratios = "<br>".join(_ratio(result.value, value, unit) for value in theirs.values())
+    return Cells(line.what, line.store, with_range(result), peers, ratios)
 
 
 def _ratio(ours: float, theirs: float, unit: str) -> str:
@@ -92,8 +183,26 @@ def _ratio(ours: float, theirs: float, unit: str) -> str:
     return rounded(above / below) if above and below else "none"
 
 
-def _replace(page: Path, lines: Sequence[str]) -> None:
-    written, count = GENERATED.subn(lambda _: "\n".join(["", *lines, "", ""]), page.read_text())
-    if not count:
+def _bars(cells: Cells) -> chart.Group:
+    ratios = map(float, cells.ratios.replace(",", "").split("<br>"))
+    bars = list(zip(cells.peers.split("<br>"), ratios, strict=True))
+    return chart.Group(cells.what, f"{cells.value} on {cells.store}", bars)
+
+
+def _table(head: str, lines: Iterable[Sequence[str]]) -> str:
+    return "\n".join([head, *(f"| {' | '.join(cells)} |" for cells in lines)])
+
+
+def _cells(table: str) -> list[list[str]]:
+    return [line[2:-2].split(" | ") for line in table.splitlines()[2:]]
+
+
+def _generated(page: Path) -> re.Match[str]:
+    if (found := GENERATED.search(page.read_text())) is None:
         raise SystemExit(f"{page} lacks the comments that mark its tables, so it was not changed")
-    page.write_text(written)
+    return found
+
+
+def _replace(page: Path, *blocks: str) -> None:
+    old, new = _generated(page), "\n\n".join(blocks)
+    page.write_text(f"{old.string[: old.start()]}\n{new}\n\n{old.string[old.end() :]}")

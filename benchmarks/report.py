@@ -5,12 +5,13 @@ import platform
 import re
 import shutil
 import subprocess
-from collections.abc import Collection
+from importlib import metadata
 from pathlib import Path
 from statistics import median
 
-from .harness import OURS, Result
-from .peers import postgres
+from .harness import OURS, ROUNDS, Result
+from .peers import postgres, restate_server
+from .site import Size
 
 
 def line(result: Result) -> str:
@@ -29,21 +30,24 @@ def line(result: Result) -> str:
     return f"{result.row.name}: {result.figure.title}\n    {' | '.join(filter(None, parts))}".replace("`", "")
 
 
-def conditions(load: float, absent: Collection[str]) -> str:
-    """Describe the machine, and the versions of the peers."""
+def conditions() -> str:
+    """Describe the machine, the versions of the peers, and the rounds."""
     otp = 'io:format("~s", [erlang:system_info(otp_release)]), halt().'
     versions = {
         "Erlang/OTP": _version("erl", "-noinput", "-eval", otp),
         "etcd": _version("etcd", "--version"),
         "PostgreSQL": _version(f"{postgres.programs()}/postgres", "--version"),
+        "asyncpg": metadata.version("asyncpg"),
+        "SQLAlchemy": metadata.version("sqlalchemy"),
+        "Restate": restate_server.version(),
     }
     model = re.search(r"^model name\s*: (.*)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
     memory_gb = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 1e9
     return (
         f"Machine: {os.cpu_count()} cores ({model[1] if model else platform.machine()}), {memory_gb:.0f} GB, "
-        f"{platform.system()}, load average {load:.1f} before the run. Python {platform.python_version()}.\n"
-        f"Peers: {', '.join(f'{name} {number}' for name, number in versions.items() if number) or 'none'}."
-        + (f" Not installed: {', '.join(sorted(absent))}." if absent else "")
+        f"{platform.system()}, load average {os.getloadavg()[0]:.1f} before the run. Python {platform.python_version()}.\n"
+        f"Peers: {', '.join(f'{name} {number}' for name, number in versions.items() if number)}.\n"
+        f"Rounds: {ROUNDS} of {Size().round_s:g} s."
     )
 
 

@@ -157,8 +157,9 @@ class Site:
     async def python(self, *arguments: object) -> Child:
         return await self.start(sys.executable, "-P", *arguments, env=self._environment())
 
-    async def worker(self) -> Worker:
-        command = (sys.executable, "-P", "-c", f"import {worker.__name__} as worker; worker.main()")
+    async def worker(self, *wrapper: str) -> Worker:
+        """`wrapper` is a command that runs its further arguments."""
+        command = (*wrapper, sys.executable, "-P", "-c", f"import {worker.__name__} as worker; worker.main()")
         child = Worker(*await self._spawn(command, {"env": self._environment()}))
         self.stack.push_async_callback(child.end)
         self._workers.append(child)

@@ -13,7 +13,6 @@ from benchmarks.fleet import CLIENTS, NONE, Fleet, keys_by_partition, partitions
 from benchmarks.harness import Figure, Round, Row, Target
 from benchmarks.site import Site
 from benchmarks.worker import LIMIT_S, Host, for_each, until
-from quorate.registry.records.keys import PARTITIONS
 
 CLASSES = 30
 CALLS_PER_S = 50
@@ -115,11 +114,10 @@ def rows() -> list[Row]:
                 Figure(f"{running}: memory of the largest worker", "MB"),
                 *troubles(running),
             ],
-            "Three workers with only `store`. Each class has a model and 1,024 entities, one in each partition. The peer is one class "
-            f"with all {CLASSES * PARTITIONS:,} entities. The leader drains and closes, "
+            "Three workers with only `store`. Each class has a model and 1,024 entities, one in each partition. The leader drains and closes, "
             f"while a node that owns nothing makes {CALLS_PER_S} writes a second to random entities.",
             partial(_round, classes=CLASSES, idle=False),
-            {"one class": partial(_round, classes=1, idle=False)},
+            {"as many entities in one class": partial(_round, classes=1, idle=False)},
             rounds=1,
         ),
         Row(
@@ -134,7 +132,7 @@ def rows() -> list[Row]:
             f"As `classes-running`, but each entity stops {IDLE_S:g} s after its only write. The stop is the median of a rolling "
             "deploy without calls.",
             partial(_round, classes=CLASSES, idle=True),
-            {"one class": partial(_round, classes=1, idle=True)},
+            {"as many entities in one class": partial(_round, classes=1, idle=True)},
             rounds=1,
         ),
     ]

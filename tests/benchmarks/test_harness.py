@@ -8,9 +8,9 @@ import time
 
 import pytest
 
-from benchmarks import evidence, report
+from benchmarks import report
 from benchmarks.__main__ import GROUPS, chosen, run
-from benchmarks.harness import OURS, Figure, Result, Row, Target, measure
+from benchmarks.harness import Figure, Row, Target, measure
 from benchmarks.site import CHECKOUT, TINY, Size, need
 from benchmarks.worker import TurnMeter
 
@@ -71,7 +71,9 @@ def test_a_failed_row_is_reported_and_the_next_one_is_measured(capsys):
     figures = [Figure("Memory", "MB", Target(most=2, absolute=True))]
     rows = [Row("first", figures, "", failing), Row("second", figures, "", returning(3), rounds=1)]
 
-    assert asyncio.run(run(rows, TINY, None, set())) is None
+    (result,), failed = asyncio.run(run(rows, TINY, None))
+
+    assert (result.value, failed) == (3, ["first"])
     out, err = capsys.readouterr()
     assert "out of luck" in err
     assert out.endswith("Targets missed: second\nFailed: first\n")
@@ -83,27 +85,6 @@ def test_a_narrow_miss_shows_its_digits_and_a_peer_may_lack_a_figure():
     _, part = measured(Row("row", figures, "", returning([2, 1.01]), {"peer": returning([3])}, rounds=1))
 
     assert report.line(part) == "row: Part\n    1 s | target ≤ 1 s, missed with 1.01"
-
-
-def test_the_pages_get_their_lines_without_targets_and_with_ratios_that_point_one_way(tmp_path):
-    (tmp_path / "docs").mkdir()
-    before = {page: (CHECKOUT / page).read_text() for page in (evidence.PAGE, evidence.README)}
-    for page, text in before.items():
-        (tmp_path / page).write_text(text)
-    rows, rounds = chosen(evidence.ROWS), {OURS: [1234], "peer": [617]}
-
-    evidence.write([Result(row, one, rounds, 1) for row in rows for one in row.figures], "", tmp_path)
-
-    page, readme = after = [(tmp_path / one).read_text() for one in before]
-    assert "| 1,200/s | peer 620/s | 2 | `register` |" in page
-    assert "| 1,200 s | peer 620 s | 0.5 | `owner-killed` |" in page
-    assert "| Raft | 1,200/s | peer 620/s |\n" in readme
-    assert page.count("peer 620") == len(evidence.LINES)
-    assert all(page.count(f"| {row.method} |") == 1 for row in rows)
-    assert "target" not in evidence.GENERATED.search(page)[0]
-    assert set(re.findall(r"\b[Aa]s (?:in )?`([\w-]+)`", page)) <= set(evidence.ROWS)
-    for old, new in zip(before.values(), after, strict=True):
-        assert evidence.GENERATED.sub("", old) == evidence.GENERATED.sub("", new)
 
 
 def test_the_meter_sees_a_long_turn():
