@@ -16,6 +16,7 @@ from typing import Any
 from quorate.consensus import Put, StoreError, absent, unchanged
 from quorate.core import DecodeError, Pid, Subject, backoff_s, sleep, slices, timeout
 from quorate.core.goals import reachable
+from quorate.core.runtime.window import Window
 from quorate.registry.logs import log_about
 from quorate.registry.placement.choice import version_order
 from quorate.registry.records.keys import ASSIGNMENTS, HISTORIES, OWNERS, WANTS, decode_name
@@ -70,8 +71,8 @@ class Keeper:
         # By name: when it is due, and the delay after that.
         self._next = dict.fromkeys(parking.names(), (now, FIRST_DELAY_S))
         self._due = [(now, name) for name in sorted(self._next)]  # a heap, also with outdated entries
-        # By name: when it was offered, and the revision of its history at that time.
-        self._under_way: dict[bytes, tuple[float, int]] = {}
+        # Names, with the revisions of their histories when they were offered.
+        self._offers: Window[tuple[bytes, int]] = Window(UNDER_WAY, UNDER_WAY_S)
         self._looking = False
         self._asked: dict[bytes, ParkedStateRequest] = {}  # they wait until an ownership here has ended
         # By (name, fence): the number of refusals, and the earliest time for the next offer.
@@ -184,14 +185,13 @@ class Keeper:
     def _look(self) -> None:
         """Check what is due, some names at a time, and no faster than the owners can handle it."""
         now = self.site.now()
-        for name, (offered_at, revision) in list(self._under_way.items()):
-            if now - offered_at >= UNDER_WAY_S:
-                del self._under_way[name]  # it will be offered again
-            elif self._history_revision(name) != revision:  # its owner has probably received it
-                del self._under_way[name]
+        self._offers.expire(now)  # they will be offered again
+        for name, revision in list(self._offers.under_way):
+            if self._history_revision(name) != revision:  # its owner has probably received it
+                self._offers.leave((name, revision))
                 self.changed(name)
         for _ in range(AT_ONCE):
-            if not self._is_due(now) or len(self._under_way) >= UNDER_WAY:
+            if not self._is_due(now) or not self._offers.room():
                 break
             due, name = heapq.heappop(self._due)
             at, delay_s = self._next.get(name, (0.0, 0.0))
@@ -202,9 +202,9 @@ class Keeper:
                 else:
                     for table in (self.given, self._fetches, self._sent):
                         table.pop(name, None)
-        self._looking = bool(self._under_way) or self._is_due(now)
+        self._looking = bool(self._offers.under_way) or self._is_due(now)
         if self._looking:
-            self.site.later(LOOK_S if self._under_way else 0.0, self._look)
+            self.site.later(LOOK_S if self._offers.under_way else 0.0, self._look)
 
     def _history_revision(self, name: bytes) -> int:
         return revision_of(self.site.store.peek(HISTORIES + name).value)
@@ -238,7 +238,7 @@ class Keeper:
                 if not self._was_sent(parked, own, now) and not self._offer(own.host, parked):
                     self._fetch(name)
                 if site.transport.reachable(own.host):
-                    self._under_way[name] = now, self._history_revision(name)
+                    self._offers.begin((name, self._history_revision(name)), now)
         if Fate.OFFER in decided and directory.is_released(name) and site.store.session.valid():
             site.task(self._start(name))  # its class has no `hand_over` now, so its owner expected no state
         if Fate.DELETE in decided:

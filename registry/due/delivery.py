@@ -23,9 +23,8 @@ from quorate.registry.records.failures import Failures
 from quorate.registry.records.keys import decode_name
 from quorate.registry.records.troubles import REMINDER, REPEATED, Failure, failure_in, stored_text
 
-from .budget import Budget
 from .reminder import ATTEMPTS, MAX_DELAY_S, Following, Reminder
-from .timetable import SET_S, Timetable
+from .timetable import SET_S, Budget, Timetable
 
 LOG_EACH = 60  # of the tries to call a method that is missing, so about once an hour
 UNDER_WAY = 8  # reminders of one owner that are being handled, before further ones wait

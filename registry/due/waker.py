@@ -16,8 +16,7 @@ from quorate.core import Backlog, Clock, QuorateError, Timer, backoff_s
 from quorate.registry.states.hints import DUE, Hint
 from quorate.registry.states.owned import Owned, Stores
 
-from .budget import Budget
-from .timetable import Timetable
+from .timetable import Budget, Timetable
 
 WAKE = "(wake)"  # the method that handles a `Wake`
 UNDER_WAY = 64  # objects that a node wakes concurrently

@@ -14,6 +14,7 @@ from typing import Any
 from weakref import ref
 
 from quorate.core import CallRejected, NotCallable, QuorateError, RemoteError, Timer, slices
+from quorate.core.runtime.window import Window
 from quorate.core.servers.repeats import STORED
 from quorate.core.values.text import exception_parts
 from quorate.registry.due.agenda import Agenda
@@ -28,9 +29,10 @@ from .post import SHOWN_BYTES, Post, Stalled, can_save
 from .protocol import DONE, REFUSED, TICKET, UNMARKED, Answer
 from .rows import ROWS, Address, Row, decode_row, describe, encode, row_part
 from .sender_machine import LANE_BYTES, SenderMachine, Stage
-from .window import OVERTAKE_S, Window
 
 LIMIT, LIMIT_BYTES = 10_000, 16 * 1024 * 1024
+PLACES = 32  # attempts under way, so that thousands of receivers do not make the turns of the loop long
+OVERTAKEN, OVERTAKE_S = 10, 0.005  # so stuck receivers delay waiting messages by half a millisecond each
 QUIET_FAILURES = 2  # are not logged, because each failover causes some
 LEASE_WAIT_S = 1.0
 ERROR_CHARS = 500
@@ -52,7 +54,7 @@ class Sender:
         self._has_hook = has_hook
         self._address = journal.owned.name, journal.key
         self._machine = SenderMachine()
-        self._window = Window()
+        self._window: Window[int] = Window(PLACES)
         self._overtaking: Timer | None = None
         self._start = post.token(12)
         self._last = self._size_bytes = 0
@@ -241,7 +243,7 @@ class Sender:
 
     def _overtake(self) -> None:
         self._overtaking = None
-        for number in self._window.overtake():
+        for number in self._window.overtake(min(OVERTAKEN, len(self._window.waiting))):
             self._begin(number)
         if self._window.waiting:
             self._overtaking = self._journal.clock.call_later(OVERTAKE_S, self._overtake)

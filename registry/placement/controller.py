@@ -7,29 +7,83 @@ done if several controllers act concurrently, or if one does not know yet that a
 
 import asyncio
 import logging
+from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Coroutine
 from typing import Any
 
 from quorate.consensus import Compare, Op, Put, Store, StoreError, unchanged
 from quorate.core import ProcessNode, sleep
 from quorate.core.goals import reachable
+from quorate.core.runtime.window import Window
 from quorate.hashing import Key, encode
 from quorate.registry.records.capabilities import EXODUS
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import ASSIGNMENTS, WANTS, is_partition
-from quorate.registry.records.singleton_records import encode_assignment
+from quorate.registry.records.singleton_records import encode_assignment, is_on_demand
 from quorate.registry.records.txn_groups import TxnGroups
 from quorate.registry.routing.transport import SingletonTransport
 
 from .choice import PlacementInput
 from .exclusions import Exclusions
 from .placement import Assign, Planner
-from .takeovers import Takeovers, is_on_demand
 
 log = logging.getLogger("quorate.registry")
 
 WRITING = 1000  # assignments under way, before further ones are planned after a pause
 PAUSE_S = 0.02
+AT_ONCE = 120  # takeovers by one node
+LOOKED_AT = 500  # assignments in one call
+PATIENCE_S = 1.0  # after which a partition that still has no new owner no longer counts
+
+
+class Takeovers:
+    """Paces the assignments and releases of the partitions of entities that a dead node leaves behind.
+
+    There may be tens of thousands, and all together would make every queue of the other nodes seconds long. A caller does not wait here,
+    because it appoints an owner itself. `applies(assign)` says whether an assignment that has waited is still needed.
+    """
+
+    def __init__(self, applies: Callable[[Assign], bool]) -> None:
+        self._applies = applies
+        self._waiting: dict[str, OrderedDict[bytes, Assign]] = {}  # by node
+        self._windows: dict[str, Window[bytes]] = defaultdict(lambda: Window(AT_ONCE, PATIENCE_S))
+        self._begun: dict[bytes, Window[bytes]] = {}
+
+    def add(self, assign: Assign) -> None:
+        self._waiting.setdefault(assign.node, OrderedDict())[assign.name] = assign
+
+    def clear(self) -> None:
+        """Forget what waits, because all is planned again."""
+        self._waiting = {}
+
+    def ended(self, name: bytes) -> None:
+        """A partition has its new owner, or needs none."""
+        if name in self._begun:
+            self._begun.pop(name).leave(name)
+
+    def has_next(self) -> bool:
+        return any(self._windows[node].room() for node in self._waiting)
+
+    def next(self, now: float) -> list[Assign]:
+        """Return some of the assignments whose turn has come."""
+        for window in self._windows.values():
+            window.expire(now)
+        if not any(window.under_way for window in self._windows.values()):
+            self._windows.clear()
+            self._begun.clear()
+        found, left = list[Assign](), LOOKED_AT
+        for node, waiting in list(self._waiting.items()):
+            while waiting and left and self._windows[node].room():
+                left -= 1
+                name, assign = waiting.popitem(last=False)
+                if self._applies(assign):
+                    self.ended(name)
+                    self._begun[name] = self._windows[node]
+                    self._begun[name].begin(name, now)
+                    found.append(assign)
+            if not waiting:
+                del self._waiting[node]
+        return found
 
 
 class Controller:

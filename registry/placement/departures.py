@@ -9,10 +9,10 @@ ones need none, so they all finish their messages concurrently.
 """
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Callable
 
 from quorate.core import Backlog, Clock, Timer, sleep
+from quorate.core.runtime.window import Window
 
 AT_ONCE = 300  # while this many entities wait to be stopped, no further partition begins to move
 LOOK_S = 0.01
@@ -28,29 +28,34 @@ class Departures:
         self._backlog = backlog
         self._first = asyncio.Lock()
         self._admitted = 0  # entities that may not have reached the backlog yet
-        self._queue: OrderedDict[bytes, asyncio.Future[None]] = OrderedDict()
-        self._slots: dict[bytes, Timer] = {}
+        self._slots: Window[bytes] = Window(SLOTS, SLOT_S)
+        self._waiting: dict[bytes, asyncio.Future[None]] = {}
+        self._timer: Timer | None = None
 
     async def slot(self, name: bytes) -> None:
         """Wait until a shard has a slot, or is excused."""
         self.excuse(name)
-        waiting = self._queue[name] = asyncio.get_running_loop().create_future()
-        self._fill()
+        waiting = self._waiting[name] = asyncio.get_running_loop().create_future()
+        if self._slots.enter(name, self._clock.monotonic()):
+            self._wake(name)
+        elif self._timer is None:
+            self._expire()
         await asyncio.shield(waiting)
 
     def excuse(self, name: bytes) -> None:
         """A shard needs no slot any more: it is busy, or its move is over."""
-        if name in self._queue:
-            self._queue.pop(name).set_result(None)
-        elif name in self._slots:
-            self._slots.pop(name).cancel()
-            self._fill()
+        if self._slots.under_way:
+            self._wake(name, self._slots.leave(name, self._clock.monotonic()))
 
-    def _fill(self) -> None:
-        while self._queue and len(self._slots) < SLOTS:
-            name, waiting = self._queue.popitem(last=False)
-            self._slots[name] = self._clock.call_later(SLOT_S, self.excuse, name)
-            waiting.set_result(None)
+    def _expire(self) -> None:
+        self._wake(*self._slots.expire(now := self._clock.monotonic()))
+        left_s = max(LOOK_S, self._slots.opens_at() - now)
+        self._timer = self._clock.call_later(left_s, self._expire) if self._waiting else None
+
+    def _wake(self, *names: bytes | None) -> None:
+        for name in names:
+            if name in self._waiting:
+                self._waiting.pop(name).set_result(None)
 
     async def turn(self, entities: int, may_wait: Callable[[], bool]) -> None:
         """Wait for the turn of a partition with so many entities, but only while it `may_wait()`."""

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from quorate.consensus import VALUE_LIMIT_BYTES, KeyValue
 from quorate.core import Codec, ConfigError, DecodeError, Pid, TooLarge, record
 
-from .keys import CHECKPOINTS, HISTORIES, decode_name, is_partition, singletons_partition
+from .keys import CHECKPOINTS, HISTORIES, decode_name, holds_singletons, is_partition, singletons_partition
 from .members import ANYWHERE, Where
 
 CHECKPOINT_BYTES = VALUE_LIMIT_BYTES - 1024  # a handed-over state up to this size becomes the checkpoint
@@ -184,6 +184,11 @@ class StartFailure:
     def rest_s(self) -> float:
         """The time between two tries of a singleton that has failed. It prolongs an outage by a tenth at most."""
         return min(self.failing_s / 10, LONGEST_REST_S)
+
+
+def is_on_demand(name: bytes, want: SingletonSpec) -> bool:
+    """Whether this is a partition of entities that may run anywhere."""
+    return is_partition(name) and not holds_singletons(name) and not want.is_placed
 
 
 def encode_spec(codec: Codec, want: SingletonSpec) -> bytes:

@@ -11,7 +11,7 @@ from weakref import WeakSet
 
 from quorate.consensus import Store
 from quorate.core import Backlog, ConfigError, EncodeError, Pid, ProcessNode, Ref, Subject, TooLarge
-from quorate.registry.due.budget import Budget
+from quorate.registry.due.timetable import Budget
 from quorate.registry.due.waker import wakes_of_node
 from quorate.registry.logs import log_about
 from quorate.registry.objects.reminder_stock import ReminderStock

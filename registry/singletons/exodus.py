@@ -1,4 +1,4 @@
-"""How a node that stops gets rid of its partitions of entities. The leader leaves them to it (`takeovers.py`).
+"""How a node that stops gets rid of its partitions of entities. The leader leaves them to it.
 
 A partition that has work, or states to hand over, is assigned to another node immediately, and moves. The others wait for their turn,
 and answer calls meanwhile. Then they are released, so no other node has to start them. Few are under way at a time, so no queue grows.
@@ -13,9 +13,9 @@ from contextlib import suppress
 from quorate.consensus import Put, StoreError, unchanged
 from quorate.core import sleep, slices
 from quorate.registry.placement.chooser import Chooser
-from quorate.registry.placement.takeovers import AT_ONCE, is_on_demand
+from quorate.registry.placement.controller import AT_ONCE
 from quorate.registry.records.keys import ASSIGNMENTS, OWNERS
-from quorate.registry.records.singleton_records import encode_assignment
+from quorate.registry.records.singleton_records import encode_assignment, is_on_demand
 from quorate.registry.records.txn_groups import TxnGroups
 from quorate.registry.shards.lease import RETRY_S
 from quorate.registry.shards.lifecycle import Stage

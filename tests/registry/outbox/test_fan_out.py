@@ -7,28 +7,7 @@ import pytest
 
 from quorate import Durable
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.outbox.window import OVERTAKEN, PLACES, Window
-
-
-def full_window(waiting):
-    window = Window()
-    assert [window.enter(n) for n in range(PLACES + waiting)] == [True] * PLACES + [False] * waiting
-    return window
-
-
-def test_a_free_place_goes_to_the_oldest_message_that_still_waits():
-    window = full_window(3)
-    assert window.leave(PLACES) is None
-    assert [window.leave(n) for n in (5, 5, 6, 7)] == [PLACES + 1, None, PLACES + 2, None]
-    assert window.enter(5) and not window.enter(6)
-
-
-def test_an_overtaken_attempt_frees_no_second_place():
-    window = full_window(OVERTAKEN + 1)
-    assert window.overtake() == list(range(PLACES, PLACES + OVERTAKEN))
-    assert window.leave(0) is None
-    assert window.overtake() == [PLACES + OVERTAKEN]
-    assert window.overtake() == []
+from quorate.registry.outbox.sender import PLACES
 
 
 @pytest.mark.long
