@@ -13,8 +13,8 @@ from typing import Any
 
 from quorate.core import Pid, slices
 from quorate.hashing import Ring
+from quorate.registry.objects.runtime import runtime_of
 
-from .objects.singleton import Singleton
 from .placement.controller import Controller
 from .records.keys import PartitionName, decode_name, holds_singletons, is_partition
 from .records.statuses import FAILING, MOVING, PAUSED, RUNNING, WAITING, condition, status_of
@@ -157,7 +157,7 @@ class Survey:
         if cell is None:
             return [state, None, None, None]
         server = getattr(cell, "server", None)
-        saved_at = server._quorate_saved_at() if isinstance(server, Singleton) else None
+        saved_at = runtime.saved_at() if (runtime := runtime_of(server)) else None
         return [state, cell.pid.serial, cell.waiting(), saved_at]
 
     def ring(self) -> list[list[Any]]:

@@ -13,7 +13,7 @@ from quorate.core import Clock, ConfigError, LinkConfig, Runtime, sleep
 from quorate.jepsen_like.simulation.disk import SimDisk
 from quorate.node import Node
 from quorate.presets import Preset
-from quorate.registry.objects.convoy import ConvoyCell
+from quorate.registry.durable.convoy import ConvoyCell
 
 from .children import SimChild
 from .clock import SimClock, WorldClock

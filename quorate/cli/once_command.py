@@ -126,7 +126,7 @@ class Once:
         return 0
 
     async def _job(self, at: datetime, own: Singleton[Any]) -> None:
-        children = own._quorate_host().children()
+        children = own._quorate_runtime.host().children()
         if not self._signal:
             ending = await children.add(self._start(children.lasts_s, own.fence, at)).ended()
             if not ending.cut_short:

@@ -37,7 +37,7 @@ class WithModel(Protocol):
     @property
     def state(self) -> _Dataclass | _PydanticModel: ...
 
-    def _quorate_loaded(self) -> object: ...
+    once_limit: ClassVar[int]
 
 
 class Awaited:

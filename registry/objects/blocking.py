@@ -109,7 +109,7 @@ class Worker:
 
     async def run(self, at: tuple[float, str] | None, *, next_s: float = inf) -> None:
         """Call the function. `next_s` is the time from this call to the next. Raises `ChildFailed` and `Interrupted`."""
-        server, host = self._server, self._server._quorate_host()
+        server, host = self._server, self._server._quorate_runtime.host()
         child, self.debugged, frequent = self._child, False, next_s <= FREQUENT_S
         location = Location.of(self._function, self._origin, name_of_module(self._function.__module__))
         if self._use is not None and not frequent:
@@ -127,7 +127,7 @@ class Worker:
             child.stop()
             serving.add_done_callback(self._stopped)
             # A stale import may be what has made a run time out. The run of a held job is cancelled by a move or a stop.
-            if (work := server._quorate_work) is not None and not work.held:
+            if (work := server._quorate_runtime.work) is not None and not work.held:
                 self._renew(child)
             raise
         if error is not None or not frequent or not (next_s <= BUSY_S or self._is_needed(child, location)):
@@ -160,7 +160,7 @@ class Worker:
         return True
 
     async def _start(self, location: Location, *, frequent: bool) -> Child:
-        server, node, children = self._server, self._node, self._server._quorate_host().children()
+        server, node, children = self._server, self._node, self._server._quorate_runtime.host().children()
         require_runnable(self._function, node.runtime)
         if self._child is not None:
             await self._child.ended()
@@ -182,7 +182,7 @@ class Worker:
 
     async def _template(self, location: Location) -> Template | None:
         """Wait until the node's template can fork the function. None: it never will."""
-        node, children = self._node, self._server._quorate_host().children()
+        node, children = self._node, self._server._quorate_runtime.host().children()
         templates, clock, grace_s = (
             node.lowlevel.templates,
             node.runtime.clock,

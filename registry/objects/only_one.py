@@ -17,7 +17,6 @@ from .jobs import require_plain
 from .singleton import Singleton
 
 FIRST_DELAY_S, MAX_DELAY_S = 0.1, 30.0  # before a loop that has returned starts again
-RETIRED = "_quorate_has_retired"
 
 
 def only_one(
@@ -64,7 +63,7 @@ def only_one(
         async def run(self: Function) -> None:
             await _run(self, restart)
 
-        return class_of(function, name, Origin.here(), run=run, _quorate_retired=_retired)
+        return class_of(function, name, Origin.here(), run=run)
 
     return make
 
@@ -79,7 +78,7 @@ async def _run(server: Function, restart: bool | None) -> None:
             if server._quorate_blocks
             else server._quorate_function(server)
         )
-        if (task is not None and task.cancelling()) or RETIRED in vars(server):
+        if (task is not None and task.cancelling()) or server._quorate_runtime.host().is_deleted:
             return  # it was told to stop
         if not restart:
             break
@@ -98,7 +97,3 @@ async def _run(server: Function, restart: bool | None) -> None:
         )
     else:
         log.info("the loop %r has returned. It runs again after a move, a failover or a deploy", server.name)
-
-
-def _retired(server: Function) -> None:
-    vars(server)[RETIRED] = True

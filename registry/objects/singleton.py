@@ -1,7 +1,6 @@
 """The base class of singletons: servers that the cluster keeps running on one node at a time."""
 
 import dataclasses
-import shlex
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -15,7 +14,6 @@ from typing import (
     ClassVar,
     Generic,
     ParamSpec,
-    Protocol,
     Self,
     TypedDict,
     TypeVar,
@@ -34,14 +32,11 @@ from quorate.core import (
     From,
     GenServer,
     Process,
-    ProcessControl,
-    Ref,
     Tasks,
     current_log,
     method_name,
 )
 from quorate.core.runtime.signatures import signature
-from quorate.core.scheduling import cleanup
 from quorate.core.scheduling.call_context import current_process
 from quorate.core.servers.replies import for_the_caller
 from quorate.core.values.message_types import RegisteredType, field_names_of, field_types
@@ -51,27 +46,17 @@ from quorate.registry.due.waker import WAKE
 from quorate.registry.errors import NotASingleton
 from quorate.registry.logs import LOGGER
 from quorate.registry.outbox.delivery import Delivery, at_least_once
-from quorate.registry.outbox.post import Post
 from quorate.registry.outbox.protocol import DELIVER
-from quorate.registry.records.job_records import FUNCTION
 from quorate.registry.routing.messages import DELETE, MESSAGE, RECONCILE, REMINDER
-from quorate.registry.states.owned import Owned
 
 from .awaitables import Awaited, Done, WithModel, coroutine_function
-from .schedule import Schedule, Work, apart, schedules_of
+from .runtime import Runtime
+from .schedule import Schedule, schedules_of
 from .versions import marked, upgraded
 
 if TYPE_CHECKING:
     from quorate.node import Node
-    from quorate.registry.due.own_writes import OwnWrites
-    from quorate.registry.due.row_reminders import RowReminders
-    from quorate.registry.due.state_reminders import StateReminders
-    from quorate.registry.outbox.mail import Mail
-    from quorate.registry.transactions.listener import ObjectListener
 
-    from .children import Children
-    from .job_runner import Records
-    from .reminders import Reminders
 
 P = ParamSpec("P")
 State = TypeVar("State")
@@ -104,18 +89,6 @@ class Parked(Generic[State]):
     interrupted: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class LastSave:
-    """Takes the place of the result of `hand_over` in a class that has none: the last checkpoint, encoded, stands."""
-
-    data: bytes | None
-
-    def decoded(self, server: "Singleton[Any]") -> object:
-        return (
-            None if self.data is None else server._quorate_cell.kernel.codec.decode(self.data, limited=False)
-        )
-
-
 class _When(TypedDict, total=False):
     after_s: float | None
     at: datetime | None
@@ -123,57 +96,11 @@ class _When(TypedDict, total=False):
     name: str | None
 
 
-class HostServices(Protocol):
-    """What a singleton needs from its host."""
+class _Unhosted:
+    """The runtime of an instance that has no host: in `__init__`, or in a unit test."""
 
-    has_former_state: bool  # of its time as a `Durable`, whose reminders are still to be fetched
-
-    @property
-    def key(self) -> bytes:
-        """The encoded key of an entity; empty for a singleton."""
-        ...
-
-    def states(self, fence: int) -> Owned: ...
-
-    def reminders(self, fence: int) -> "Reminders": ...
-
-    async def fetch_reminders(self) -> bool: ...
-
-    async def checkpoint(self, fence: int, state: object, merged: int | None) -> None: ...
-
-    def children(self) -> "Children": ...
-
-    def last_save(self) -> LastSave: ...
-
-    def has_checkpoint_since_0_4(self) -> bool:
-        """Whether the store shows that the object's checkpoint was made under release 0.4 or later."""
-        ...
-
-    def had_states_before_checkpoint(self) -> bool:
-        """Whether its singleton or partition had used states or reminders before the object's first checkpoint."""
-        ...
-
-    async def retire(self, fence: int) -> None: ...
-
-    async def not_retiring(self) -> None: ...
-
-    def job_records(self) -> "Records": ...
-
-    def post(self) -> Post: ...
-
-    def keep_mail(self, mail: "Mail | None") -> None:
-        """The host closes it when it is replaced, or the object has stopped."""
-
-    def become_dormant(self) -> bool: ...
-
-    def ref(self) -> Ref[Any]: ...
-
-    def dropped(self, parked: Parked[Any]) -> None: ...
-
-    def merge_failed(self) -> None: ...
-
-    def message_failed(self, error: BaseException) -> None:
-        """It has raised an error that it does not declare."""
+    def __get__(self, server: "Singleton[Any] | None", kind: type | None = None) -> Any:
+        return None if server is None else server._quorate_runtime_kind(server, None)
 
 
 class _OwnNode:
@@ -288,17 +215,11 @@ class Singleton(GenServer, Generic[State]):
     _quorate_starts_plainly: ClassVar[bool] = True  # `take_over` is all that a start needs
     _quorate_stops_plainly: ClassVar[bool] = False  # a stop needs only `hand_over`, which is no `async def`
     _quorate_checkpoint_version: ClassVar[int] = 0
-    _quorate_work: Work | None = None
-    _quorate_failure: Exception | None = None  # what `run` has raised
-    _quorate_keeper: HostServices | None = None
-    if TYPE_CHECKING:  # `get_type_hints` of a subclass must not need what may not be loaded
-        _quorate_listener: ObjectListener | None = None  # while somebody watches it
-        _quorate_reminders: StateReminders | RowReminders | None = None
+    _quorate_runtime_kind: ClassVar[type[Runtime]] = Runtime
+    if TYPE_CHECKING:
+        _quorate_runtime: Runtime
     else:
-        _quorate_listener = _quorate_reminders = None
-    _quorate_checkpoint_at: float | None = None
-    _quorate_dormant = False  # see `outbox/mail.py`
-    _quorate_takes_over = False  # `take_over` is in progress
+        _quorate_runtime = _Unhosted()
 
     def __init_subclass__(cls, *, name: str | None = None, **kwargs: Any) -> None:
         nodes = [vars(base)["node"] for base in cls.__mro__ if "node" in vars(base)]
@@ -335,9 +256,7 @@ class Singleton(GenServer, Generic[State]):
         )
         cls._quorate_only_works = bool(cls._quorate_runs or cls._quorate_jobs) and not is_called
         cls._quorate_starts_plainly = not (cls._quorate_runs or cls._quorate_jobs or cls.state_version)
-        cls._quorate_stops_plainly = (
-            cls._quorate_hand_over is Singleton._quorate_hand_over and not iscoroutinefunction(cls.hand_over)
-        )
+        cls._quorate_stops_plainly = not cls._quorate_durable and not iscoroutinefunction(cls.hand_over)
         own: dict[str, Callable[..., Any]] = {
             DELETE: _delete,
             MESSAGE: _message,
@@ -417,8 +336,8 @@ class Singleton(GenServer, Generic[State]):
 
         The next owner of a class with `hand_over` waits up to 10 s for living nodes that may have a parked state.
         """
-        if self._quorate_keeper is not None and parked.state is not None:
-            self._quorate_keeper.dropped(parked)
+        if self._quorate_runtime.keeper is not None and parked.state is not None:
+            self._quorate_runtime.keeper.dropped(parked)
         return None
 
     async def checkpoint(self, state: State) -> None:
@@ -431,14 +350,10 @@ class Singleton(GenServer, Generic[State]):
         In `terminate`, this method and `retire` raise `ClaimLost` if the state may be incomplete: after a failed
         `take_over` or `reconcile`, after an interrupted message, or before a restart with a parked state.
         """
-        await self._quorate_host("make checkpoints").checkpoint(
+        await self._quorate_runtime.host("make checkpoints").checkpoint(
             self.fence, marked(self, state), _MERGED.get()
         )
-        self._quorate_checkpoint_at = self._quorate_cell.kernel.clock.monotonic()
-
-    def _quorate_saved_at(self) -> float | None:
-        """When this instance has last saved its state, by the monotonic clock."""
-        return self._quorate_checkpoint_at
+        self._quorate_runtime.checkpoint_at = self._quorate_cell.kernel.clock.monotonic()
 
     @overload
     def set_reminder(
@@ -500,67 +415,19 @@ class Singleton(GenServer, Generic[State]):
 
         Raises `TypeError`, `ValueError`, `EncodeError`, `TooLarge` and `ClaimLost`.
         """
-        make = partial(self._quorate_reminder, method, args, after_s, at, every_s, name)
+        make = partial(_checked_reminder, self, method, args, after_s, at, every_s, name)
         timed = after_s is not None or at is not None
 
         async def write() -> None:
-            reminder, place = make(), self._quorate_own_writes()
-            if await place.set(reminder, starts=self._quorate_is_starting(), timed=timed):
+            reminder, place = make(), self._quorate_runtime.own_writes()
+            if await place.set(reminder, starts=self._quorate_runtime.is_starting(), timed=timed):
                 _warn_of_lost_call(self, reminder)
 
-        if (own := self._quorate_state_reminders()) is None:
+        if (own := self._quorate_runtime.state_reminders()) is None:
             return _if_awaited(self, "set_reminder", write)
-        if own.set(reminder := make(), starts=self._quorate_is_starting(), timed=timed):
+        if own.set(reminder := make(), starts=self._quorate_runtime.is_starting(), timed=timed):
             _warn_of_lost_call(self, reminder)
         return Done()
-
-    def _quorate_reminder(
-        self,
-        method: Callable[..., object],
-        args: tuple[object, ...],
-        after_s: float | None,
-        at: datetime | None,
-        every_s: float | None,
-        name: str | None,
-    ) -> Reminder:
-        """Check the arguments of `set_reminder`."""
-        keeper, kernel = self._quorate_host("set reminders"), self._quorate_cell.kernel
-        called = method_name(method)
-        if called not in self._quorate_methods:
-            raise TypeError(f"{type(self).__qualname__} has no public method {called!r}")
-        if name is not None and not (isinstance(name, str) and name):
-            raise TypeError(f"the name of a reminder must be a str that is not empty, not {name!r:.100}")
-        signature(self._quorate_methods[called]).bind(self, *args)
-        now, arguments = kernel.clock.wall(), kernel.codec.encode_call(args, {}, stored=True)
-        due = first_time(now, after_s, at, every_s)
-        reminder = Reminder(
-            keeper.key,
-            name or called,
-            called,
-            arguments,
-            due,
-            every_s,
-            None if at else due - now,
-            named=bool(name),
-        )
-        reminder.require_fits()
-        if self._quorate_listener is not None:
-            when = f"for {at}" if at else f"in {due - now:,.6g} s"
-            again = f", then every {every_s:,g} s" if every_s else ""
-            self._quorate_listener.sets_reminder(called, arguments, when + again)
-        return reminder
-
-    def _quorate_is_starting(self) -> bool:
-        control = self._quorate_cell.control
-        return self._quorate_takes_over or (control is not None and not control.used)
-
-    def _quorate_state_reminders(self) -> "StateReminders | None":
-        """None if the class has no model."""
-        return None
-
-    def _quorate_own_writes(self) -> "OwnWrites":
-        """The reminders of a class without a model. Raises `ClaimLost`."""
-        return self._quorate_host().reminders(self.fence)
 
     @overload
     def cancel_reminder(self: WithModel, name: str | Callable[..., object]) -> Done: ...
@@ -573,25 +440,25 @@ class Singleton(GenServer, Generic[State]):
         It is saved and awaited as `set_reminder` is.
         """
         title = name if isinstance(name, str) else method_name(name)
-        if self._quorate_listener is not None:
-            self._quorate_listener.cancels_reminder(title)
+        if self._quorate_runtime.listener is not None:
+            self._quorate_runtime.listener.cancels_reminder(title)
 
         async def write() -> None:
-            keeper = self._quorate_host("cancel reminders")
-            if (cancelled := self._quorate_own_writes().cancel(keeper.key, title)) is not None:
+            keeper = self._quorate_runtime.host("cancel reminders")
+            if (cancelled := self._quorate_runtime.own_writes().cancel(keeper.key, title)) is not None:
                 await cancelled.result()
 
-        if (own := self._quorate_state_reminders()) is None:
+        if (own := self._quorate_runtime.state_reminders()) is None:
             return _if_awaited(self, "cancel_reminder", write)
         own.cancel(title)
         return Done()
 
     async def list_reminders(self) -> dict[str, datetime]:
         """The next time of each reminder, by name."""
-        keeper = self._quorate_host("have reminders")
-        if (own := self._quorate_state_reminders()) is not None:
+        keeper = self._quorate_runtime.host("have reminders")
+        if (own := self._quorate_runtime.state_reminders()) is not None:
             return {one.name: one.at for one in await own.all() if one.is_listed}
-        found = await self._quorate_own_writes().of(keeper.key)
+        found = await self._quorate_runtime.own_writes().of(keeper.key)
         return {name: reminder.at for name, reminder in found.items()}
 
     async def retire(self) -> None:
@@ -603,46 +470,15 @@ class Singleton(GenServer, Generic[State]):
         later message to an entity starts a new one, without state. Raises `ClaimLost` and `NoQuorum` (nothing was changed),
         and `OutcomeUnknown`. Cancelling the caller does not undo it. In a call with a key, it raises `RuntimeError`.
         """
-        self._quorate_may_retire()
-        await self._quorate_retire()
-
-    async def _quorate_retire(self) -> None:
-        await self._quorate_host("retire").retire(self.fence)
-
-    def _quorate_host(self, to: str = "start") -> HostServices:
-        if self._quorate_keeper is None:
-            raise RuntimeError(f"{type(self).__qualname__} does not run as a singleton, so it cannot {to}")
-        return self._quorate_keeper
-
-    async def _quorate_take_over(self, state: object) -> None:
-        result = self.take_over(await upgraded(self, state))
-        if isawaitable(result):
-            await result
-
-    async def _quorate_hand_over(self) -> object:
-        if not self._quorate_hands_over:
-            return self._quorate_host().last_save()
-        result = self.hand_over()
-        return marked(self, await result if isawaitable(result) else result)
-
-    async def _quorate_save(self) -> None:
-        """Wait until the state store has what was changed so far. Raises if it never will."""
-
-    def _quorate_listen(self, listener: "ObjectListener | None") -> None:
-        self._quorate_listener = listener
-
-    def _quorate_may_retire(self) -> None:
-        """Raise if the running code must not retire."""
-
-    def _quorate_retired(self) -> None:
-        """Nothing may be saved any more."""
+        self._quorate_runtime.require_may_retire()
+        await self._quorate_runtime.retire()
 
     def _quorate_caller(self) -> From[Any]:
         caller = super()._quorate_caller()
         return Delivery.instead_of(caller) or caller
 
     def _quorate_process(self) -> Process:
-        work = self._quorate_work
+        work = self._quorate_runtime.work
         in_job = work is not None and current_process() in work.runners
         return (_SeenFromJob if in_job else Process)(self._quorate_cell)
 
@@ -651,11 +487,11 @@ class Singleton(GenServer, Generic[State]):
 
     def _quorate_life(self) -> int:
         """A checkpoint has no room for an identity, so all lives that have one are alike."""
-        keeper = self._quorate_keeper
+        keeper = self._quorate_runtime.keeper
         return -self.fence if keeper is None or keeper.last_save().data is None else 1
 
     def _quorate_own_ref(self) -> Any:
-        return None if self._quorate_keeper is None else self._quorate_keeper.ref()
+        return None if self._quorate_runtime.keeper is None else self._quorate_runtime.keeper.ref()
 
 
 def state_types(kind: type[Singleton[Any]]) -> list[type | RegisteredType[Any]]:
@@ -747,13 +583,50 @@ def _needed_arguments(method: Callable[..., object]) -> tuple[str, ...]:
     )
 
 
+def _checked_reminder(
+    server: Singleton[Any],
+    method: Callable[..., object],
+    args: tuple[object, ...],
+    after_s: float | None,
+    at: datetime | None,
+    every_s: float | None,
+    name: str | None,
+) -> Reminder:
+    """Check the arguments of `set_reminder`."""
+    keeper, kernel = server._quorate_runtime.host("set reminders"), server._quorate_cell.kernel
+    called = method_name(method)
+    if called not in server._quorate_methods:
+        raise TypeError(f"{type(server).__qualname__} has no public method {called!r}")
+    if name is not None and not (isinstance(name, str) and name):
+        raise TypeError(f"the name of a reminder must be a str that is not empty, not {name!r:.100}")
+    signature(server._quorate_methods[called]).bind(server, *args)
+    now, arguments = kernel.clock.wall(), kernel.codec.encode_call(args, {}, stored=True)
+    due = first_time(now, after_s, at, every_s)
+    reminder = Reminder(
+        keeper.key,
+        name or called,
+        called,
+        arguments,
+        due,
+        every_s,
+        None if at else due - now,
+        named=bool(name),
+    )
+    reminder.require_fits()
+    if server._quorate_runtime.listener is not None:
+        when = f"for {at}" if at else f"in {due - now:,.6g} s"
+        again = f", then every {every_s:,g} s" if every_s else ""
+        server._quorate_runtime.listener.sets_reminder(called, arguments, when + again)
+    return reminder
+
+
 def _if_awaited(
     server: Singleton[Any], method: str, work: Callable[[], Awaitable[None]]
 ) -> Coroutine[Any, Any, None]:
     """Python's own warning about a missing `await` appears only once, and not in the log."""
 
     def forgotten() -> None:
-        if server._quorate_keeper is not None:
+        if server._quorate_runtime.keeper is not None:
             server._quorate_cell.kernel.limited_log.warning(
                 "%s %r has not awaited %s, so nothing happened. Write `await self.%s(...)` in an `async def` method, or give "
                 "the class a model: Durable[Model]",
@@ -779,7 +652,7 @@ def _message(server: Singleton[Any], message: object) -> object:
 
 
 async def _delete(server: Singleton[Any]) -> bool:
-    await server._quorate_retire()
+    await server._quorate_runtime.retire()
     return True
 
 
@@ -798,73 +671,12 @@ async def _reconcile(
             await result
     except (Exception, Exit) as error:
         if for_the_caller(_reconcile, error) is None:
-            server._quorate_host().merge_failed()
+            server._quorate_runtime.host().merge_failed()
         raise
     finally:
         _MERGED.set(None)
 
 
-def begin(server: Singleton[Any], state: object, control: ProcessControl) -> Awaitable[None]:
-    """Return the steps of a start, which call `take_over`. Await them `gated`."""
-    if control.dependents is not None:
-        control.dependents.allow()
-    return _take_over(server, state, control)
-
-
 async def _wake(server: Singleton[Any]) -> bool:
     """The class was a `Durable`, and its state has something due."""
-    return await server._quorate_host().fetch_reminders()
-
-
-async def _take_over(server: Singleton[Any], state: object, control: ProcessControl) -> None:
-    if server._quorate_keeper is not None and server._quorate_keeper.has_former_state:
-        await server._quorate_keeper.fetch_reminders()
-    server._quorate_takes_over = True
-    await server._quorate_take_over(state.decoded(server) if type(state) is LastSave else state)
-    del server._quorate_takes_over
-    if control.dependents is not None:
-        control.dependents.used = bool(control.dependents)  # what has ended already was part of `take_over`
-    if server._quorate_dormant:
-        return
-    tasks = Process(server._quorate_cell).tasks
-    if type(server)._quorate_runs:
-        await tasks.run(_run, server)
-    if type(server)._quorate_jobs:
-        server._quorate_work = work = Work()
-        for name in type(server)._quorate_jobs:
-            await tasks.run(_run_job, server, name, work)
-
-
-async def _run_job(server: Singleton[Any], name: str, work: Work) -> None:
-    from .job_runner import Job, JobRunner
-
-    kernel, host, pid = server._quorate_cell.kernel, server._quorate_host(), current_process()
-    cell = None if pid is None else kernel.find(pid)
-    assert cell is not None
-    cell.trapping = True  # a task that fails is an error of the run that awaits it
-    work.runners.add(cell.pid)
-    names = [str(server.name)] if name == FUNCTION else [str(server.name), name]
-    job = Job(
-        name,
-        names[-1],
-        shlex.join(names),
-        bool(host.key),
-        getattr(server, name),
-        server._quorate_save,
-        lambda: host.children().ended(),
-        getattr(server, "_quorate_is_debugged", None),
-    )
-    await JobRunner(job, server._quorate_jobs[name], host.job_records(), work, kernel.clock, cell.pid).run()
-
-
-async def _run(server: Singleton[Any]) -> None:
-    try:
-        await apart(server.run)
-    except Exception as error:
-        server._quorate_failure = error
-        raise
-
-
-def gated(steps: Any, control: ProcessControl) -> Awaitable[Any]:
-    """Await the coroutine `steps`, checking the gate of its process before each resumption."""
-    return cleanup.gated(steps, control.gate_open, control.replaceable)
+    return await server._quorate_runtime.host().fetch_reminders()

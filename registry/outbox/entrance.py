@@ -56,7 +56,7 @@ class Entrance:
                 size_bytes=size_bytes,
                 limit_bytes=ARGUMENTS_LIMIT_BYTES,
             )
-        sender = server._quorate_need_mail().sender
+        sender = server._quorate_runtime.need_mail().sender
         sender.require_room(size_bytes)
         sender.add(to, name, arguments)
 

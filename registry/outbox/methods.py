@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
 from quorate.core import CallRejected, NotCallable, QuorateError, reentrant, slices
 from quorate.registry.due.waker import WAKE
@@ -26,12 +26,6 @@ from .sender import AT_ONCE
 PAGE_BYTES = 128 * 1024
 
 
-class Server(Protocol):
-    _quorate_dormant: bool
-
-    def _quorate_need_mail(self) -> Mail: ...
-
-
 def methods_for(raw: dict[str, Method], hook: Method | None) -> dict[str, Method]:
     """Those of a class that has the methods `raw`, and this `on_refused`."""
     variants = {name + DELIVER: _once(method) for name, method in raw.items() if name.isidentifier()}
@@ -47,9 +41,9 @@ def suits_dormant(method: str) -> bool:
 def _once(method: Method) -> Method:
     kind = kind_of(method)
 
-    async def deliver(server: Server, /, *fields: Any) -> Any:
-        mail, attempt = server._quorate_need_mail(), Attempt(*fields)
-        one, awake = mail.journal.begin(kind), None if server._quorate_dormant else server
+    async def deliver(server: Any, /, *fields: Any) -> Any:
+        mail, attempt = server._quorate_runtime.need_mail(), Attempt(*fields)
+        one, awake = mail.journal.begin(kind), None if server._quorate_runtime.dormant else server
         work = partial(mail.receiver.answer, one, attempt, method, awake)
         try:
             return await handle(mail.journal, work, begun=one)
@@ -57,12 +51,12 @@ def _once(method: Method) -> Method:
             mail.sender.own_method_raised(key_of(attempt.stream, attempt.number), error)
             raise
 
-    def deliver_plainly(server: Server, /, *fields: Any) -> Any:
-        mail, attempt = server._quorate_need_mail(), Attempt(*fields)
+    def deliver_plainly(server: Any, /, *fields: Any) -> Any:
+        mail, attempt = server._quorate_runtime.need_mail(), Attempt(*fields)
         journal = mail.journal
         # An object sends itself its effects outside, so these do not run ahead of a commit.
         is_own = (attempt.shard, attempt.entity) == (journal.owned.name, journal.key)
-        if is_own or server._quorate_dormant or journal.must_wait():
+        if is_own or server._quorate_runtime.dormant or journal.must_wait():
             return deliver(server, *fields)
         return handle_eagerly(journal, mail.receiver.answer, attempt, method, server)
 
@@ -71,8 +65,8 @@ def _once(method: Method) -> Method:
 
 
 def _telling(hook: Method) -> Method:
-    async def tell(server: Server, key: str, kind: int, body: bytes) -> None:
-        mail = server._quorate_need_mail()
+    async def tell(server: Any, key: str, kind: int, body: bytes) -> None:
+        mail = server._quorate_runtime.need_mail()
 
         async def work() -> None:
             for row in mail.sender.find(key):
@@ -105,27 +99,27 @@ def _refused(mail: Mail, row: Row, kind: int, body: bytes) -> Refused:
 
 
 @reentrant
-async def _confirm(server: Server, stream: bytes, number: int) -> bool:
-    return await server._quorate_need_mail().sender.confirm(stream, number)
+async def _confirm(server: Any, stream: bytes, number: int) -> bool:
+    return await server._quorate_runtime.need_mail().sender.confirm(stream, number)
 
 
 @reentrant
-async def _list(server: Server, after: int) -> list[bytes]:
+async def _list(server: Any, after: int) -> list[bytes]:
     page, size_bytes = list[bytes](), 0
-    for number, row in server._quorate_need_mail().sender.rows.items():
+    for number, row in server._quorate_runtime.need_mail().sender.rows.items():
         if number > after and size_bytes < PAGE_BYTES:
             page.append(encode(row))
             size_bytes += len(page[-1])
     return page
 
 
-async def _retry(server: Server, key: str | None) -> int:
-    mail = server._quorate_need_mail()
+async def _retry(server: Any, key: str | None) -> int:
+    mail = server._quorate_runtime.need_mail()
     return await _for_each(mail, key, partial(mail.sender.retry, named=key is not None))
 
 
-async def _drop(server: Server, key: str | None) -> int:
-    mail = server._quorate_need_mail()
+async def _drop(server: Any, key: str | None) -> int:
+    mail = server._quorate_runtime.need_mail()
     return await _for_each(mail, key, mail.sender.drop)
 
 

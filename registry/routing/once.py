@@ -1,4 +1,4 @@
-"""The caller's side of a call with a key: it is repeated until its outcome is known. `objects/kept_replies.py` is the other side.
+"""The caller's side of a call with a key: it is repeated until its outcome is known. `durable/kept_replies.py` is the other side.
 
 The call goes to a variant of the method, with two more arguments in front. The first is the *token*: digests of the key, and of the
 method with its arguments. The second is None, or in a repetition the time of the first attempt. The variant returns a kind and a body:

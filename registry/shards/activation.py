@@ -33,7 +33,8 @@ from quorate.core.servers.start import start_held
 from quorate.core.values.pid import CANCELLED
 from quorate.registry.due.delivery import is_of_a_reminder
 from quorate.registry.errors import ClaimLost
-from quorate.registry.objects.singleton import LastSave, Parked, Singleton, begin, gated
+from quorate.registry.objects.runtime import LastSave, Runtime, attach, gated
+from quorate.registry.objects.singleton import Parked, Singleton
 from quorate.registry.objects.versions import marked, require_readable, version_of
 from quorate.registry.outbox.post import Post, can_save
 from quorate.registry.outbox.protocol import DELIVER, TOUCH, Attempt
@@ -114,9 +115,8 @@ class Activation:
         "fence",
         "has_former_state",
         "key",
-        "mail",
         "record",
-        "server",
+        "runtime",
         "shard",
         "stage",
     )
@@ -128,10 +128,9 @@ class Activation:
         self.fence = fence
         self.record = record
         self.stage = Stage.STARTING
-        self.server: Singleton[Any] | None = None
+        self.runtime: Runtime | None = None
         self.control: ProcessControl | None = None
         self.error: object = None
-        self.mail: Mail | None = None
         self.dormant = False  # see `outbox/mail.py`
         self._acted = False  # see `used`
         self._children: Children | None = None
@@ -143,6 +142,18 @@ class Activation:
     @property
     def name(self) -> bytes:
         return self.key or self.shard.lease.name
+
+    @property
+    def server(self) -> Singleton[Any] | None:
+        return None if self.runtime is None else self.runtime.server
+
+    @property
+    def mail(self) -> "Mail | None":
+        return None if self.runtime is None else self.runtime.mail
+
+    @property
+    def is_deleted(self) -> bool:
+        return self.stage in DELETED
 
     @property
     def pid(self) -> Pid | None:
@@ -200,8 +211,8 @@ class Activation:
             self.error = error
             lease.site.kernel.loop.call_soon(self._gone, error, context=Context())
             return None
-        self.server, self.control = server, control
-        server.name, server.fence, server._quorate_keeper = self.term, self.fence, self
+        server.name, server.fence = self.term, self.fence
+        self.runtime, self.control = attach(server, self), control
         control.on_exit = self._exited
         if lease.site.listener is not None:
             lease.site.listener.starts(self, state)
@@ -240,10 +251,11 @@ class Activation:
     def take_over(self, state: object) -> "asyncio.Future[Any]":
         """Begin with a state, or go on with the one that it has handed over."""
         control = self.control
-        assert self.server is not None and control is not None
+        assert self.runtime is not None and control is not None and control.dependents is not None
         if self.stage is Stage.HANDED:
             self.step(Event.TAKE_BACK)
-        steps = begin(self.server, state, control)
+        control.dependents.allow()
+        steps = self.runtime.start(state, control)
         return self._taking(steps, lambda _: gated(steps, control))
 
     def _taking(self, steps: Awaitable[object], run: Callable[[Any], object]) -> "asyncio.Future[Any]":
@@ -290,9 +302,12 @@ class Activation:
         elif self.control is None or self._returned:
             self.returned(message)
         elif (
-            self.mail is not None and DELIVER in message.request.method and self._touches(message, self.mail)
+            DELIVER in message.request.method
+            and self.runtime
+            and (mail := self.runtime.mail)
+            and self._touches(message, mail)
         ):
-            self.shard.site.task(self._touch(message, self.mail.receiver))
+            self.shard.site.task(self._touch(message, mail.receiver))
         else:
             size_bytes = message.origin.size_bytes if message.origin.size_bytes >= LARGE_BYTES else 0
             self.shard.site.kernel.request(self.control.pid, message.give(self), size_bytes)
@@ -405,22 +420,22 @@ class Activation:
         control.release()
 
     def hold_jobs(self) -> None:
-        if self.server is not None and self.server._quorate_work is not None:
-            self.server._quorate_work.hold()
+        if self.runtime is not None and self.runtime.work is not None:
+            self.runtime.work.hold()
 
     def release_jobs(self) -> None:
-        if self.stage in MAY_HANDLE and self.server is not None and self.server._quorate_work is not None:
-            self.server._quorate_work.release()
+        if self.stage in MAY_HANDLE and self.runtime is not None and self.runtime.work is not None:
+            self.runtime.work.release()
 
     def jobs(self) -> "Iterable[asyncio.Task[None]]":
         """Those in progress."""
-        work = None if self.server is None else self.server._quorate_work
+        work = None if self.runtime is None else self.runtime.work
         return () if work is None else work.running
 
     def interrupt(self) -> None:
         """Cancel all that it does, because its lease is lost."""
-        if self.server is not None and self.server._quorate_listener is not None:
-            self.server._quorate_listener.interrupted()
+        if self.runtime is not None and self.runtime.listener is not None:
+            self.runtime.listener.interrupted()
         if self._children is not None:
             self._children.kill()
         if self.control is not None and self.control.dependents is not None:
@@ -453,7 +468,7 @@ class Activation:
         """Stop what it has started, and call its `hand_over`. Raises what that raises, `HandOverTooSlow` and `CalleeExited`."""
         control, lease, pacer = self.control, self.shard.lease, self.shard.site.pacer
         assert control is not None and control.dependents is not None
-        dependents = control.dependents
+        dependents, runtime = control.dependents, self.runtime
         if begun is None or isinstance(begun, Handed):
             # Not in the process: `hand_over` has to begin from the run queue, which keeps the turns of the loop short.
             await dependents.ended()
@@ -469,7 +484,8 @@ class Activation:
                 await self.not_retiring()
                 await dependents.ended()
                 dependents.exempt()
-                state = None if self.stage in DELETED else await server._quorate_hand_over()
+                assert runtime is not None
+                state = None if self.stage in DELETED else await runtime.hand_over()
             await dependents.ended()
             return self._handed(state)
 
@@ -487,8 +503,8 @@ class Activation:
         site = self.shard.site
         if type(state) is LastSave:
             return Handed(state, state.data or site.no_state)
-        if self.server is not None and self.server._quorate_listener is not None:
-            self.server._quorate_listener.hands_over(state)
+        if self.runtime is not None and self.runtime.listener is not None:
+            self.runtime.listener.hands_over(state)
         try:
             outcome: bytes | EncodeError = site.encode_state(
                 state, f"the result of hand_over of {self.term!r}"
@@ -530,7 +546,7 @@ class Activation:
         if self.stage is Stage.REFUSING:
             self.error = "it has retired in take_over"
         elif self.error is None:
-            failure = None if self.server is None else self.server._quorate_failure
+            failure = None if self.runtime is None else self.runtime.failure
             self.error = reason if self.stage is Stage.STARTING else failure
         if self.shard.site.listener is not None:
             self.shard.site.listener.stops(self, reason)
@@ -544,11 +560,9 @@ class Activation:
         if self._watch is not None:
             self._watch.cancel()
             self._watch = None
-        if self.mail is not None:
-            self.keep_mail(None)
-        if self.server is not None and self.server._quorate_reminders is not None:
-            self.server._quorate_reminders.stop()
-        self.server = None  # which refers to it, so only the garbage collector could free both
+        if self.runtime is not None:
+            self.runtime.close()
+        self.runtime = None  # which refers to it, so only the garbage collector could free both
         self.shard.gone(self)
         if self.control is not None:
             self.control.cell.drop_mailbox()
@@ -568,7 +582,7 @@ class Activation:
     async def checkpoint(self, fence: int, state: object, merged: int | None) -> None:
         self._require(fence)
         self._acted = True
-        listener = None if self.server is None else self.server._quorate_listener
+        listener = None if self.runtime is None else self.runtime.listener
         ended = None if listener is None else listener.checkpoints(state)
         try:
             await self.shard.states.save(self, state, merged)
@@ -639,11 +653,6 @@ class Activation:
 
     def post(self) -> Post:
         return self.shard.site.post
-
-    def keep_mail(self, mail: "Mail | None") -> None:
-        if self.mail is not None:
-            self.mail.close()
-        self.mail = mail
 
     def remains(self) -> dict[bytes, bytes] | None:
         return None if self.mail is None else self.mail.remains()
@@ -746,8 +755,8 @@ class Activation:
         self.step(Event.RETIRE)
         self.hold_jobs()
         self.hold()
-        if self.server is not None:
-            self.server._quorate_retired()
+        if self.runtime is not None:
+            self.runtime.retired()
         if self.control is not None:
             for stream in open_streams(self.control.cell):
                 stream.deleted()

@@ -20,7 +20,8 @@ from quorate.consensus import KeyValue, OutcomeUnknown, Put, StoreError
 from quorate.core import Caller, NoProcess, TooLarge, sleep, timeout
 from quorate.core.goals import reachable
 from quorate.registry.errors import ClaimLost
-from quorate.registry.objects.singleton import LastSave, Parked
+from quorate.registry.objects.runtime import LastSave
+from quorate.registry.objects.singleton import Parked
 from quorate.registry.objects.versions import Versioned, unmarked
 from quorate.registry.records.keys import decode_name, entity_key, holds_singletons
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES

@@ -5,12 +5,13 @@ A message costs nothing for this. The candidates are the tasks that outlast thei
 
 import asyncio
 from itertools import islice
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from quorate.core import Request
 from quorate.core.scheduling.task_driver import TaskDriver, suspended_frames
 from quorate.core.servers.server_cell import ServerCell
 from quorate.registry.due.waker import WAKE
+from quorate.registry.objects.runtime import Runtime, runtime_of
 from quorate.registry.records.troubles import HANG, Failure, place_in
 
 from .activation import Activation
@@ -44,9 +45,9 @@ def _look_at(
     driver = None if task.done() else task.get_coro()
     if not isinstance(driver, TaskDriver) or not isinstance(cell := driver.process, ServerCell):
         return None
-    if not isinstance(one := getattr(cell.server, "_quorate_keeper", None), Activation):
+    if (runtime := runtime_of(cell.server)) is None or not isinstance(one := runtime.keeper, Activation):
         return None
-    holder, message = _holder(cell), cell.last_message()
+    holder, message = _holder(cell, runtime), cell.last_message()
     stack = ((frame, frame.f_lineno) for frame in suspended_frames(holder or driver))
     frame, where = place_in(one.shard.kind, stack)
     if seen is None or seen.work is not (frame or message):
@@ -62,12 +63,11 @@ def _look_at(
     return seen
 
 
-def _holder(cell: ServerCell) -> object:
+def _holder(cell: ServerCell, runtime: Runtime) -> object:
     """If the message only waits for a transaction: the coroutine that is in that."""
-    if cell.refuser() is None:
+    if runtime.journal is None or cell.refuser() is None:
         return None
-    server: Any = cell.server
-    task = server._quorate_journal.machine.turns[0].task
+    task = runtime.journal.machine.turns[0].task
     return task.get_coro() if isinstance(task, asyncio.Task) else None
 
 

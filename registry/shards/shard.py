@@ -38,6 +38,7 @@ from quorate.registry.due.delivery import Deliveries, Due
 from quorate.registry.due.reminder import Reminder
 from quorate.registry.due.waker import WAKE, Wake, Waker
 from quorate.registry.logs import log_about
+from quorate.registry.objects.runtime import runtime_of
 from quorate.registry.objects.singleton import Singleton
 from quorate.registry.records.keys import STORED, decode_name
 from quorate.registry.routing.messages import IF_EXISTS, REMINDER
@@ -721,7 +722,7 @@ class Shard:
 
     def _activation_of(self, pid: Pid) -> Activation | None:
         server = getattr(self.site.kernel.find(pid), "server", None)
-        one = server._quorate_keeper if isinstance(server, Singleton) else None
+        one = runtime.keeper if (runtime := runtime_of(server)) else None
         return one if isinstance(one, Activation) else None
 
     # For the keys and the activations

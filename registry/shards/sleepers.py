@@ -37,9 +37,9 @@ class Sleepers:
 
     def stops(self, entity: Activation) -> None:
         """An idle entity has saved its state."""
-        if entity.mail is None or entity.server is None or not entity.mail.sender.is_stalled:
+        if entity.mail is None or entity.runtime is None or not entity.mail.sender.is_stalled:
             return
-        reminders, outbox = entity.server._quorate_reminders, entity.mail.sender.suspend()
+        reminders, outbox = entity.runtime.reminders, entity.mail.sender.suspend()
         sleeper = _Sleeper(outbox, None if reminders is None else reminders.earliest())
         self.by_key[entity.key] = sleeper
         for call in outbox.calls.values():

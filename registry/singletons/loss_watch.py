@@ -106,7 +106,7 @@ def _report(states: States) -> None:
 
 def _touch(one: Activation) -> None:
     """If its claim has ended, the write is refused, and the object starts again."""
-    journal = getattr(one.server, "_quorate_journal", None)
+    journal = None if one.runtime is None else one.runtime.journal
     if journal is not None and can_save(journal):
         journal.change_apart(NO_PART, None)
         journal.save_later()

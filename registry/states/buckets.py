@@ -36,7 +36,7 @@ ROWS_LIMIT = 32
 ROW = b"\xc1"
 SET, DELETED = ROW + b"\2=", ROW + b"\2-"
 APART = ROW + b"\3@"
-REPLY = b"\0once"  # begins the parts of `objects/kept_replies.py`
+REPLY = b"\0once"  # begins the parts of `durable/kept_replies.py`
 
 Touched = dict[bytes, dict[bytes, bytes | None]]
 """Changes by the key of their bucket."""

@@ -15,7 +15,8 @@ from quorate.core.scheduling.withheld import Withheld
 from quorate.core.servers.control import SystemTask
 from quorate.core.servers.inline_cell import InlineServerCell
 from quorate.core.servers.reentrancy import ReentrantCall
-from quorate.registry.objects.durable import DurableCell
+from quorate.registry.durable.entry import DurableCell
+from quorate.registry.objects.runtime import runtime_of
 
 from .narrator import TURN, Narrator
 from .wording import of_message
@@ -27,7 +28,7 @@ class NarratedCell(InlineServerCell):
     @property
     def _narrator(self) -> Narrator | None:
         """None once the process is dead."""
-        return getattr(self.server, "_quorate_listener", None)
+        return getattr(runtime_of(self.server), "listener", None)
 
     def call_inline(self, name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
         if self.scheduled or (narrator := self._narrator) is None:

@@ -121,8 +121,8 @@ class Stories:
             self._narrators.pop(one.control.dependents, None)
         else:
             self._narrators[one.control.dependents] = narrator
-        if one.server is not None:
-            one.server._quorate_listen(narrator)
+        if one.runtime is not None:
+            one.runtime.listen(narrator)
 
     # See `ShardListener`
 

@@ -162,7 +162,7 @@ class Journal:
         self.closed = False
         self.retired: ClaimLost | None = None  # nothing is saved any more
         self.saved_at: float | None = None
-        self.runs_ahead = False  # see `objects/convoy.py`
+        self.runs_ahead = False  # see `durable/convoy.py`
         self._pause: Transaction | None = (
             None  # keeps the turn from later writers while readers wait to begin
         )

@@ -47,7 +47,7 @@ def is_plain(method: Method) -> bool:
 
 
 def runs_ahead(method: Method) -> Method:
-    """Mark a method that does all its work through `handle_plainly`, or in a coroutine that it returns. See `objects/convoy.py`."""
+    """Mark a method that does all its work through `handle_plainly`, or in a coroutine that it returns. See `durable/convoy.py`."""
     vars(method)["_quorate_runs_ahead"] = True
     return method
 

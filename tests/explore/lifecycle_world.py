@@ -25,6 +25,7 @@ from typing import Any
 from quorate.consensus import StoreError
 from quorate.core import CalleeExited, EncodeError
 from quorate.registry.errors import ClaimLost
+from quorate.registry.objects.runtime import Runtime
 from quorate.registry.records.keys import encode_name
 from quorate.registry.shards.activation import Activation, Handed
 from quorate.registry.shards.lifecycle import OVER, Stage
@@ -135,8 +136,7 @@ class Process:
     exited: bool = False
 
     pid, dependents, terminated = None, NoTasks(), False
-    _quorate_hands_over, _quorate_checkpoint_version, _quorate_work, _quorate_failure = True, 0, None, None
-    _quorate_reminders = _quorate_listener = None
+    _quorate_hands_over, _quorate_checkpoint_version = True, 0
 
     @property
     def _quorate_stops_plainly(self) -> bool:
@@ -187,17 +187,12 @@ class Process:
         return Done(finish(function(self)))
 
     async def drained(self, clock: object, limit_s: float) -> None:
-        self.submit(Process._quorate_hand_over)
+        self.submit(lambda _: self.home.one.runtime.hand_over())
 
     def hand_over(self) -> str:
         if self.home.trouble == "hand_over raises":
             raise ValueError
         return "state"
-
-    async def _quorate_hand_over(self) -> str:
-        return self.hand_over()
-
-    def _quorate_retired(self) -> None: ...
 
 
 class Run(Activation):
@@ -237,7 +232,7 @@ class Home(Shard):
     def __init__(self, *, alone: bool) -> None:
         self.alone, self.lease_valid, self.is_open, self.over = alone, True, False, False
         self.process, self.one = Process(self), Run(self, KEY, FENCE, None)
-        self.one.control = self.one.server = self.process
+        self.one.control, self.one.runtime = self.process, Runtime(self.process, self.one)
         self.active = {KEY: self.one}
         self.tasks: dict[str, partial[Any]] = {}
         self.trouble = ""  # what goes wrong in the present step

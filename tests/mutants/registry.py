@@ -306,7 +306,7 @@ MUTANTS = (
     ),
     Mutant(
         "a key is forgotten before its time",
-        "objects/kept_replies.py",
+        "durable/kept_replies.py",
         "            if first is not None or now < at + self._for_s:\n",
         "            if first is not None:\n",
         first="../contract/test_keyed_calls.py::test_a_key_has_one_effect_and_one_reply_on_each_owner",

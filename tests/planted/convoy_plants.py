@@ -4,7 +4,7 @@ import asyncio
 from unittest.mock import patch
 
 from quorate.core.scheduling.withheld import Withheld
-from quorate.registry.objects.convoy import ConvoyCell
+from quorate.registry.durable.convoy import ConvoyCell
 
 
 def read_before_its_commit():
@@ -12,7 +12,7 @@ def read_before_its_commit():
     run = ConvoyCell._outcome_of
 
     def hasty(self, request):
-        machine = self.server._quorate_journal.machine
+        machine = self.server._quorate_runtime.journal.machine
         writes, outcome = machine.writes, run(self, request)
         if type(outcome) is Withheld and outcome._error is None and machine.writes == writes:
             request.reply(outcome.value)

@@ -19,16 +19,17 @@ from quorate.core.distribution.peer_state import PeerState
 from quorate.core.distribution.pending_calls import PendingCalls
 from quorate.core.distribution.remote import RemoteProcesses
 from quorate.core.processes.calls import PendingCall
-from quorate.registry import Claim, Durable
+from quorate.registry import Claim
 from quorate.registry.custody.machine import Custody
 from quorate.registry.due.own_writes import OwnWrites
 from quorate.registry.due.reminder import Reminder
+from quorate.registry.durable.runtime import DurableRuntime
 from quorate.registry.groups.copies import Copies
 from quorate.registry.groups.group_machine import Page
 from quorate.registry.names.available import AvailableNames
 from quorate.registry.names.registration import RegistrationRequest
 from quorate.registry.names.strong import StrongNames
-from quorate.registry.objects.singleton import Singleton
+from quorate.registry.objects.runtime import Runtime
 from quorate.registry.records.parking import ParkedState, Parking
 from quorate.registry.records.singleton_records import History, Missing
 from quorate.registry.routing.messages import ParkedStateOffer
@@ -201,7 +202,7 @@ def cancelled_retire_stops_saving() -> Iterator[None]:
         if self.shard.policy is not ON_DEMAND:
             deleted(self)
         elif self.server is not None:
-            self.server._quorate_retired()
+            self.runtime.retired()
 
     async def in_the_caller(self: Activation, fence: int) -> None:
         control = self.control
@@ -252,7 +253,7 @@ def idle_entity_erased() -> Planted:
 
 def job_recorded_before_its_state() -> Planted:
     """A run of a job is recorded without waiting for its changes to be saved."""
-    return patch.object(Durable, "_quorate_save", Singleton._quorate_save)
+    return patch.object(DurableRuntime, "save", Runtime.save)
 
 
 def reply_kept_in_memory() -> Planted:

@@ -39,7 +39,8 @@ from quorate.core import Dependents, Pid, Process
 from quorate.core.processes.calls import PendingCall
 from quorate.jepsen_like.simulation import Simulation, simulate
 from quorate.jepsen_like.simulation.disk import SimDisk
-from quorate.registry import Claim, Durable, Name
+from quorate.registry import Claim, Name
+from quorate.registry.durable.runtime import DurableRuntime
 from quorate.registry.names.strong import StrongNames
 from quorate.registry.records.keys import OWNERS
 from quorate.registry.records.parking import ParkedState, Parking
@@ -568,7 +569,7 @@ def a_restart_has_a_higher_fence():
 
 def a_job_waits_for_its_state():
     journal = AsyncMock()
-    run(Durable._quorate_save(SimpleNamespace(_quorate_loaded=lambda: journal)))
+    run(DurableRuntime.save(SimpleNamespace(loaded=lambda: journal)))
     return journal.written.await_count == 1
 
 

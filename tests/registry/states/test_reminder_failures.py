@@ -24,10 +24,10 @@ class Timer(Singleton[None], name="timer"):
         await self.set_reminder(getattr(self, method), **when)
 
     async def statuses(self) -> list[tuple[str, int, str | None]]:
-        host = self._quorate_host()
+        host = self._quorate_runtime.host()
         return [
             (one.state, one.attempts, one.error)
-            for one in await self._quorate_own_writes().statuses(host.key)
+            for one in await self._quorate_runtime.own_writes().statuses(host.key)
         ]
 
     async def pending(self) -> list[str]:

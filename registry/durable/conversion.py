@@ -30,12 +30,11 @@ from msgpack import ExtType, packb, unpackb
 from quorate.core import Code, current_log
 from quorate.core.values.message_types import field_names_of
 from quorate.registry.logs import LOGGER
+from quorate.registry.objects.singleton import Singleton
+from quorate.registry.objects.versions import unmarked
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
 from quorate.registry.transactions.journal import Journal
 from quorate.registry.transactions.transaction_machine import Savepoint, Transaction
-
-from .singleton import Singleton
-from .versions import unmarked
 
 MARK, UNCOPIED = b"\0checkpoint", b"\0uncopied"
 INHERITED, OWN = b"-", b"+"  # who has written any other checkpoint: a `Singleton`, or the `Durable`
@@ -55,7 +54,7 @@ class Conversion:
         self._journal = journal
         self._has_own = has_own
         self._has_run = journal.parts.version() is not None
-        self._digest = _digest(server._quorate_host().last_save().data)
+        self._digest = _digest(server._quorate_runtime.host().last_save().data)
         self._attributes = dict(vars(server))
         self._is_blank = False
         self._uses_state = False
@@ -92,7 +91,7 @@ class Conversion:
 
     def _is_own(self) -> bool:
         """Whether a checkpoint without a mark counts as the object's own."""
-        host, uncopied = self._server._quorate_host(), self._journal.parts.get(UNCOPIED)
+        host, uncopied = self._server._quorate_runtime.host(), self._journal.parts.get(UNCOPIED)
         if uncopied not in (None, self._digest):
             return uncopied == BLANK + self._digest
         if not host.has_checkpoint_since_0_4():
@@ -123,7 +122,7 @@ class Conversion:
         """Whether `take_over` has changed the state, and has neither replaced nor deleted the checkpoint."""
         work, parts = self._journal.machine.work_of(one), self._journal.parts
         before = since.before if work is since.work else work.before
-        return self._server._quorate_checkpoint_at is None and any(
+        return self._server._quorate_runtime.checkpoint_at is None and any(
             part[0] and parts.get(part) != data for part, data in before.items()
         )
 
@@ -152,7 +151,7 @@ class Conversion:
         finally:
             one.before_write = None
             journal.machine.release(since)
-        if server._quorate_checkpoint_at is not None:
+        if server._quorate_runtime.checkpoint_at is not None:
             return
         if self._has_nothing_to_copy(checkpoint):
             self._mark_blank()

@@ -29,7 +29,7 @@ AHEAD_LIMIT = 100  # messages behind the first
 
 
 class ConvoyCell(InlineServerCell):
-    """The process of a server that has a `_quorate_journal`."""
+    """The process of a `Durable`."""
 
     __slots__ = ("_ahead",)
 
@@ -56,7 +56,7 @@ class ConvoyCell(InlineServerCell):
     def _run_ahead(self) -> int:
         """Returns the number of messages that have run."""
         server: Any = self.server
-        journal: Journal = server._quorate_journal
+        journal: Journal = server._quorate_runtime.journal
         if not journal.typed:
             return 0
         assert self.control is not None and self.control.dependents is not None
@@ -127,7 +127,7 @@ class ConvoyCell(InlineServerCell):
 
     def _give_up(self, outcome: object) -> None:
         server: Any = self.server
-        journal: Journal = server._quorate_journal
+        journal: Journal = server._quorate_runtime.journal
         if type(outcome) is Withheld:
             outcome.abandon()
         elif type(outcome) is CoroutineType:
@@ -143,7 +143,7 @@ class ConvoyCell(InlineServerCell):
         if not self._ahead or type(outcome := self._ahead[-1][1]) is not CoroutineType:
             return []
         server: Any = self.server
-        journal: Journal = server._quorate_journal
+        journal: Journal = server._quorate_runtime.journal
         return [outcome, *(steps for one in journal.machine.turns for steps in one.unbegun)]
 
     def finish(self) -> None:

@@ -1,0 +1,261 @@
+"""What the library keeps and does for one running singleton or entity. `durable/runtime.py` adds a stored state to it.
+
+The user's instance has one reference to its `Runtime`. The host drives the object through that, and answers as `HostServices`.
+"""
+
+import shlex
+from collections.abc import Awaitable
+from dataclasses import dataclass
+from inspect import isawaitable
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Protocol,
+)
+
+from quorate.core import (
+    Process,
+    ProcessControl,
+    Ref,
+)
+from quorate.core.scheduling import cleanup
+from quorate.core.scheduling.call_context import current_process
+from quorate.registry.outbox.post import Post
+from quorate.registry.records.job_records import FUNCTION
+from quorate.registry.states.owned import Owned
+
+from .schedule import Work, apart
+from .versions import marked, upgraded
+
+if TYPE_CHECKING:
+    from quorate.registry.due.own_writes import OwnWrites
+    from quorate.registry.due.row_reminders import RowReminders
+    from quorate.registry.due.state_reminders import StateReminders
+    from quorate.registry.outbox.mail import Mail
+    from quorate.registry.transactions.journal import Journal
+    from quorate.registry.transactions.listener import ObjectListener
+
+    from .children import Children
+    from .job_runner import Records
+    from .reminders import Reminders
+
+
+@dataclass(frozen=True, slots=True)
+class LastSave:
+    """Takes the place of the result of `hand_over` in a class that has none: the last checkpoint, encoded, stands."""
+
+    data: bytes | None
+
+    def decoded(self, server: Any) -> object:
+        return (
+            None if self.data is None else server._quorate_cell.kernel.codec.decode(self.data, limited=False)
+        )
+
+
+class HostServices(Protocol):
+    """What a singleton needs from its host."""
+
+    fence: int
+    has_former_state: bool  # of its time as a `Durable`, whose reminders are still to be fetched
+
+    @property
+    def key(self) -> bytes:
+        """The encoded key of an entity; empty for a singleton."""
+        ...
+
+    @property
+    def is_deleted(self) -> bool: ...
+
+    def states(self, fence: int) -> Owned: ...
+
+    def reminders(self, fence: int) -> "Reminders": ...
+
+    async def fetch_reminders(self) -> bool: ...
+
+    async def checkpoint(self, fence: int, state: object, merged: int | None) -> None: ...
+
+    def children(self) -> "Children": ...
+
+    def last_save(self) -> LastSave: ...
+
+    def has_checkpoint_since_0_4(self) -> bool:
+        """Whether the store shows that the object's checkpoint was made under release 0.4 or later."""
+        ...
+
+    def had_states_before_checkpoint(self) -> bool:
+        """Whether its singleton or partition had used states or reminders before the object's first checkpoint."""
+        ...
+
+    async def retire(self, fence: int) -> None: ...
+
+    async def not_retiring(self) -> None: ...
+
+    def job_records(self) -> "Records": ...
+
+    def post(self) -> Post: ...
+
+    def become_dormant(self) -> bool: ...
+
+    def ref(self) -> Ref[Any]: ...
+
+    def dropped(self, parked: Any) -> None: ...
+
+    def merge_failed(self) -> None: ...
+
+    def message_failed(self, error: BaseException) -> None:
+        """It has raised an error that it does not declare."""
+
+
+class Runtime:
+    """It and its object refer to each other until `close`. `failure` is what `run` has raised."""
+
+    __slots__ = ("_takes_over", "checkpoint_at", "failure", "keeper", "listener", "server", "work")
+
+    # Only a `Durable` has these.
+    journal: "Journal | None" = None
+    mail: "Mail | None" = None
+    reminders: "StateReminders | RowReminders | None" = None
+    dormant = False  # see `outbox/mail.py`
+
+    def __init__(self, server: Any, keeper: HostServices | None) -> None:
+        self.server = server
+        self.keeper = keeper
+        self.work: Work | None = None
+        self.failure: Exception | None = None
+        self.listener: ObjectListener | None = None  # while somebody watches it
+        self.checkpoint_at: float | None = None
+        self._takes_over = False
+
+    def host(self, to: str = "start") -> HostServices:
+        if self.keeper is None:
+            raise RuntimeError(
+                f"{type(self.server).__qualname__} does not run as a singleton, so it cannot {to}"
+            )
+        return self.keeper
+
+    # The start
+
+    async def start(self, state: object, control: ProcessControl) -> None:
+        """Call `take_over`, and start `run` and the jobs. Await it `gated`."""
+        server, host = self.server, self.host()
+        if host.has_former_state:
+            await host.fetch_reminders()
+        self._takes_over = True
+        await self._take_over(state.decoded(server) if type(state) is LastSave else state)
+        self._takes_over = False
+        if control.dependents is not None:
+            control.dependents.used = bool(
+                control.dependents
+            )  # what has ended already was part of `take_over`
+        if self.dormant:
+            return
+        tasks = Process(server._quorate_cell).tasks
+        if server._quorate_runs:
+            await tasks.run(_run, self)
+        if server._quorate_jobs:
+            self.work = work = Work()
+            for name in server._quorate_jobs:
+                await tasks.run(_run_job, self, name, work)
+
+    async def _take_over(self, state: object) -> None:
+        result = self.server.take_over(await upgraded(self.server, state))
+        if isawaitable(result):
+            await result
+
+    def is_starting(self) -> bool:
+        control = self.server._quorate_cell.control
+        return self._takes_over or (control is not None and not control.used)
+
+    # While it runs
+
+    def state_reminders(self) -> "StateReminders | None":
+        """None if the class has no model."""
+        return None
+
+    def own_writes(self) -> "OwnWrites":
+        """The reminders of a class without a model. Raises `ClaimLost`."""
+        return self.host().reminders(self.fence)
+
+    @property
+    def fence(self) -> int:
+        fence: int = (self.host() if self.server is None else self.server).fence
+        return fence
+
+    async def save(self) -> None:
+        """Wait until the state store has what was changed so far. Raises if it never will."""
+
+    def saved_at(self) -> float | None:
+        """When this instance has last saved its state, by the monotonic clock."""
+        return self.checkpoint_at
+
+    def listen(self, listener: "ObjectListener | None") -> None:
+        self.listener = listener
+
+    # The end
+
+    async def hand_over(self) -> object:
+        if not self.server._quorate_hands_over:
+            return self.host().last_save()
+        result = self.server.hand_over()
+        return marked(self.server, await result if isawaitable(result) else result)
+
+    def require_may_retire(self) -> None:
+        """Raise if the running code must not retire."""
+
+    async def retire(self) -> None:
+        await self.host("retire").retire(self.fence)
+
+    def retired(self) -> None:
+        """Nothing may be saved any more."""
+
+    def close(self) -> None:
+        """The process and its tasks have ended. No cycle is left for the garbage collector."""
+        self.server = None
+
+
+def attach(server: Any, keeper: HostServices) -> Runtime:
+    """Give a new instance its host."""
+    runtime: Runtime = server._quorate_runtime_kind(server, keeper)
+    server._quorate_runtime = runtime
+    return runtime
+
+
+def runtime_of(server: object) -> Runtime | None:
+    """None for anything but a singleton or an entity."""
+    return getattr(server, "_quorate_runtime", None)
+
+
+async def _run_job(runtime: Runtime, name: str, work: Work) -> None:
+    from .job_runner import Job, JobRunner
+
+    server = runtime.server
+    kernel, host, pid = server._quorate_cell.kernel, runtime.host(), current_process()
+    cell = None if pid is None else kernel.find(pid)
+    assert cell is not None
+    cell.trapping = True  # a task that fails is an error of the run that awaits it
+    work.runners.add(cell.pid)
+    names = [str(server.name)] if name == FUNCTION else [str(server.name), name]
+    job = Job(
+        name,
+        names[-1],
+        shlex.join(names),
+        bool(host.key),
+        getattr(server, name),
+        runtime.save,
+        lambda: host.children().ended(),
+        getattr(server, "_quorate_is_debugged", None),
+    )
+    await JobRunner(job, server._quorate_jobs[name], host.job_records(), work, kernel.clock, cell.pid).run()
+
+
+async def _run(runtime: Runtime) -> None:
+    try:
+        await apart(runtime.server.run)
+    except Exception as error:
+        runtime.failure = error
+        raise
+
+
+def gated(steps: Any, control: ProcessControl) -> Awaitable[Any]:
+    """Await the coroutine `steps`, checking the gate of its process before each resumption."""
+    return cleanup.gated(steps, control.gate_open, control.replaceable)
