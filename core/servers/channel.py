@@ -17,12 +17,13 @@ Invariants:
 
 Messages are lists, to which a later version may append fields:
 
-    opening  node, creation and serial of the inlet, position, items and bytes of the first credit, timeout, whether it resumes, life
-    reply    node, creation and serial of the outlet, whether later items are encoded, the first item, life. None: there are no items
-    batch    position, bytes so far, items, end (None: more follows; []: complete; otherwise the error), life
+    opening  node, creation and serial of the inlet, position, items and bytes of the first credit, timeout, whether it resumes, life, digests
+    reply    node, creation and serial of the outlet, whether later items are encoded, the first item, life, digests. None: there are no items
+    batch    position, bytes so far, items, end (None: more follows; []: complete; otherwise the error), life, digests
+    warning  a text for the log of the consumer
     credit   the position and the bytes at which the outlet has to wait
 
-`life` is a number that the producer sets with its items. The consumer names the last one when it opens another channel.
+The producer sets `life` and `digests` with its items. The consumer names the last ones when it opens another channel. 0.4.0 has no digests.
 """
 
 import asyncio
@@ -67,7 +68,7 @@ Batch = list[Any]
 class _End(Cell):
     """What both ends have in common. `what` names the stream in errors."""
 
-    __slots__ = ("_other", "_timeout_s", "_waiter", "life", "position", "what")
+    __slots__ = ("_other", "_timeout_s", "_waiter", "digests", "life", "position", "what")
 
     _label: ClassVar[str]
 
@@ -76,7 +77,7 @@ class _End(Cell):
         kernel.adopt(self)
         self.what = what
         self.position = position  # of the next item
-        self.life = life
+        self.life, self.digests = life, b""
         self._timeout_s = timeout_s
         self._other: Pid  # the other end
         self._waiter: PendingCall | None = None
@@ -146,7 +147,7 @@ class Outlet(_End):
             raise DecodeError("invalid opening of a stream")
         node, creation, serial, position, items, size_bytes, timeout_s, resumes, life = opening[:9]
         super().__init__(kernel, what, position, life, None if timeout_s == math.inf else timeout_s)
-        self.opener = opener
+        self.opener, self.digests = opener, _digests(opening[9:])
         self.resumes: bool = resumes  # the consumer opens another channel if this one breaks
         self.over = self._opened = False
         self.on_over: Callable[[], object] | None = None
@@ -171,7 +172,7 @@ class Outlet(_End):
         if not self._opened:  # the reply encodes it
             self._opened, me = True, self.pid
             self.position += 1
-            self.opener.reply([me.node, me.creation, me.serial, self._copies, item, self.life])
+            self.opener.reply([me.node, me.creation, me.serial, self._copies, item, self.life, self.digests])
             return True
         kernel = self.kernel
         if self._copies:
@@ -208,6 +209,9 @@ class Outlet(_End):
 
     def fail(self, error: Exception) -> None:
         self._end(error)
+
+    def warn(self, text: str) -> None:
+        self._send([text], WhenFull.OWED)
 
     def ticket(self, here: Pid) -> Ticket | None:
         if self.over:
@@ -268,7 +272,7 @@ class Outlet(_End):
         if end is None:
             self._watch()  # before the batch, so that it cannot be lost with a link that this end has not monitored
         batch, self._batch = self._batch, []
-        self._outbox.append([self.position - len(batch), self._bytes, batch, end, self.life])
+        self._outbox.append([self.position - len(batch), self._bytes, batch, end, self.life, self.digests])
         if self._retry is None and not self._send_batches():
             self._watch()
             self._retry = own_task(self._send_later(), loop=self.kernel.loop)
@@ -341,19 +345,10 @@ class Inlet(_End):
             self._owner = kernel.monitor(self, owner)
         self._credited()
 
-    def opening(self, *, resumes: bool) -> list[Any]:
+    def opening(self, *, resumes: bool, digests: bytes) -> list[Any]:
         me, timeout_s = self.pid, float(self._timeout_s or math.inf)
-        return [
-            me.node,
-            me.creation,
-            me.serial,
-            self.position,
-            WINDOW_ITEMS,
-            WINDOW_BYTES,
-            timeout_s,
-            resumes,
-            self.life,
-        ]
+        self.digests, credit = digests, (self.position, WINDOW_ITEMS, WINDOW_BYTES)
+        return [me.node, me.creation, me.serial, *credit, timeout_s, resumes, self.life, digests]
 
     def opened(self, reply: Any) -> None:
         """Raises `DecodeError`."""
@@ -361,6 +356,7 @@ class Inlet(_End):
             self._ended = []
         elif type(reply) is list and list(map(type, reply[:4] + reply[5:6])) == _REPLY:
             self._other, self._encodes, self.life = Pid(*reply[:3]), reply[3], reply[5]
+            self.digests = _digests(reply[6:])
             self.items.append(reply[4])
         else:
             raise DecodeError(f"invalid reply to the opening of the stream of {self.what}").with_outcome(
@@ -426,6 +422,8 @@ class Inlet(_End):
             if message[3] is not None:
                 self.close()
             self._wake()
+        elif type(message) is list and message and type(message[0]) is str:
+            self.kernel.limited_log.warning("a resumed stream may miss items: %.1000s", message[0])
         elif type(message) is Down:
             if message.ref != self._owner:
                 self._batches.append([-1, 0, [], self._broken(message), 0])
@@ -446,7 +444,7 @@ class Inlet(_End):
         if position == self.position or (position < 0 and isinstance(end, Exception)):
             if items:
                 self.items.extend(items)
-                self.life = life
+                self.life, self.digests = life, _digests(batch[5:])
             self._batch_bytes, self._ended, self._encoded = size_bytes, end, self._encodes
         else:
             self._ended = NodeDown(
@@ -482,6 +480,10 @@ _REPLY = [str, int, int, bool, int]
 
 def _item_ticket(inlet: Pid, position: int) -> Ticket:
     return Ticket(inlet.node, inlet.creation, BY_INLET, b"%d" % position, inlet.serial)
+
+
+def _digests(rest: list[Any]) -> bytes:
+    return rest[0] if rest and type(rest[0]) is bytes else b""
 
 
 def _is_batch(value: Any) -> bool:

@@ -13,10 +13,11 @@ their object, and a resumption names the last one:
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar
 from functools import wraps
 from typing import Any
+from zlib import crc32
 
 from quorate.core.errors import CalleeExited, DecodeError, EncodeError, NotCallable, ResultLost, TooLarge
 from quorate.core.processes.calls import Request
@@ -48,7 +49,8 @@ def stream_position() -> int:
                 yield line
 
     It is 0, unless the stream of an `@idempotent` method goes on after a break. A method that does not ask runs from its
-    beginning, and that many of its items are dropped. Raises `RuntimeError` outside of a stream, and after the first `yield`.
+    beginning, and that many of its items are dropped. If they differ from those that the caller has, its node logs a warning.
+    Raises `RuntimeError` outside of a stream, and after the first `yield`.
     """
     producer = _PRODUCER.get()
     if producer is None:
@@ -70,6 +72,7 @@ class Producer:
         "_cancelled",
         "_cell",
         "_deleted",
+        "_had",
         "_leaves",
         "_repeats",
         "_retires",
@@ -90,6 +93,7 @@ class Producer:
         self.prepare: Callable[[Any], Awaitable[Any]] | None = None
         self._cell = cell
         self._start = self._repeats = outlet.position  # the latter: items that are still to be dropped
+        self._had, outlet.digests = outlet.digests, b""  # those of the reader's items
         self._task: asyncio.Task[Any] | None = None  # while the method may be cancelled
         self._timer: Timer | None = None
         self._told = self._yielded = self._cancelled = self._torn = False
@@ -180,6 +184,8 @@ class Producer:
         outlet = self.outlet
         if outlet.over:
             return False
+        if outlet.resumes and not self._told:
+            self._digest(item)
         if self._repeats:
             self._repeats -= 1
             return not self._repeats % BATCH_ITEMS
@@ -192,6 +198,24 @@ class Producer:
         if self._leaves:
             self.leave()
         return pauses
+
+    def _digest(self, item: object) -> None:
+        """Keep checksums of the first 1, 2, 4, ... items and of all. So a live view is noticed long before it has caught up.
+
+        A difference is no error, because it may be only a timestamp.
+        """
+        outlet, before = self.outlet, self.outlet.position - self._repeats
+        crc = int.from_bytes(outlet.digests[-4:])
+        with suppress(EncodeError):  # an item for this node need not be encodable
+            crc = crc32(outlet.kernel.codec.encode(item, limited=False), crc)
+        outlet.digests = outlet.digests[: 4 * before.bit_length()] + crc.to_bytes(4)
+        is_comparable = self._repeats == 1 or (self._repeats and (before + 1).bit_count() == 1)
+        if is_comparable and self._had and not self._had.startswith(outlet.digests):
+            self._had = b""
+            outlet.warn(
+                f"{outlet.what} was started again in {self._cell.describe()}. Its first {self._start} items are skipped, but "
+                "differ from those that were read. Call quorate.stream_position() before the first yield, so that none is skipped"
+            )
 
     def _of_the_method(self, error: asyncio.CancelledError) -> asyncio.CancelledError:
         """Raises a cancellation that is the library's, and returns any other."""

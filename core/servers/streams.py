@@ -132,12 +132,13 @@ class ReplyStream(Generic[T_co]):
         return self._attempt(ref._timeout_s, again=False)
 
     async def _attempt(self, left_s: float | None, again: bool) -> Inlet | None:
-        ref = self._ref
+        ref, digests = self._ref, b""
         if again:
             assert self._inlet is not None
             self._inlet.close()
+            digests = self._inlet.digests
             self._life, self._inlet, ref = self._inlet.life, None, ref.within(left_s)
-        inlet = self._inlet or await self._open(ref)
+        inlet = self._inlet or await self._open(ref, digests)
         return inlet if inlet.items or await inlet.fill(left_s) else None
 
     def _can_resume(self, error: QuorateError) -> bool:
@@ -145,16 +146,15 @@ class ReplyStream(Generic[T_co]):
             return False
         return self._inlet.stalled or (is_break(error) and getattr(error, "reason", None) != DELETED)
 
-    async def _open(self, ref: Target) -> Inlet:
+    async def _open(self, ref: Target, digests: bytes) -> Inlet:
         if self._inlet is None and (gate := OUTPUT_GATE.get()) is not None:
             self._args, self._kwargs = gate.calling(ref, self._method, self._args, dict(self._kwargs))
         self._inlet = inlet = Inlet(ref._kernel, self._name, self.position, self._life, self._ref._timeout_s)
         opener = Variant(self._name + STREAM, drops_late=getattr(self._method, "_quorate_drops_late", False))
         call: Callable[..., Any] = ref.call
         with ungated():
-            inlet.opened(
-                await call(opener, inlet.opening(resumes=self._resumes), *self._args, **self._kwargs)
-            )
+            opening = inlet.opening(resumes=self._resumes, digests=digests)
+            inlet.opened(await call(opener, opening, *self._args, **self._kwargs))
         return inlet
 
 

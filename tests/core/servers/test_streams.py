@@ -397,3 +397,32 @@ def test_first_mistakes_say_what_to_use(anywhere: Play, caplog: pytest.LogCaptur
         assert caplog.text.count("was dropped: Source.count is a generator") == 1
 
     anywhere.two(main)
+
+
+@pytest.mark.parametrize(
+    ("again", "warns"),
+    [([0, {0, 8}, 2, 3, 4], False), ([0, {8, 0}, 2, 3, 4], False), ([0, {0, 8}, 2, 3, 9], True), ([9], True)],
+)
+def test_the_reader_is_warned_if_skipped_items_differ(
+    again: list[Any], warns: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    runs = [[0, {0, 8}, 2, 3, 4], [*again, 5], [*again, 5, 6]]
+
+    class View(GenServer):
+        @idempotent
+        async def watch(self) -> AsyncIterator[Any]:
+            for item in runs.pop(0):
+                yield item
+            await asyncio.Event().wait()
+
+    async def main(a: ProcessNode, b: ProcessNode, sim: Simulation) -> None:
+        stream = a.ref((await sim.start("n2", b.start(View))).pid, View).stream(View.watch)
+        with suppress(CallTimeout):
+            while (item := await anext(stream)) != 6:
+                if item in (4, 5):
+                    sim.reset("n1", "n2")
+                    await asyncio.sleep(1)  # until there can be a new link
+        assert stream.position == (7 if len(again) == 5 else 5)
+
+    simulated(main)
+    assert caplog.text.count("may miss items") == warns
