@@ -2,7 +2,7 @@
 
     sv/o<owner>            the fence
     sv/j<owner><revision>  one change; the revision is that of the fence which it has replaced, so keys are unique and in order.
-                           In a batch, a number follows, because an owner may change several states
+                           A suffix orders the records of one write, which may change several states
     sv/f                   the floor: records up to this revision may be gone
     sv/c                   the id of the cluster, so that a backup says which replicas belong to it
 
@@ -12,13 +12,14 @@ records in `(floor, r]` on rows that were each read at any revision in `[floor, 
 """
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 from quorate.consensus import VALUE_LIMIT_BYTES, KeyValue
 from quorate.core import TooLarge, pack, unpack
 from quorate.registry.records.keys import ON_VOTERS, sized
 
-from .port import Changes
+from .port import Changes, Erasure
 
 FENCES, RECORDS, FLOOR = ON_VOTERS + b"o", ON_VOTERS + b"j", ON_VOTERS + b"f"
 CLUSTER = ON_VOTERS + b"c"
@@ -41,13 +42,22 @@ def encode_record(prefix: bytes, changes: Changes | None) -> bytes:
     """A record that changes rows with this prefix, or deletes all of them (None). Raises `TooLarge`."""
     data = sized(prefix) + pack(None if changes is None else [x for pair in changes.items() for x in pair])
     if len(data) > VALUE_LIMIT_BYTES:
+        cure = "Empty its outbox first" if isinstance(changes, Erasure) else "Change less in one message"
         raise TooLarge(
             f"a change of {len(data)} bytes is over the limit of {VALUE_LIMIT_BYTES} for states on the voters; nothing was "
-            "stored. Change less in one message",
+            f"stored. {cure}",
             size_bytes=len(data),
             limit_bytes=VALUE_LIMIT_BYTES,
         )
     return data
+
+
+def records_of(prefix: bytes, changes: Changes) -> list[bytes]:
+    """The records that change one state. An erasure lists what it keeps, unless that is too much. Raises `TooLarge`."""
+    if isinstance(changes, Erasure):
+        with suppress(TooLarge):
+            return [encode_record(prefix, one) for one in (None, changes.kept) if one != {}]
+    return [encode_record(prefix, changes)]
 
 
 def prefix_of(record: bytes) -> bytes:
@@ -64,7 +74,7 @@ def floor_in(item: KeyValue | None) -> int:
 
 
 def after(revision: int, records: Sequence[KeyValue]) -> list[KeyValue]:
-    """The later records, oldest first. Records of one revision change different states."""
+    """The later records, oldest first. Those of one revision keep their order, which is that of their keys."""
     return sorted((one for one in records if one.mod_revision > revision), key=lambda one: one.mod_revision)
 
 

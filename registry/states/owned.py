@@ -71,7 +71,7 @@ from .homes import Home, Homes, States
 from .losses import Losses, history_of
 from .port import Changes, Fence, SaveAll, StateStore, StateWrite
 from .records import Stored, fence_in
-from .remains import deletion, only_remains
+from .remains import MAIL, Edit, deletion, only_remains
 from .setting import StatesSetting
 from .tenancy import Tenancy
 
@@ -397,14 +397,22 @@ class Owned:
         found: Callable[[], object] = lambda: None,
         *,
         kept: Mapping[bytes, bytes] | None = None,
+        edit: Edit | None = None,
     ) -> Pending[None]:
-        """Delete a state, except for what is `kept` (see `deletion`). `found` is called if there is one."""
+        """Delete a state, except for what is `kept` (see `deletion`). `found` and `edit` are called only if there is one."""
 
         async def attempt() -> None:
             token, parts = await self._load(key)
-            if parts and not only_remains(parts):
+            if lives := bool(parts) and not only_remains(parts):
                 found()
-            await self._save(key, token, await deletion(parts, kept))
+            erasure = await deletion(parts, kept, edit if lives else None)
+            try:
+                await self._save(key, token, erasure)
+            except TooLarge:  # the edits may go first, so that their size prevents no deletion
+                for part in erasure.kept if edit else ():
+                    if part.startswith(MAIL) and part in erasure and part in parts:
+                        await self._save(key, token, {part: erasure.pop(part)})
+                await self._save(key, token, erasure)
 
         return self.run(attempt)
 

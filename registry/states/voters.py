@@ -53,7 +53,7 @@ from . import journal, replica, tail
 from .guarded import Guarded, commit_all
 from .journal import CLUSTER, FENCES, FLOOR, RECORDS, Progress
 from .layout import VOTERS_NAME
-from .port import Changes, Erasure, Fence, StateWrite, stale
+from .port import Changes, Fence, StateWrite, stale
 from .records import fence_in
 from .replica import Database, Mark, Page
 
@@ -218,9 +218,8 @@ class VoterStates:
     async def save(self, owner: bytes, key: bytes, fence: Fence, changes: Changes) -> None:
         if changes and self._store.peek(FENCES + owner).value is None and await self.fence(owner) is None:
             raise stale(self, fence)
-        listed = None if isinstance(changes, Erasure) else changes  # all its parts may fit into no record
-        record = journal.encode_record(sized(owner) + sized(key), listed) if changes else None
-        await self._write(owner, fence, record)
+        records = journal.records_of(sized(owner) + sized(key), changes) if changes else []
+        await self._write(owner, fence, *records)
 
     async def save_all(self, writes: Sequence[StateWrite]) -> Sequence[bool]:
         if self._size_bytes() >= journal.LIMIT_BYTES:
@@ -258,11 +257,11 @@ class VoterStates:
                 async with timeout(self._clock, ASK_S):
                     await self._database.close()
 
-    async def _write(self, owner: bytes, fence: Fence, record: bytes | None) -> None:
-        excess_bytes = len(RECORDS + sized(owner)) + 8 - KEY_LIMIT_BYTES
-        if excess_bytes > 0 and (record is not None or len(FENCES + owner) > KEY_LIMIT_BYTES):
+    async def _write(self, owner: bytes, fence: Fence, *records: bytes) -> None:
+        excess_bytes = len(RECORDS + sized(owner)) + 8 + len(records[1:]) - KEY_LIMIT_BYTES
+        if excess_bytes > 0 and (records or len(FENCES + owner) > KEY_LIMIT_BYTES):
             raise too_long(owner, excess_bytes, " for a state on the voters")
-        if record is not None:
+        for record in records:
             if self._size_bytes() >= journal.LIMIT_BYTES:
                 raise Overloaded(
                     "the journal of the states is full, because no majority of the voters has applied it; nothing happened. "
@@ -274,8 +273,8 @@ class VoterStates:
         while (last := fence_in(head)) is None or last <= fence:
             revision = 0 if head is None else head.mod_revision
             then: list[Op] = [Put(key, fence.text().encode())]
-            if record is not None:
-                then.append(Put(RECORDS + sized(owner) + revision.to_bytes(8, "big"), record))
+            path = RECORDS + sized(owner) + revision.to_bytes(8, "big")
+            then += [Put(path + bytes(number), record) for number, record in enumerate(records)]
             result = await self._groups.txn(
                 self._store.session.id, [unchanged(key, revision)], then, [Get(key)]
             )
