@@ -186,7 +186,8 @@ class Entities(Generic[S]):
         """Delete the state and the reminders of an entity, and stop it. Returns False if there was no such entity.
 
         The deletion takes its turn among the entity's messages, as a call of `retire` would. An entity that does not run is not started, so
-        its state need not be readable. A later message starts a new entity, with a higher fence. Its outbox is still delivered.
+        its state need not be readable. A later message starts a new entity, with a higher fence. Its outbox is still delivered,
+        but its messages to itself, and those that are refused, are kept for the operator.
 
         Raises `NotASingleton` if no running node exports the class, and the errors of a call. If their outcome is unknown, a part may
         be left: delete it again.

@@ -11,6 +11,7 @@ from functools import partial
 
 from quorate.core import CallRejected, Exit, NotCallable, QuorateError, Timer
 from quorate.core.servers.repeats import STORED
+from quorate.registry.routing.messages import encode_failure
 from quorate.registry.states.losses import NO_PART
 from quorate.registry.states.owned import CLAIM_ID_BYTES
 from quorate.registry.states.remains import LEFT, WANTED
@@ -22,7 +23,7 @@ from .delivery import Delivery
 from .post import Post, can_save, touch
 from .protocol import BEGUN, DONE, TICKET, TOUCH, Answer, Attempt
 from .receiver_machine import ReceiverMachine, Verdict
-from .rows import MARKS, Address, Mark, decode_mark, encode, is_entity, mark_part
+from .rows import MARKS, Address, Mark, decode_mark, decode_row, encode, is_entity, mark_part, row_part
 
 MARKS_LIMIT = 256
 ASKED_AT_ONCE = 32
@@ -85,6 +86,8 @@ class Receiver:
                 return self._repeat((mark.kind, mark.body))
             if not (attempt.again or hasattr(method, "_quorate_idempotent")):
                 return mark.kind, mark.body
+        if attempt.entity == journal.key and self._is_orphan(attempt):
+            return encode_failure(journal.codec, NotCallable("the entity was deleted after it had sent this"))
         if server is None:
             if not is_entity((journal.owned.name, journal.key)):
                 raise CallRejected(NotCallable("the singleton has retired"))
@@ -106,6 +109,11 @@ class Receiver:
         """Answer a `TOUCH` outside of the object's process. None if it can no longer save."""
         ticket = self._journal.token.claim_id + self._machine.ticket
         return (TICKET, ticket) if await touch(self._journal) else None
+
+    def _is_orphan(self, attempt: Attempt) -> bool:
+        """Whether this object has sent the message to itself, and was deleted since. The attempt may be older than the deletion."""
+        data = self._journal.parts.get(row_part(attempt.number))
+        return data is not None and (row := decode_row(data)).orphan and row.stream == attempt.stream
 
     def _repeat(self, answer: Answer) -> Answer:
         if self._journal.listener is not None:

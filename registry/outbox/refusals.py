@@ -39,8 +39,8 @@ def on_refused(method: F) -> F:
     messages to that receiver wait. An entity that has retired starts anew for it. The sender's node has to export the types of
     the arguments and of the error, or the receiver's class; otherwise `after_save` raises.
 
-    Without such a method, or if the sender is a singleton that has retired, the refusal is logged, and the message stays in the
-    outbox until an operator retries or drops it.
+    Without such a method, or if the sender is a retired singleton or a deleted entity, the refusal is logged, and the message
+    stays in the outbox until an operator retries or drops it.
     """
     if not isfunction(method) or isasyncgenfunction(method) or isgeneratorfunction(method):
         raise TypeError(f"@on_refused is for a `def` or `async def` method, not {method!r:.100}")

@@ -6,6 +6,7 @@
 Each is a msgpack list of `VERSION` and the fields. A later release may append fields under the same version.
 """
 
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, NamedTuple
@@ -41,7 +42,7 @@ class Unsent:
 
 
 class Row(NamedTuple):
-    """See `Unsent`. `shard` and `entity` are the receiver's address."""
+    """See `Unsent`. `shard` and `entity` are the receiver's address. The sender of an `orphan` was deleted from outside."""
 
     stream: bytes
     number: int
@@ -54,6 +55,7 @@ class Row(NamedTuple):
     error_type: str | None = None
     error: str | None = None
     refused: bool = False
+    orphan: bool = False  # stored only if true
 
     @property
     def to(self) -> Address:
@@ -80,7 +82,7 @@ class Mark(NamedTuple):
 
 
 def encode(record: Row | Mark) -> bytes:
-    return pack([VERSION, *record])
+    return pack([VERSION, *(record[:-1] if record[-1] is False else record)])
 
 
 def decode_row(data: bytes) -> Row:
@@ -96,6 +98,14 @@ def _fields(data: bytes) -> list[Any]:
     if version != VERSION:
         raise DecodeError("the outbox was stored by a later version of Quorate; upgrade this node")
     return [*fields]
+
+
+def orphaned(part: bytes, data: bytes) -> bytes:
+    """What a deletion from outside keeps of a part of the outbox."""
+    if part.startswith(ROWS + b"\0"):
+        with suppress(DecodeError):  # a deletion is the cure for an unreadable state
+            return encode(decode_row(data)._replace(orphan=True))
+    return data
 
 
 def row_part(number: int) -> bytes:

@@ -85,7 +85,7 @@ class Sender:
             self._anchors[row.number] = anchor
         if row.key in stalled.calls and anchor is self._anchors.get(row.number):
             self._calls[row.key] = stalled.calls.pop(row.key)
-        return known._replace(arguments=row.arguments)
+        return known._replace(arguments=row.arguments, orphan=row.orphan)
 
     @property
     def is_stalled(self) -> bool:
@@ -261,7 +261,7 @@ class Sender:
     async def _attempt(self, row: Row) -> None:
         journal, number = self._journal, row.number
         if self._post.crashes and (crash := self._post.crashes.pop(row.key, None)) is not None:
-            self._failed(crash._replace(arguments=row.arguments))
+            self._failed(crash._replace(arguments=row.arguments, orphan=row.orphan))
             return
         try:
             kind, body = await (self._repeat(row) if row.attempts else self._deliver(row))
@@ -275,7 +275,7 @@ class Sender:
                 self._remove(number)
                 if kind == UNMARKED:
                     journal.save_later()
-            elif self._has_hook:
+            elif self._has_hook and not row.orphan:
                 await self._post.call(self._address, MAX_TIMEOUT_S, REFUSED, row.key, kind, body)
             else:
                 await self._set_aside(row, decode_answer(journal.codec, kind, body)[1])
@@ -346,9 +346,10 @@ class Sender:
         row = self.rows[row.number] = _after_failure(row._replace(refused=True), error)
         self._list(row.number)
         self._machine.leave(row.number)
+        advice = "To handle refusals, mark a method of the sender with @quorate.on_refused"
         self._journal.host.warn(
-            f"keeps the refused message {_named(row)} until `quorate outbox` retries or drops it. To handle refusals, mark a "
-            f"method of the sender with @quorate.on_refused. {row.error_type}: {row.error}"
+            f"keeps the refused message {_named(row)} until `quorate outbox` retries or drops it. "
+            f"{'A retry may create its deleted sender again' if row.orphan else advice}. {row.error_type}: {row.error}"
         )
         with suppress(QuorateError):  # the object starts again
             await self._journal.save_apart({row_part(row.number): encode(row)})

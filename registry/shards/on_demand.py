@@ -20,9 +20,11 @@ from quorate.registry.due.waker import Wake
 from quorate.registry.errors import ClaimLost, DoesNotStart
 from quorate.registry.logs import failure_text
 from quorate.registry.outbox.protocol import CONFIRM
+from quorate.registry.outbox.rows import orphaned
 from quorate.registry.outbox.stored import confirms
 from quorate.registry.records.keys import PARTITIONS, partition_named
 from quorate.registry.routing.messages import DELETE, RECONCILE
+from quorate.registry.states.remains import Edit
 
 from .activation import Activation, HandOverTooSlow
 from .by_key import StatesByKey, state_in
@@ -188,18 +190,20 @@ class OnDemand(Keys):
     async def erase(self, activation: Activation) -> None:
         states = self.shard.states
         assert isinstance(states, StatesByKey)
+        handled = activation.control and activation.control.cell.last_message()
+        edit = orphaned if getattr(handled, "method", None) == DELETE else None
         await states.delete(activation.key, activation.fence)
         activation.deleted()
-        await self._erase_stored(activation.key, activation.remains())
+        await self._erase_stored(activation.key, activation.remains(), edit)
 
-    async def _erase_stored(self, key: bytes, kept: dict[bytes, bytes] | None = None) -> bool:
+    async def _erase_stored(self, key: bytes, kept: dict[bytes, bytes] | None, edit: Edit | None) -> bool:
         """Delete the stored state and the reminders of a key. Returns whether it had a stored state.
 
         Reminders go last: if the node dies in between, one that makes the entity retire does so again.
         """
         shard, found = self.shard, list[bool]()
         erased = (
-            shard.stored().erase(key, partial(found.append, True), kept=kept)
+            shard.stored().erase(key, partial(found.append, True), kept=kept, edit=edit)
             if shard.may_have_stored()
             else None
         )
@@ -216,7 +220,7 @@ class OnDemand(Keys):
             existed = bool(await shard.reminders().of(key)) or state_in(states.record(key).last) is not None
             if not await shard.lease.persist(partial(states.delete, key, fence)):
                 raise ClaimLost(shard.describe(key), fence)
-            message.reply(await self._erase_stored(key) or existed)
+            message.reply(await self._erase_stored(key, None, orphaned) or existed)
         except QuorateError as error:
             why = "its node has lost the partition" if isinstance(error, ClaimLost) else str(error)
             text = f"{shard.describe(key)} may not have been deleted, or only in part: {why}"

@@ -1,5 +1,7 @@
 """Neither the end of a sender nor that of a receiver loses or doubles a message."""
 
+import asyncio
+
 import pytest
 
 import quorate
@@ -172,3 +174,69 @@ async def test_a_singleton_that_is_created_again_starts_empty_and_takes_the_outb
     await pair.call(pair.a, "send", pair.to, 2)
     pair.seen.broken.clear()
     assert await pair.items(pair.b, 15) == [1, 2] and await pair.exists(pair.a)
+
+
+@pytest.mark.parametrize(
+    ("style", "pause_s", "anew"), [(Typed, 0, False), (Typed, 9, True), (Untyped, 9, False)]
+)
+@with_pair(refund=refund, idle_after_s=0.5)
+async def test_a_deleted_entity_keeps_its_own_messages_and_its_refusals(pair, style, pause_s, anew):
+    pair.seen.broken |= {"own", 1}
+    await pair.call(pair.a, "send", pair.to, 1, 2)
+    await pair.call(pair.a, "send", pair.back, "done", "own")
+    await pair.sim.run_for(0.3 + pause_s)
+    assert await delete(pair, pair.a)
+    if anew:
+        await pair.call(pair.a, "send", pair.back, "new")
+        pair.sim.kill(FIRST)
+    starts = pair.seen.starts.count(pair.a.key)
+    pair.seen.broken.clear()
+    pair.seen.unwanted.add(1)
+    assert await pair.items(pair.b, 20) == [2]
+    assert anew or (pair.seen.starts.count(pair.a.key) == starts and not await pair.exists(pair.a))
+    refused, own = await pair.operator("unsent")
+    assert refused.refused and own.refused and "deleted" in own.error
+    assert await pair.operator("drop", refused.key) == await pair.operator("retry", own.key) == 1
+    await pair.stage.until(lambda: pair.seen.attempts[-1][0] == "own")
+    assert await pair.items(pair.a) == ["new"] * anew + ["own"]
+
+
+async def send_and_linger(self, to, *items):
+    self.send(to, *items)
+    await asyncio.sleep(1)  # the deletion arrives
+    await quorate.commit()
+    await asyncio.sleep(1)  # the message or its refusal queues behind it
+
+
+@pytest.mark.parametrize("own", [True])
+@with_pair(refund=refund, send_and_linger=send_and_linger)
+async def test_what_waits_behind_a_deletion_does_not_start_the_entity(pair, own):
+    to = pair.back if own else pair.to
+    await pair.call(pair.a, "send", to, "first")  # so that the next one needs no ticket
+    await pair.sim.run_for(1)
+    pair.seen.unwanted.add(1)
+    sending = asyncio.ensure_future(pair.call(pair.a, "send_and_linger", to, 1))
+    await pair.sim.run_for(0.5)
+    assert await delete(pair, pair.a)
+    await sending
+    await pair.sim.run_for(5)
+    assert pair.seen.starts.count(pair.a.key) == 1 and not await pair.exists(pair.a)
+    assert [one.refused for one in await pair.operator("unsent")] == [True]
+
+
+@with_pair()
+async def test_an_entity_that_has_retired_starts_anew_for_its_own_message(pair):
+    await pair.call(pair.a, "send_and_retire", pair.back, 1)
+    await pair.stage.until(lambda: pair.seen.tried)
+    assert await pair.items(pair.a) == [1]
+
+
+@singletons
+@with_pair()
+async def test_the_next_life_of_a_removed_singleton_gets_none_of_its_messages(pair, kind):
+    pair.seen.broken.add(1)
+    await pair.call(pair.a, "send", pair.back, 1)
+    await pair.sim.start(CLIENT, pair.stage.singletons.remove(pair.a.key))
+    await pair.items(pair.a)
+    pair.seen.broken.clear()
+    assert await pair.items(pair.a, 5) == []
