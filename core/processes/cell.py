@@ -489,5 +489,5 @@ class Cell:
         return self.kernel.summaries.about("quorate.process", self.subject(), self.label)
 
     def describe(self) -> str:
-        name = f" {self.name!r}" if self.name is not None else ""
-        return f"{self.pid}{name} ({self.label})"
+        name = self.subject().name if self.name is None else self.name
+        return f"{self.pid}{'' if name is None else ' ' + safe_repr(name)} ({self.label})"

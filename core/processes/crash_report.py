@@ -21,6 +21,7 @@ import reprlib
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from quorate.core.scheduling.call_context import CALL_CONTEXT
 from quorate.core.values.text import replace_surrogates, safe_repr
 
 from .calls import Request
@@ -74,11 +75,13 @@ def report_crash(cell: Cell, error: BaseException) -> None:
 
 def report_failure(cell: Cell, error: BaseException) -> None:
     """Log that a message has raised `error` and was undone, so that its process goes on."""
-    reason = _status(cell, error)[0].reason
+    reason, handled = _status(cell, error)[0].reason, getattr(CALL_CONTEXT.get(), "request", None)
+    handled = handled or cell.last_message()
     cell.log().error(
-        "%s has failed in a message, which is undone: %s",
+        "%s has failed in a message, which is undone: %s; message: %s",
         cell.describe(),
         safe_repr(reason),
+        message_of(ServerStatus(message=handled), handled),
         exc_info=error if reason is error else None,
         extra={"quorate": {"event": "message_failed", "pid": cell.pid, "kind": cell.label, "reason": reason}},
     )

@@ -114,6 +114,7 @@ class RealLoopMonitor:
         # Late checks that the loop did not cause: the time of the check before, and their own.
         self._late: tuple[tuple[float, float], ...] = ()
         self._seen: tuple[float, list[Call]] | None = None
+        self._debugged_at = float("-inf")  # the last check that found the loop in pdb
         self._alive = threading.Event()
         self._stopped = False
         self._running = threading.Lock()  # waiting for it costs less than waiting for an event
@@ -127,7 +128,8 @@ class RealLoopMonitor:
         threading.Thread(target=self._watch, name="quorate-loop-watch", daemon=True).start()
 
     def blocked_since(self, tick: float) -> float:
-        return next((late for before, late in self._late if before == tick), tick + self._tick_s)
+        since = next((late for before, late in self._late if before == tick), tick + self._tick_s)
+        return max(since, self._debugged_at)
 
     def stack_since(self, began: float) -> str | None:
         seen = self._seen
@@ -189,6 +191,8 @@ class RealLoopMonitor:
         if idle:
             self._late = (*self._late[1 - LATE_LIMIT :], (self.tick, now))
         calls = [] if idle else calls_of(frames_of(self._watched))
+        if any(one.module == "bdb" and one.code.co_name.startswith("dispatch_") for one in calls):
+            self._debugged_at, calls = now, []
         if calls and at_stack:
             self._seen = (now, _own_calls(calls))
         self._blocks.sample(calls, self.tick, now, computed - self._computed if late else 0.0)

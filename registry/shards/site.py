@@ -221,8 +221,9 @@ class Site:
 
 
 def some_singletons(names: Collection[bytes], limit: int) -> str:
-    """Return the number of singletons and the names of the first `limit`, for use in a sentence."""
+    """Return the number of singletons or partitions and the names of the first `limit`, for use in a sentence."""
     some = ", ".join([repr(decode_name(name)) for name in islice(names, limit)])
+    nouns = sorted({"partition" if is_partition(name) else "singleton" for name in names})
     if len(names) == 1:
-        return f"the singleton {some}"
-    return f"{len(names)} singletons ({some}{', ...' * (len(names) > limit)})"
+        return f"the {nouns[0]} {some}"
+    return f"{len(names)} {'s and '.join(nouns)}s ({some}{', ...' * (len(names) > limit)})"

@@ -1,8 +1,10 @@
 """Reports of processes that block the event loop: which process, for how long, and where."""
 
 import asyncio
+import bdb
 import gc
 import logging
+import sys
 import threading
 import time
 from collections.abc import Awaitable, Callable
@@ -470,3 +472,26 @@ def test_of_a_watch_whose_loop_is_closed_nothing_is_left(loop: str) -> None:
     thread.join(10.0)
     assert not thread.is_alive()
     assert gc.callbacks == callbacks
+
+
+def test_the_time_at_a_breakpoint_is_no_block() -> None:
+    async def main() -> None:
+        clock = RealClock()
+        stopped_s, now = 0.0, clock.monotonic
+        clock.monotonic = lambda: now() + stopped_s  # type: ignore[method-assign]
+        watch = RealLoopMonitor(clock, 1000.0)  # its thread sleeps
+        tick = watch.tick
+
+        class Debugger(bdb.Bdb):
+            def user_line(self, frame: object) -> None:
+                watch._look(at_stack=True)
+
+        debugger = Debugger()
+        debugger.reset()
+        for _ in range(10):
+            stopped_s += 250
+            debugger.dispatch_line(sys._getframe())
+        watch.stop()
+        assert watch.blocked_since(tick) >= tick + stopped_s and watch.stack_since(tick) is None
+
+    run_on("asyncio", main)
