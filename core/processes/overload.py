@@ -9,6 +9,8 @@ A call counts in two queues: that of its method at its callee, and that of its `
 many callees, such as that of a loop, a link or a database. Methods share no queue, so one whose calls do not wait is never refused.
 The last resort is `loop_guard.py`, for a loop so flooded that all calls wait.
 
+Most callees have one call at a time, which proves nothing. So a callee gets its queue with the second call that waits.
+
 Calls are measured only while the node is `watching`, which begins when `CROWD` calls wait and one of them is slow.
 """
 
@@ -56,11 +58,11 @@ class _Listed(Queue):
         self.squares = self.idle = 0
         self.refusal = ""
 
-    def concerns(self, callee: Queue | None, timeout_s: float) -> bool:
+    def concerns(self, is_busy: bool, timeout_s: float) -> bool:
         """Whether this way decides about a call. A few busy callees harm no others, and many harm no idle one that would be quick."""
         if self.waiting * self.waiting < SPREAD * self.squares:
             return False
-        return bool(callee and callee.waiting) or (self.idle >= FEW and self.is_standing(timeout_s))
+        return is_busy or (self.idle >= FEW and self.is_standing(timeout_s))
 
 
 class Overload:
@@ -71,9 +73,10 @@ class Overload:
         self.watching = False
         self.refused = 0
         self.abandoned: OrderedDict[Passage, Callable[[], object] | None] = OrderedDict()
+        self.queues: dict[Hashable, _Listed] = {}
+        self.lone: dict[Hashable, Passage] = {}  # the calls whose callees have no queue
         self._log = log
         self._guard = LoopGuard(clock, waiting)
-        self._queues: dict[Hashable, _Listed] = {}
         self._empty: OrderedDict[Hashable, None] = OrderedDict()  # queues that are kept because they shed
         self._watch_until = 0.0
         self._loop_refusal = ""
@@ -97,8 +100,9 @@ class Overload:
         if timeout_s is None or timeout_s == math.inf:
             return None
         key = callee, way
-        now, queue, own = self.clock.monotonic(), self._queues.get(way), self._queues.get(key)
-        if queue is not None and queue.concerns(own, timeout_s) and queue.refuses(now, timeout_s):
+        now, queue, own = self.clock.monotonic(), self.queues.get(way), self.queues.get(key)
+        is_busy = key in self.lone if own is None else own.waiting > 0
+        if queue is not None and queue.concerns(is_busy, timeout_s) and queue.refuses(now, timeout_s):
             text = queue.refusal = queue.refusal or self._report(f"the method {way[2]} on {way[0]}")
         elif own is not None and own.refuses(now, timeout_s):
             text = own.refusal = own.refusal or self._report(f"the method {way[2]} of {shown}")
@@ -122,17 +126,11 @@ class Overload:
         )
         return f"{what} is overloaded, so the call was refused; nothing happened. Call again later, or less often"
 
-    def queue(self, key: Hashable, now: float) -> _Listed:
-        queue = self._queues.get(key)
-        if queue is None:
-            queue = self._queues[key] = _Listed(key, now)
-        return queue
-
     def emptied(self, queue: _Listed, now: float) -> None:
         if now < queue.sheds_until:
             self._empty[queue.key] = None
         else:
-            del self._queues[queue.key]
+            del self.queues[queue.key]
 
     def close(self) -> None:
         if self._timer is not None:
@@ -147,7 +145,7 @@ class Overload:
             else:
                 passage.end(served=False)
         for _ in range(min(SWEPT, len(self._empty))):
-            queue = self._queues.get(self._empty.popitem(last=False)[0])
+            queue = self.queues.get(self._empty.popitem(last=False)[0])
             if queue is not None and not queue.waiting:
                 self.emptied(queue, now)
         self._refused_task = None
@@ -166,23 +164,35 @@ class Passage:
         self._way = way
         self._sent_at = now
         self._timeout_s = timeout_s
-        self._places: tuple[tuple[_Listed, int], ...] = ()
+        self._places: tuple[tuple[_Listed, int], ...] = ()  # on its way, and at its callee unless it is lone
 
     def begin(self) -> None:
-        own = self._overload.queue(self._callee, self._sent_at)
-        way = self._overload.queue(self._way, self._sent_at)
-        way.squares += 2 * own.waiting + 1
-        way.idle += not own.waiting
-        self._places = (own, own.enter()), (way, way.enter())
+        queues, lone, callee = self._overload.queues, self._overload.lone, self._callee
+        way = queues.get(self._way) or queues.setdefault(self._way, _Listed(self._way, self._sent_at))
+        self._places, place = ((way, way.enter()),), 1
+        if (first := lone.pop(callee, None)) is not None:
+            queues[callee] = _Listed(callee, first._sent_at)
+            first._join(queues[callee])
+        if callee in queues:
+            place = self._join(queues[callee])
+        else:
+            lone[callee] = self
+        way.squares += 2 * place - 1
+        way.idle += place == 1
+
+    def _join(self, own: _Listed) -> int:
+        self._places += ((own, own.enter()),)
+        return own.waiting
 
     def end(self, *, served: bool) -> None:
         """Only the first end counts. `served` says that the callee has handled the call."""
         overload, places, self._places = self._overload, self._places, ()
         if not places:
             return
-        now, ((own, own_place), (way, _)) = overload.clock.monotonic(), places
-        way.squares -= 2 * own.waiting - 1
-        way.idle -= own_place == 1
+        now, (way, _), (own, own_place) = overload.clock.monotonic(), places[0], places[-1]
+        is_lone = overload.lone.pop(self._callee, None) is self
+        way.squares -= 1 if is_lone else 2 * own.waiting - 1
+        way.idle -= is_lone or own_place == 1
         for queue, place in places:
             if served:
                 queue.replied(now, place, now - self._sent_at, self._timeout_s)
@@ -205,8 +215,7 @@ class Passage:
 
     def is_expected(self, now: float) -> bool:
         """Whether replies still come, but not yet those of much later calls."""
-        (own, _), (way, _) = self._places
-        return any(
+        return (len(self._places) == 1 and now - self._sent_at < SILENCE_S) or any(
             now - queue.replied_at < SILENCE_S and queue.front < self._sent_at + self._timeout_s
-            for queue in (own, way)
+            for queue, _ in self._places
         )
