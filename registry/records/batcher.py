@@ -49,7 +49,7 @@ class Batcher(Generic[T, B]):
         if self._latest is None:
             self._add_sender()
         elif self._gathered is not None:
-            if len(self._waiting) >= self._expected:
+            if len(self._waiting) >= self._expected and not self._gathered.done():
                 self._stop_gathering()
         elif not self._watching:
             self._watch()

@@ -183,15 +183,16 @@ class PostgresStates(CheckedStore):
         raise why_left_out(self, self.where, write, last, adds=sql.ADDITIONS in more)
 
     async def _store(self, writes: Sequence[StateWrite], history: bytes, *more: str) -> list[bool]:
-        fences = [(write.owner, write.fence.text(), write.since.text()) for write in writes]
+        fences = [(f"\\x{write.owner.hex()}", write.fence.text(), write.since.text()) for write in writes]
         changes = [
-            (place, key, part, value)
+            (str(place), f"\\x{key.hex()}", f"\\x{part.hex()}", value)
             for place, write in enumerate(writes, 1)
             for key, own in write.states.items()
             for part, value in own.items()
         ]
-        columns = *zip(*fences, strict=True), *(zip(*changes, strict=True) if changes else [()] * 4)
-        if None in columns[-1]:
+        *texts, values = *zip(*fences, strict=True), *(zip(*changes, strict=True) if changes else [()] * 4)
+        columns = *map(",".join, texts), values
+        if None in values:
             more = *more, sql.DELETIONS
         statement = sql.writing(
             quoted(self._schema or await self._find_tables()), self.condition, self._timeline, history, *more

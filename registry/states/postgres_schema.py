@@ -97,10 +97,12 @@ SELECT ARRAY(SELECT key FROM found WHERE key IS NOT NULL LIMIT $4)
 # out like that, so it fails the statement after a short wait. That limit is set before the owners are read, and so before any row is locked.
 # The look-ups are subqueries, because a join could hash all rows. So are the arrays: if the server knew their sizes, it would plan each
 # small batch anew. The first line locks the tables in the order of `pg_restore --clean`, so that the two do not deadlock.
+# All arrays but that of the values come as text with commas, because asyncpg examines each element of an array in Python.
 _WRITE = f"""
 WITH first AS (SELECT FROM {{schema}}.quorate_parts), given AS (
     SELECT * FROM unnest(
-        (SELECT $1::bytea[] FROM set_config('lock_timeout', '50ms', true)), (SELECT $2::text[]), (SELECT $3::text[])
+        (SELECT string_to_array($1, ',')::bytea[] FROM set_config('lock_timeout', '50ms', true)),
+        (SELECT string_to_array($2, ',')), (SELECT string_to_array($3, ','))
     ) WITH ORDINALITY AS given (owner, fence, since, place)
 ), allowed AS MATERIALIZED (SELECT * FROM given WHERE {{condition}}), locked AS MATERIALIZED (
     SELECT * FROM allowed AS given, LATERAL (
@@ -111,7 +113,8 @@ WITH first AS (SELECT FROM {{schema}}.quorate_parts), given AS (
     UPDATE {{schema}}.quorate_fences SET fence = locked.fence FROM locked WHERE ctid = found RETURNING place, locked.owner
 ), changes AS (
     SELECT owner, key, part, value FROM raised JOIN unnest(
-        (SELECT $4::bigint[]), (SELECT $5::bytea[]), (SELECT $6::bytea[]), (SELECT $7::bytea[])
+        (SELECT string_to_array($4, ',')::bigint[]), (SELECT string_to_array($5, ',')::bytea[]),
+        (SELECT string_to_array($6, ',')::bytea[]), (SELECT $7::bytea[])
     ) AS given (place, key, part, value) USING (place)
 ), written AS (
     INSERT INTO {{schema}}.quorate_parts SELECT * FROM changes WHERE value IS NOT NULL
