@@ -366,7 +366,8 @@ class ProcessControl:
 
     def may_handle(self) -> bool:
         """Whether the next message may start."""
-        return not (self._held or self._suspended or self._without_room) and self.gate_open()
+        gate = self.cell.gate
+        return not (self._held or self._suspended or self._without_room) and (gate is None or gate.is_open())
 
     def admits_inline(self) -> bool:
         """Whether a call may start now, in its caller's turn. If so, the process counts as `used`."""

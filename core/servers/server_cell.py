@@ -160,11 +160,9 @@ class ServerCell(Cell):
             return self.urgent or self.mailbox or None
         if optional is not None and optional.continues and (control is None or control.gate_open()):
             return None if optional.starting else optional.continues
-        if control is not None:
-            system_tasks = control.system_tasks()
-            if system_tasks:
-                concurrent = optional is None or not optional.running or system_tasks[0].concurrent
-                return system_tasks if concurrent else None
+        if control is not None and control.queued is not None and (system_tasks := control.system_tasks()):
+            concurrent = optional is None or not optional.running or system_tasks[0].concurrent
+            return system_tasks if concurrent else None
         waiting = self.urgent or self.mailbox
         if not waiting:
             waiting = optional.timed_out if optional is not None else None
@@ -428,7 +426,8 @@ class ServerCell(Cell):
             return
         if self.optional is not None:
             self.optional.pending_replies.pop(request, None)
-        request.reply(value)
+        if request.caller is not None:
+            request.caller.reply(value)
 
     def _failed(self, error: BaseException, *, frames: int = 0) -> None:
         """A handler raised an exception. `frames` is described at `Circumstances`."""
@@ -501,7 +500,7 @@ class ServerCell(Cell):
     def gate_open(self) -> bool:
         if self.control is None or self._current is _TERMINATE or type(self._current) is SystemTask:
             return True
-        return super().gate_open()
+        return self.gate is None or self.gate.is_open()
 
     def returned(self, value: object) -> Steps | None:
         if self._current is _TERMINATE:
@@ -511,7 +510,7 @@ class ServerCell(Cell):
             self._failed(may_not_go_on())
         else:
             self._succeeded(value)
-        return self._following()
+        return self._following() if type(self.driver) is not Withheld else None
 
     def raised(self, error: BaseException) -> Steps | None:
         if self._current is _TERMINATE:
@@ -522,7 +521,7 @@ class ServerCell(Cell):
             self._gone()
             return None
         self._failed(error)
-        return self._following()
+        return self._following() if type(self.driver) is not Withheld else None
 
     def _following(self) -> Steps | None:
         """The next coroutine for the same task. `terminate` gets a new task, which is not cancelled."""

@@ -180,14 +180,13 @@ class ModelState:
             return False
         try:
             values = checked_fields(self._instance, self._schema.shape)
-            return (
-                any(self._field_differs(name, values[name]) for name in self._fields)
-                or any(
-                    values[name] is not self._tables.shown(name) or self._rows_differ(one)
-                    for name, one in self._tables.items()
-                )
-                or not all(snapshot.is_intact() for snapshot in self._outdated)
-            )
+            for name, field in self._fields.items():
+                if not field.snapshot.matches(values[name]) and self._field_differs(name, values[name]):
+                    return True
+            for name, one in self._tables.items():
+                if values[name] is not self._tables.shown(name) or self._rows_differ(one):
+                    return True
+            return not all(map(Snapshot.is_intact, self._outdated))
         except (Unstorable, QuorateError):
             return True
 
