@@ -318,7 +318,7 @@ class Node(ProcessNode):
         Its first message starts the entity, on the node that the cluster chooses; when it is idle, it
         is stopped, and its state is saved. Raises `NotASingleton`, `EncodeError`, `TooLarge`, and `RuntimeError` if the node is stopping.
         """
-        return self.singletons.entity(kind, key)
+        return (self._singletons or self.singletons).entity(kind, key)
 
     def entities(
         self, kind: type[S], *, concurrency: int = 32, timeout_s: float = 10.0

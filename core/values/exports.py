@@ -84,6 +84,7 @@ class Exports:
         self._factories: dict[type, Factory] = {}
         self._registered: dict[type, RegisteredType[Any]] = {}
         self._has_pool = False
+        self.revision = 0  # grows with each export
         self._renamed: dict[str, type] = {}  # see `follow_renames`
         self._reused: set[str] = set()  # names that a renamed type had, and another one has
         self._synonyms: Mapping[str, Sequence[str]] = {}
@@ -171,6 +172,7 @@ class Exports:
                 raise ConfigError(f"the name {one!r} is already used for {self._things[one]!r:.200}")
         self._things.update(dict.fromkeys((name, *formerly), thing))
         self._names[thing] = name
+        self.revision += 1
         self._by_class_part = None
         if getattr(thing, "__module__", "") == "__main__" and name == default_name(thing):
             self._things.setdefault(f"__main__.{getattr(thing, '__qualname__', '')}", thing)

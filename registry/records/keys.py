@@ -45,6 +45,7 @@ name.
 
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import lru_cache
 
 from quorate.consensus import KEY_LIMIT_BYTES
 from quorate.core import Codec, DecodeError, EncodeError, TooLarge, canonical, safe_repr
@@ -134,11 +135,13 @@ def is_partition(name: bytes) -> bool:
     return name[:1] == PARTITION
 
 
+@lru_cache(maxsize=4096)
 def partition_named(name: bytes) -> PartitionName:
     """`decode_name` for a partition."""
     return PartitionName(name[5:].decode(errors="replace"), int(name[1:5]))
 
 
+@lru_cache(maxsize=1024)
 def identity_key(kind: str) -> bytes:
     return IDENTITIES + kind.encode()
 

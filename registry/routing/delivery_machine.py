@@ -162,7 +162,7 @@ class Delivery:
         """Handle a message or a flush that came from a router, or was forwarded by another host."""
         router = item.router
         known = self._routers.get(router.node)
-        if known != router:
+        if known is not router and known != router:
             latest = self._latest_router(router.node)
             if known is not None and latest != router and (latest == known or router < known):
                 # Its node has restarted since, so nothing waits for this; or this host does not know yet that it has restarted.

@@ -9,13 +9,10 @@ reply, as for a call from another node. Arguments are passed as they are.
 
 To another node, a steady route (`Route.steady`) sends a `DirectCall`. That is an ordinary message of the route with two more fields,
 in its place among the others. If it cannot begin immediately, the host handles it as if it lacked them.
-So moves, lost links and lost leases need nothing of their own here. Only a call that has begun immediately gets a
-`DirectAnswer`.
+So moves, lost links and lost leases need nothing of their own here.
 """
 
 from collections.abc import Callable
-from functools import lru_cache
-from typing import cast
 
 from quorate.core import (
     CalleeExited,
@@ -30,14 +27,13 @@ from quorate.core import (
     encode_value,
 )
 from quorate.core.distribution.call_results import VALUE
-from quorate.core.processes.calls import PendingCall, Ticket
+from quorate.core.processes.calls import Ticket
 from quorate.core.processes.kernel import Kernel
 from quorate.registry.records.keys import decode_name
 
-from .messages import DirectCall, encode_failure
+from .messages import DirectCall, encode_failure, router_pid
 from .transport import SingletonTransport
 
-KEPT_ROUTERS = 1024  # pids of callers' routers, which are slow to create
 BY_ROUTE = "route"  # the kind of ticket for a call that a route has sent, directly or not
 MOVED = "handed_over"  # the exit reason of a process whose object runs elsewhere now
 
@@ -56,10 +52,8 @@ class Encoding:
         self._give: Callable[[int, bytes], object] | None = None
         self._reply: tuple[int, bytes] | None = None
 
-    @staticmethod
-    def pass_on(inline: PendingCall, name: bytes, give: Callable[[int, bytes], object]) -> None:
+    def pass_on(self, name: bytes, give: Callable[[int, bytes], object]) -> None:
         """Pass the reply of the object `name` to `give(kind, body)`, as soon as there is one."""
-        self = cast("Encoding", inline.future)
         if self._reply is None:
             self._name, self._give = name, give
         else:
@@ -95,7 +89,6 @@ class Entrance:
         self.transport = transport
         self._scheduler = kernel.scheduler
         self._find_local = find_local
-        self._router = lru_cache(KEPT_ROUTERS)(Pid)
 
     def arrived(self, call: DirectCall) -> None:
         """Begin a call now, or pass it on to the usual way."""
@@ -110,7 +103,7 @@ class Entrance:
             except (DecodeError, TypeError, ValueError):
                 args = kwargs = None  # the usual way tells the caller
             if type(args) is list and type(kwargs) is dict:
-                caller = DirectCaller(self, self._router(node, creation, serial), name, key, sequence)
+                caller = DirectCaller(self, router_pid(node, creation, serial), name, key, sequence)
                 if cell.serve(Request(method, tuple(args), kwargs, caller, tuple(chain))):
                     return
         self.transport.arrived(call.as_usual())

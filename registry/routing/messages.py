@@ -10,6 +10,7 @@ a fifth of the time. All others are exported dataclasses.
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any
 
 from quorate.core import (
@@ -43,6 +44,8 @@ IF_EXISTS = " (if it exists)"  # after the name of a method: the call must not c
 DOES_NOT_START = 100  # the kind of an answer, beside those of `core`
 
 FORMAT = 1  # part of every exported name; a message with other fields needs another name
+
+router_pid = lru_cache(1024)(Pid)  # a pid is slow to create, and to compare with an equal one
 
 
 @record(frozen=True, slots=True)
@@ -89,15 +92,6 @@ class PackedPlain:
     message: bytes
 
 
-@record(frozen=True, slots=True)
-class CallAnswer:
-    """The reply to the call `sequence` of a router, in the form in which `core` encodes replies."""
-
-    sequence: int
-    kind: int
-    body: bytes
-
-
 class DirectCall(list[Any]):
     """A call that may begin on arrival (see `direct.py`), as it is on the wire.
 
@@ -110,12 +104,12 @@ class DirectCall(list[Any]):
         return _from_plain(self[: len(_CALL_KINDS)])
 
 
-DirectAnswer = list[Any]
-"""The reply to a `DirectCall` that began on arrival: the name, and the fields of a `CallAnswer`.
+Answer = list[Any]
+"""The reply to a call: the name, the call's sequence, and the kind and body in which `core` encodes replies.
 
-It is a plain list, because a node that sends such calls knows it. A later version may append fields.
+A later version may append fields.
 """
-DIRECT_ANSWER_KINDS = [bytes, int, int, bytes]
+ANSWER_KINDS = [bytes, int, int, bytes]
 
 
 @dataclass(frozen=True, slots=True)
@@ -273,8 +267,6 @@ OTHER, SENT, RETURNED, ANSWER = range(4)
 
 def _to_plain(message: SingletonMessage) -> list[object]:
     item = message.item
-    if isinstance(item, CallAnswer):
-        return [message.name, ANSWER, item.sequence, item.kind, item.body]
     if isinstance(item, Envelope):
         return [message.name, SENT, *_envelope_to_plain(item)]
     if isinstance(item, Bounce):
@@ -297,16 +289,15 @@ def _envelope_to_plain(envelope: Envelope) -> list[object]:
 _HEAD = [bytes, int, str, int, int, int, int, bool]
 _CALL_KINDS = [*_HEAD, str, bytes, list]
 _PLAIN_KINDS = [*_HEAD, bytes]
-_ANSWER_KINDS = [bytes, int, int, int, bytes]
 _DIRECT_KINDS = [*_CALL_KINDS, type(None), bytes, str]
 
 
-def _from_plain(plain: Any) -> SingletonMessage | DirectCall:
+def _from_plain(plain: Any) -> SingletonMessage | DirectCall | Answer:
     """Compares lists of types, because a `match` statement with patterns takes ten times as long."""
     kinds = list(map(type, plain)) if type(plain) is list else []
     form = plain[1] if len(kinds) > 1 else None
-    if form == ANSWER and kinds[:5] == _ANSWER_KINDS:  # a later version may append fields
-        return SingletonMessage(plain[0], CallAnswer(*plain[2:5]))
+    if form == ANSWER and [kinds[0], *kinds[2:5]] == ANSWER_KINDS:  # from 0.4.0
+        return [plain[0], *plain[2:5]]
     if form == SENT and kinds[:14] == _DIRECT_KINDS:
         return DirectCall(plain[:14])
     is_call = kinds[:11] == _CALL_KINDS
@@ -314,7 +305,7 @@ def _from_plain(plain: Any) -> SingletonMessage | DirectCall:
         name, _, node, creation, serial, fence, sequence, call, *rest = plain
         trace = portable(rest[3]) if len(rest) > 3 else None
         content = PackedCall(rest[0], rest[1], tuple(rest[2]), trace) if is_call else PackedPlain(rest[0])
-        envelope = Envelope(Pid(node, creation, serial), fence, RoutedMessage(sequence, content, call))
+        envelope = Envelope(router_pid(node, creation, serial), fence, RoutedMessage(sequence, content, call))
         return SingletonMessage(name, envelope if form == SENT else Bounce(envelope))
     if len(kinds) >= 3 and kinds[0] is bytes and form == OTHER:
         return SingletonMessage(plain[0], plain[2])

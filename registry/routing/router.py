@@ -66,13 +66,12 @@ from .done import Done
 from .local_arguments import SCALARS, LocalArguments
 from .lost_links import LostLinks
 from .messages import (
-    DIRECT_ANSWER_KINDS,
+    ANSWER_KINDS,
     ENTITY,
     MESSAGE,
     SENT,
+    Answer,
     Call,
-    CallAnswer,
-    DirectAnswer,
     DirectCall,
     Plain,
     decode_answer,
@@ -340,11 +339,11 @@ class SingletonProxy:
         router = self.router
         scheduler, codec = router.kernel.scheduler, router.codec
         control = router.find_local(self.name, owner.fence, key) if scheduler.inline_budget > 0 else None
-        if control is None:
+        if control is None or control.cell.scheduled:
             return NOT_INLINE
         scheduler.inline_budget -= 1
         watch = None
-        if not control.cell.scheduled and not SCALARS.issuperset(map(type, (*args, *kwargs.values()))):
+        if not SCALARS.issuperset(map(type, (*args, *kwargs.values()))):
             args, kwargs, watch = router.local_arguments.passed(self._class(), method, args, kwargs)
         answer = control.call_inline(method, args, kwargs, router.encoding)
         if answer is NOT_INLINE:
@@ -362,7 +361,8 @@ class SingletonProxy:
         if watch is not None:
             watch(waiting)
         answer.outer = waiting
-        Encoding.pass_on(answer, key or self.name, partial(give_answer, codec, waiting))
+        assert isinstance(answer.future, Encoding)
+        answer.future.pass_on(key or self.name, partial(give_answer, codec, waiting))
         return waiting
 
     def call_there(
@@ -493,10 +493,7 @@ class SingletonProxy:
     def message_arrived(self, item: object) -> None:
         self.report_lost_links()
         route = self.route
-        if isinstance(item, CallAnswer):
-            if (call := route.answered(item.sequence)) is not None:
-                give_answer(self.router.codec, call.caller, item.kind, item.body)
-        elif isinstance(item, Bounce):
+        if isinstance(item, Bounce):
             message = item.parcel.message
             known = route.sent(message.sequence) if message.call else None
             pending = known or PendingMessage(None, None)
@@ -687,7 +684,7 @@ class Router:
 
     def entity(self, name: bytes, key: bytes) -> EntityRef[Any]:
         """A reference to the entity with that encoded key, in the partition `name`."""
-        proxy = self.proxy(name)
+        proxy = self._proxies.get(name) or self.proxy(name)
         return EntityRef(proxy.instead or proxy, self.kernel.config.call_timeout_s, key)
 
     def _received_entity(self, plain: object) -> EntityRef[Any]:
@@ -750,16 +747,21 @@ class Router:
             proxy.perform([])
 
     def message_arrived(self, name: bytes, item: object) -> None:
-        if (proxy := self._proxies.get(name)) is not None:
+        if isinstance(item, list):
+            self._answered(item)
+        elif (proxy := self._proxies.get(name)) is not None:
             proxy.message_arrived(item)
 
-    def _answered(self, answer: DirectAnswer) -> None:
-        if [*map(type, answer[:4])] != DIRECT_ANSWER_KINDS:
+    def _answered(self, answer: Answer) -> None:
+        if [*map(type, answer[:4])] != ANSWER_KINDS:
             log.warning("%s dropped an invalid answer", self.transport.pid)
             return
         name, sequence, kind, body = answer[:4]
         proxy = self._proxies.get(name)
-        if proxy is not None and (call := proxy.route.answered(sequence)) is not None:
+        if proxy is not None and name in self.lost_links.unaware:
+            self.transport.submit(proxy.report_lost_links)
+            self.transport.submit(self._answered, answer)
+        elif proxy is not None and (call := proxy.route.answered(sequence)) is not None:
             give_answer(self.codec, call.caller, kind, body)
 
     def _caller_of(self, ticket: Ticket) -> Caller | None:

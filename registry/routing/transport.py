@@ -29,16 +29,16 @@ from quorate.core import (
 from quorate.core.values.address import has_no_port
 
 from .delivery_machine import Bounce, Envelope, Flushed, Lost
-from .messages import CallAnswer, DirectAnswer, DirectCall, SingletonMessage, pack_content, teach
+from .messages import Answer, DirectCall, SingletonMessage, pack_content, teach
 from .route_machine import RoutedMessage
 
 log = logging.getLogger("quorate.registry")
 
 LINK_S = 5.0  # for a caller's node to make the link for which its replies wait
 AVOID_S = 60.0  # by then, a host that leaves has gone
-REPLIES = (CallAnswer, Bounce, Flushed, Lost)  # what hosts send to routers
+REPLIES = (list, Bounce, Flushed, Lost)  # what hosts send to routers
 
-Message = SingletonMessage | DirectCall | DirectAnswer
+Message = SingletonMessage | DirectCall | Answer
 
 
 class Reader(Protocol):
@@ -68,14 +68,14 @@ class SingletonTransport:
         self._acts: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
         self.acting = False  # an action runs, so later ones wait
         self.handlers: dict[type, Callable[[Any], object]] = {}
-        """By type: what handles the messages of the direct way, outside `submit`."""
+        """By type: what handles direct calls and answers, outside `submit`."""
         self._watched: dict[Pid, MonitorRef] = {}
         self._avoided: set[Pid] = set()
         # By node: messages that wait for space in the link's send queue. They may be large states of thousands of
         # singletons. The link itself would be closed if it had to keep so much.
         self._waiting: dict[str, deque[tuple[Pid, Message]]] = {}
         # By node: replies that wait for a link, because perhaps only the caller's node can make it.
-        self._unlinked: dict[str, list[tuple[Pid, SingletonMessage]]] = {}
+        self._unlinked: dict[str, list[tuple[Pid, Message]]] = {}
         self._tasks = BackgroundTasks(node.kernel.loop)
         self.task = self._tasks.start  # for work that has to wait, and reports its result through `submit`
         self._subscription = node.on_nodes(self._node_event)
@@ -138,31 +138,31 @@ class SingletonTransport:
             item = self._packed(item)
         elif isinstance(item, Bounce):
             item = Bounce(self._packed(item.parcel))
-        message = SingletonMessage(name, item)
+        message = item if isinstance(item, list) else SingletonMessage(name, item)
         if isinstance(item, REPLIES) and (to.node in self._unlinked or not self._node.is_linked(to.node)):
             self._keep(to, message)
         else:
             self._send(to, message)
 
-    def _keep(self, to: Pid, reply: SingletonMessage) -> None:
+    def _keep(self, to: Pid, reply: Message) -> None:
         """Keep a reply until there is a link."""
         self.reachable(to)
         if to.node not in self._unlinked:
-            kept: list[tuple[Pid, SingletonMessage]] = []
+            kept: list[tuple[Pid, Message]] = []
             self._unlinked[to.node] = kept
             self._node.runtime.clock.call_later(LINK_S, self._drop, to.node, kept)
         self._unlinked[to.node].append((to, reply))
 
-    def _drop(self, node: str, kept: list[tuple[Pid, SingletonMessage]]) -> None:
+    def _drop(self, node: str, kept: list[tuple[Pid, Message]]) -> None:
         """No link was made with this node, so these replies are lost."""
         if self._unlinked.get(node) is kept:
             del self._unlinked[node]
             for host in dict.fromkeys(to for to, _ in kept):
                 self.submit(self._reader.host_down, host)
 
-    def _send(self, to: Pid, message: SingletonMessage) -> None:
+    def _send(self, to: Pid, message: Message) -> None:
         if not self._node.lowlevel.reaches(to.node, to.creation):
-            self.submit(self._reader.not_sent, to, message.name)
+            self.submit(self._reader.not_sent, to, message[0] if isinstance(message, list) else message.name)
             return
         self.watch(to)
         self.post(to, message)

@@ -1,6 +1,6 @@
 """The messages that reach this node for one shard, until they are answered, forwarded or returned. The shell of `delivery_machine.py`."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass
 
 from quorate.core import (
@@ -24,7 +24,6 @@ from quorate.registry.routing.messages import (
     ENTITY,
     MESSAGE,
     Call,
-    CallAnswer,
     encode_failure,
     size_of,
     unpack_content,
@@ -41,12 +40,24 @@ class Inbox:
     `routers` have sent messages to an ownership that has moved or was released, and may not know yet what has become of these.
     """
 
-    __slots__ = ("_catch_up", "_machine", "_name", "_shard", "_unhandled", "_vacated", "routers", "site")
+    __slots__ = (
+        "_catch_up",
+        "_machine",
+        "_name",
+        "_shard",
+        "_unaware",
+        "_unhandled",
+        "_vacated",
+        "routers",
+        "site",
+    )
 
-    def __init__(self, site: Site, name: bytes, catch_up: Callable[[], None]) -> None:
-        """`catch_up` calls `host_down` for the links that were lost since it last did."""
+    def __init__(
+        self, site: Site, name: bytes, unaware: Container[bytes], catch_up: Callable[[], None]
+    ) -> None:
+        """If the name is `unaware` of lost links, `catch_up` calls `host_down` for them."""
         self._machine = Delivery(site.pid, site.latest_router)
-        self._catch_up = catch_up
+        self._unaware, self._catch_up = unaware, catch_up
         self.routers: dict[Pid, None] = {}
         self.site = site
         self._name = name
@@ -56,7 +67,8 @@ class Inbox:
 
     @property
     def machine(self) -> Delivery:
-        self._catch_up()
+        if self._name in self._unaware:
+            self._catch_up()
         return self._machine
 
     def gained(self, fence: int, shard: Shard | None) -> None:
@@ -181,7 +193,7 @@ class Inbox:
                 encode_value(site.codec, value) if error is None else encode_failure(site.codec, error)
             )
             self.machine.answered(envelope.router, sequence)
-            site.send(envelope.router, self._name, CallAnswer(sequence, kind, body))
+            site.send(envelope.router, self._name, [self._name, sequence, kind, body])
 
     def _lost(self, effect: d.Lost) -> None:
         """Notify the router that messages may be lost. It does not confirm that they have arrived."""

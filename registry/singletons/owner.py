@@ -136,7 +136,7 @@ class ShardOwner:
         self.name = name
         self.term = decode_name(name)
         self.machine = Ownership(host.site.pid)
-        self.inbox = Inbox(host.site, name, self.report_lost_links)
+        self.inbox = Inbox(host.site, name, host.lost_links.unaware, self.report_lost_links)
         self.tenure: Tenure | None = None  # while the shard runs here, or is about to
         self.gained = 0  # the last fence that this node has had
         self.cannot_move: str | None = None  # why it stays here although it is assigned to another node

@@ -4,7 +4,7 @@ import asyncio
 from bisect import bisect_right
 from collections.abc import Callable, Iterable
 from dataclasses import replace
-from functools import partial
+from functools import lru_cache, partial
 from heapq import nsmallest
 from itertools import chain
 from operator import attrgetter
@@ -60,6 +60,20 @@ from .parts import Parts
 S = TypeVar("S", bound=Singleton[Any])
 FOUND_AT_ONCE = 100  # references that `get` returns without a pause: about a millisecond
 PAGE = 250  # singletons that `page` describes: a few milliseconds
+
+_UNCHECKED = "", -1
+
+
+def _address(kind: str, key: object) -> tuple[bytes, bytes]:
+    """The partition of an entity, and its encoded key."""
+    encoded = encode_name(key)
+    entity_key(name := entities_partition(kind, encoded), encoded)  # raises `TooLarge`
+    return name, encoded
+
+
+_recent_address = lru_cache(maxsize=1024)(
+    _address
+)  # not for tuples: `(1,) == (True,)`, but they are two keys
 
 
 class Singletons:
@@ -121,6 +135,9 @@ class Singletons:
         self.survey = Survey(parts.host, parts.controller, parts.router.demand)
         self.catalog = parts.catalog  # for the operations on entities
         self.stories = parts.stories  # for `quorate trace`, and the reports of tests
+        self._entity_classes: dict[
+            type, tuple[str, int]
+        ] = {}  # its name, and `Exports.revision` at its check
         self._found = 0  # how often `get` had nothing to wait for
 
     async def start(self) -> None:
@@ -212,12 +229,15 @@ class Singletons:
 
     def entity(self, kind: type[S], key: object) -> Ref[S]:
         """Return a reference to the entity of a class with that key. See `Node.entity`."""
-        self._check_entity(kind)
-        encoded = encode_name(key)
-        name = entities_partition(self._node.exports.known_as(kind), encoded)
-        self._identity_of(kind)  # raises `SingletonConflict`; the router finds the partition
-        entity_key(name, encoded)  # raises `TooLarge`
-        return self._router.entity(name, encoded)
+        exports = self._node.exports
+        name, revision = self._entity_classes.get(kind, _UNCHECKED) if isinstance(kind, type) else _UNCHECKED
+        if revision != exports.revision:
+            self._check_entity(kind)
+            name, _ = self._entity_classes[kind] = exports.known_as(kind), exports.revision
+        if identity_of(self._store, name) != name:
+            self._identity_of(kind)  # raises `SingletonConflict`; the router finds the partition
+        address = _recent_address if type(key) in (str, int, bytes) else _address
+        return self._router.entity(*address(name, key))
 
     def entities(
         self, kind: type[S], *, concurrency: int = CONCURRENCY, timeout_s: float = PATIENCE_S

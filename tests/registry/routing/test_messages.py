@@ -31,7 +31,6 @@ def envelope(content: object, *, call: bool) -> Envelope:
         envelope(m.PackedPlain(b"a message"), call=False),
         Bounce(envelope(m.PackedCall("add", b"", ()), call=True)),
         Bounce(envelope(m.PackedPlain(b""), call=False)),
-        m.CallAnswer(7, 1, b"5"),
         Flush(ROUTER, 5, 1, 2, 3),
         Flushed(ROUTER, 1, Owner(ROUTER, 5), 0, True),
         Lost(ROUTER, 5),
@@ -52,6 +51,10 @@ def test_a_message_arrives_as_it_was_sent(item: object) -> None:
     message = m.SingletonMessage(NAME, item)
     assert codec.decode(codec.encode(message)) == message
     assert m._from_plain([*m._to_plain(message), None, "a field of a later version"]) == message
+
+
+def test_an_answer_in_the_form_of_the_last_release_is_understood() -> None:
+    assert m._from_plain([NAME, m.ANSWER, 7, 1, b"5", "of a later version"]) == [NAME, 7, 1, b"5"]
 
 
 def test_a_call_of_the_direct_way_is_an_ordinary_one_with_more_fields() -> None:
