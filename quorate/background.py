@@ -27,6 +27,7 @@ from quorate.core.runtime.internals import CURE, lacking
 from quorate.core.runtime.patches import Patches, ProcessLock, free_sigterm, sigterm_is_free
 from quorate.core.runtime.program import may_start_node
 from quorate.core.values.exports import is_pool
+from quorate.registry.description import description_of
 
 from . import launchers
 from .client import ClientNode, LoopThread, SyncClient
@@ -351,7 +352,7 @@ class BackgroundNode(SyncClient):
         if thread.opened.is_set() and thread.node.runtime.clock.monotonic() - thread.started_at > BRIEF_S:
             return
         kinds = [one for one in thread.node.exports.exported if not is_pool(one)]
-        if names := [one.__name__ for one in kinds if getattr(one, "_quorate_only_one", None) is not None]:
+        if names := [one.__name__ for one in kinds if description_of(one).only_one is not None]:
             log.warning(
                 "the program ends just after quorate.start(), so %s may not have run. To keep it running, call wait() on "
                 "the result. If it only makes calls, pass owns=False",

@@ -35,6 +35,7 @@ from quorate.core.authentication.cookie import Cookie
 from quorate.core.authentication.tls import TLSArgument, resolve_tls
 from quorate.core.values.exports import declared, is_pool
 from quorate.registry import Name, Singleton, Topic
+from quorate.registry.description import description_of
 from quorate.registry.entities.coverage import CONCURRENCY, PATIENCE_S
 from quorate.registry.groups.topic import GroupName
 
@@ -626,7 +627,7 @@ def _warn_of_loops(exports: Sequence[Any]) -> None:
     if not isinstance(exports, Sequence):
         return  # the node reports that
     kinds = [kind for kind in map(declared, exports) if isinstance(kind, type) and not is_pool(kind)]
-    if loops := [one.__name__ for one in kinds if getattr(one, "_quorate_only_one", None) is not None]:
+    if loops := [one.__name__ for one in kinds if description_of(one).only_one is not None]:
         log.warning(
             "quorate.connect() will not run %s, because a client only makes calls. To run loops and jobs in this "
             "process, use quorate.start()",

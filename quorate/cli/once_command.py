@@ -26,6 +26,7 @@ from quorate.loop import run_command
 from quorate.node import Node
 from quorate.registry import Name, NameTaken, Singleton, SingletonConflict, cron
 from quorate.registry.objects.children import ChildFailed, environment_of
+from quorate.registry.objects.runtime import runtime_of
 from quorate.registry.objects.schedule import Interrupted
 
 LEASE_LOST = 75  # EX_TEMPFAIL
@@ -126,7 +127,9 @@ class Once:
         return 0
 
     async def _job(self, at: datetime, own: Singleton[Any]) -> None:
-        children = own._quorate_runtime.host().children()
+        runtime = runtime_of(own)
+        assert runtime is not None
+        children = runtime.host().children()
         if not self._signal:
             ending = await children.add(self._start(children.lasts_s, own.fence, at)).ended()
             if not ending.cut_short:

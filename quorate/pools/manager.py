@@ -33,6 +33,7 @@ from quorate.core import (
 )
 from quorate.core.processes.overload import never_refused
 from quorate.registry import Singleton, decode_member
+from quorate.registry.objects.functions import only_one_class
 from quorate.registry.records.keys import CHECKPOINTS, MEMBERS, RUNNERS, encode_name
 
 from .declaration import Declaration, manager_name
@@ -66,13 +67,8 @@ ATTEMPTS = 3  # of a back end's `stop`
 def manager_class(pool: Declaration) -> type["Manager"]:
     """The class that is exported in place of a pool."""
     name = manager_name(pool.name)
-    members = {
-        "_quorate_pool": pool,
-        "_quorate_name": name,
-        "_quorate_only_one": name,
-        "__module__": __name__,
-    }
-    return type(f"Pool({pool.name})", (Manager,), members)
+    members = {"_quorate_pool": pool, "__module__": __name__}
+    return only_one_class(f"Pool({pool.name})", Manager, name, members, name)
 
 
 class Manager(Singleton[Any]):

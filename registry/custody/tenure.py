@@ -14,6 +14,7 @@ from typing import Any
 from quorate.consensus import KeyValue, Put, StoreError
 from quorate.core import DecodeError, NoProcess, Pid, sleep
 from quorate.core.goals import reachable
+from quorate.registry.description import description_of
 from quorate.registry.errors import ClaimLost
 from quorate.registry.objects.singleton import Parked, Singleton
 from quorate.registry.records.keys import CHECKPOINTS
@@ -48,11 +49,13 @@ class Tenure:
     ) -> None:
         self.lease = lease
         self._keeper = keeper
-        self._parks = kind._quorate_hands_over
+        self._parks = description_of(kind).hands_over
         self._first: tuple[int, bytes | None] | None = None  # see `last_save`
         self._inquiry: Inquiry | None = None
         policy = policy_of(lease.name)
-        self.custody = Custody(lease.site.no_state, self._parks, kind._quorate_reconciles, policy.alone)
+        self.custody = Custody(
+            lease.site.no_state, self._parks, description_of(kind).reconciles, policy.alone
+        )
         self.record = GuardedRecord(CHECKPOINTS + lease.name, keeper.histories.checkpoint(lease.name))
         self.shard = Shard(lease, kind, policy, self, partial(on_end, self))
 
@@ -302,7 +305,7 @@ class Tenure:
         if not self.may_park():
             return False
         parked = replace(self.parked(cargo.encoded()), interrupted=cargo.interrupted)
-        if cargo.interrupted and not self.shard.kind._quorate_reconciles:
+        if cargo.interrupted and not self.shard.description.reconciles:
             reachable("custody: an interrupted state is dropped")
             if parked.data != parked.checkpoint:
                 self._report(f"{INTERRUPTED}; define reconcile() to merge them")

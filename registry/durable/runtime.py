@@ -8,11 +8,12 @@ from functools import partial
 from inspect import isawaitable
 from typing import Any
 
-from quorate.core import CalleeExited, Exit, From, Pid, Request, current_log
+from quorate.core import CalleeExited, Exit, From, Request, current_log
 from quorate.core.processes.crash_report import report_failure
 from quorate.core.processes.turns import TurnWait
 from quorate.core.scheduling.output_gate import OUTPUT_GATE
 from quorate.core.servers.server_cell import ServerCell
+from quorate.registry.description import description_of
 from quorate.registry.due import rows as reminder_rows
 from quorate.registry.due.agenda import Agenda
 from quorate.registry.due.own_writes import OwnWrites
@@ -55,10 +56,12 @@ class DurableRuntime(Runtime):
         "_name",
         "cell",
         "conversion",
+        "description",
         "dormant",
         "journal",
         "kept",
         "mail",
+        "pid",
         "reminders",
         "stored",
     )
@@ -66,9 +69,10 @@ class DurableRuntime(Runtime):
     def __init__(self, server: Any, keeper: HostServices | None) -> None:
         super().__init__(server, keeper)
         self._kind = type(server)
+        self.description = description_of(server)
         if keeper is not None:
             self.cell: ServerCell = server._quorate_cell
-            self._name = server.name
+            self._name, self.pid = server.name, self.cell.pid
         self.journal = self.mail = self.reminders = None
         self.dormant = False
         self.stored: StoredState | None = None
@@ -88,7 +92,7 @@ class DurableRuntime(Runtime):
     # The start
 
     async def _take_over(self, state: object) -> None:
-        takes_back = self.journal is not None and self.server._quorate_hands_over
+        takes_back = self.journal is not None and self.hands_over
         journal = await self._load()
         if journal.parts.own_tables:
             await self._load_mail(journal)
@@ -109,7 +113,7 @@ class DurableRuntime(Runtime):
                 conversion = Conversion(
                     self.server,
                     journal,
-                    has_own=self.server._quorate_hands_over or self.server.own_checkpoints,
+                    has_own=self.hands_over or self.server.own_checkpoints,
                 )
             await self._upgrade(journal)
             if has_reminders or adopted:
@@ -129,7 +133,7 @@ class DurableRuntime(Runtime):
             await shared.forget(journal.key, adopted)
 
     async def _load(self) -> Journal:
-        keeper, kernel, schema = self.host(), self.cell.kernel, self.server._quorate_schema
+        keeper, kernel, schema = self.host(), self.cell.kernel, self.description.schema
         if schema is None and self.server._quorate_model is not None:
             kind = type(self.server).__qualname__
             raise TypeError(
@@ -221,7 +225,7 @@ class DurableRuntime(Runtime):
 
     def need_mail(self) -> Mail:
         if self.mail is None:
-            host, has_hook = self.host(), REFUSED in self.server._quorate_methods
+            host, has_hook = self.host(), REFUSED in self.description.methods
             self.mail = Mail(self.loaded(), host.post(), self.agenda(), has_hook=has_hook)
         return self.mail
 
@@ -290,7 +294,7 @@ class DurableRuntime(Runtime):
             journal.owned.lasts() and journal.machine.failure is None
         ):  # otherwise no caller was told of these changes
             await journal.written()
-            if self.server._quorate_hands_over and state is not None and mark_of(journal):
+            if self.hands_over and state is not None and mark_of(journal):
                 await save_mark(journal, own_mark(journal, state))
         if self.server.state_version and not self.host().key:
             # A singleton's version moves with it, so that a node with an older class can refuse the move.
@@ -317,15 +321,11 @@ class DurableRuntime(Runtime):
 
     # What the journal asks of its `Host`
 
-    @property
-    def pid(self) -> Pid:
-        return self.cell.pid
-
     def __str__(self) -> str:
         return f"{self.cell.label} {self._name!r}"
 
     def alive(self) -> bool:
-        return not self.cell.kernel.has_ended(self.cell.pid)
+        return not self.cell.kernel.has_ended(self.pid)
 
     @contextmanager
     def occupied_by(self, task: object) -> Generator[None, None, None]:

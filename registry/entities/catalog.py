@@ -17,6 +17,7 @@ from itertools import accumulate
 from typing import Any, NamedTuple
 
 from quorate.core import RemoteError, Request, exception_parts, slices, timeout, unpack
+from quorate.registry.description import description_of
 from quorate.registry.due.reminder import Reminder
 from quorate.registry.errors import SingletonError, StateUnavailable
 from quorate.registry.records.keys import (
@@ -301,7 +302,7 @@ class Catalog:
 
     def _may_be_durable(self, kind: str) -> bool:
         found = self.site.runnable(kind)
-        return found is None or getattr(found, "_quorate_durable", False)
+        return found is None or description_of(found).durable
 
 
 def _fence_of(shard: Shard, key: bytes) -> int:

@@ -4,6 +4,7 @@ The store has everything that a caller was told. So nothing has to be handed ove
 """
 
 from collections.abc import Callable, Coroutine
+from dataclasses import replace
 from functools import partial
 from inspect import isasyncgenfunction
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, overload
@@ -112,9 +113,6 @@ class Durable(Singleton[Any], Generic[Model]):
     """
 
     _quorate_cell_kind = DurableCell
-    _quorate_durable = True
-    _quorate_model: ClassVar[object] = None  # in a generic base, it may have type variables
-    _quorate_schema: ClassVar[Schema | None] = None
     _quorate_raw: ClassVar[dict[str, Method]] = {}  # the methods without their transactions
     _quorate_runtime_kind = DurableRuntime
     if TYPE_CHECKING:
@@ -122,8 +120,6 @@ class Durable(Singleton[Any], Generic[Model]):
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
-        cls._quorate_starts_plainly = False
-        cls._quorate_checkpoint_version = 0  # `state_version` is that of `state`
         if cls.own_checkpoints not in (None, True, False):
             raise TypeError(
                 f"{cls.__qualname__}.own_checkpoints must be True or False, not {cls.own_checkpoints!r:.100}"
@@ -132,11 +128,20 @@ class Durable(Singleton[Any], Generic[Model]):
             if type(value := getattr(cls, setting)) not in (int, float) or not value > 0:
                 raise TypeError(f"{cls.__qualname__}.{setting} must be a number over 0, not {value!r:.100}")
         cls._quorate_model = model = declared_model(cls, Durable)
-        cls._quorate_schema = None if model is None or is_open(model) else Schema(model)
+        schema = None if model is None or is_open(model) else Schema(model)
         cls._quorate_raw = raw = {
             name: one for name, one in cls._quorate_methods.items() if one is not Durable.retire
         }
         cls._quorate_set_methods(ways_in(raw, hook_of(cls)))
+        cls._quorate_description = replace(
+            cls._quorate_description,
+            methods=cls._quorate_methods,
+            starts_plainly=False,
+            stops_plainly=False,
+            checkpoint_version=0,  # `state_version` is that of `state`
+            durable=True,
+            schema=schema,
+        )
 
     @property
     def state(self) -> Model:

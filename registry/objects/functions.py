@@ -4,17 +4,20 @@ import sys
 from collections.abc import Callable
 from datetime import datetime
 from inspect import iscoroutinefunction
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
 from quorate import lazy
 from quorate.core.runtime.program import MAIN, Origin
 from quorate.core.values.exports import name_of_main
+from quorate.registry.description import Description
 
 from .schedule import Schedule, call_job
 from .singleton import Singleton
 
 if TYPE_CHECKING:
     from .blocking import Worker
+
+S = TypeVar("S", bound=Singleton[Any])
 
 
 class _LastState:
@@ -83,9 +86,20 @@ def class_of(function: Callable[..., Any], name: object, origin: Origin, **membe
         lazy.load(lazy.CHILDREN)
     members |= {key: getattr(function, key) for key in ("__module__", "__qualname__", "__doc__")}
     members |= {
-        "_quorate_only_one": name,
         "_quorate_function": staticmethod(function),
         "_quorate_origin": origin,
         "_quorate_blocks": not iscoroutinefunction(function),
     }
-    return type(function.__name__, (Function,), members)
+    return only_one_class(function.__name__, Function, name, members)
+
+
+def only_one_class(
+    title: str, base: type[S], key: object, members: dict[str, Any], name: str | None = None
+) -> type[S]:
+    """A class whose export starts the singleton `key`."""
+    return type(title, (base,), members | {"_quorate_description": Description(only_one=key)}, name=name)
+
+
+def blocking_function(kind: type) -> Callable[..., Any] | None:
+    """The plain `def` function for which a class stands, if any."""
+    return kind._quorate_function if issubclass(kind, Function) and kind._quorate_blocks else None

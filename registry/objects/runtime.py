@@ -150,11 +150,11 @@ class Runtime:
         if self.dormant:
             return
         tasks = Process(server._quorate_cell).tasks
-        if server._quorate_runs:
+        if server._quorate_description.runs:
             await tasks.run(_run, self)
-        if server._quorate_jobs:
+        if server._quorate_description.jobs:
             self.work = work = Work()
-            for name in server._quorate_jobs:
+            for name in server._quorate_description.jobs:
                 await tasks.run(_run_job, self, name, work)
 
     async def _take_over(self, state: object) -> None:
@@ -193,8 +193,13 @@ class Runtime:
 
     # The end
 
+    @property
+    def hands_over(self) -> bool:
+        """Whether its class has `hand_over`, and this instance has taken the state over."""
+        return bool(self.server._quorate_hands_over)
+
     async def hand_over(self) -> object:
-        if not self.server._quorate_hands_over:
+        if not self.hands_over:
             return self.host().last_save()
         result = self.server.hand_over()
         return marked(self.server, await result if isawaitable(result) else result)
@@ -245,7 +250,9 @@ async def _run_job(runtime: Runtime, name: str, work: Work) -> None:
         lambda: host.children().ended(),
         getattr(server, "_quorate_is_debugged", None),
     )
-    await JobRunner(job, server._quorate_jobs[name], host.job_records(), work, kernel.clock, cell.pid).run()
+    await JobRunner(
+        job, server._quorate_description.jobs[name], host.job_records(), work, kernel.clock, cell.pid
+    ).run()
 
 
 async def _run(runtime: Runtime) -> None:

@@ -40,6 +40,7 @@ from quorate.core.runtime.signatures import signature
 from quorate.core.scheduling.call_context import current_process
 from quorate.core.servers.replies import for_the_caller
 from quorate.core.values.message_types import RegisteredType, field_names_of, field_types
+from quorate.registry.description import Description, description_of
 from quorate.registry.due.delivery import remind
 from quorate.registry.due.reminder import Reminder, first_time
 from quorate.registry.due.waker import WAKE
@@ -51,7 +52,7 @@ from quorate.registry.routing.messages import DELETE, MESSAGE, RECONCILE, REMIND
 
 from .awaitables import Awaited, Done, WithModel, coroutine_function
 from .runtime import Runtime
-from .schedule import Schedule, schedules_of
+from .schedule import schedules_of
 from .versions import marked, upgraded
 
 if TYPE_CHECKING:
@@ -204,17 +205,7 @@ class Singleton(GenServer, Generic[State]):
         node: Node
     else:
         node = _OwnNode()
-    _quorate_name: ClassVar[str]  # not inherited
-    _quorate_jobs: ClassVar[dict[str, Schedule]] = {}
-    _quorate_only_one: ClassVar[object] = None  # the name of the singleton that its export starts
-    _quorate_durable: ClassVar[bool] = False
-    _quorate_runs: ClassVar[bool] = False  # whether the class overrides `run`
-    _quorate_only_works: ClassVar[bool] = False  # it has `run` or jobs, and handles no messages
-    _quorate_hands_over: ClassVar[bool] = False  # the same for `hand_over`
-    _quorate_reconciles: ClassVar[bool] = False  # the same for `reconcile`
-    _quorate_starts_plainly: ClassVar[bool] = True  # `take_over` is all that a start needs
-    _quorate_stops_plainly: ClassVar[bool] = False  # a stop needs only `hand_over`, which is no `async def`
-    _quorate_checkpoint_version: ClassVar[int] = 0
+    _quorate_description: ClassVar[Description] = Description()
     _quorate_runtime_kind: ClassVar[type[Runtime]] = Runtime
     if TYPE_CHECKING:
         _quorate_runtime: Runtime
@@ -228,17 +219,17 @@ class Singleton(GenServer, Generic[State]):
         super().__init_subclass__(**kwargs)
         if name is not None:
             cls._quorate_name = _checked_name(name)
-        cls._quorate_jobs = schedules_of(cls)
-        if cls._quorate_jobs:
+        declared = (description_of(base).only_one for base in cls.__mro__)
+        only_one = next((one for one in declared if one is not None), None)
+        if jobs := schedules_of(cls):
             lazy.load(lazy.JOBS)
-        if cls._quorate_only_one is None and not cls.__module__.startswith("quorate."):
+        if only_one is None and not cls.__module__.startswith("quorate."):
             lazy.load(lazy.CLASSES)
-        cls._quorate_runs = (
+        runs = (
             cls.run is not Singleton.run and callable(cls.run) and not _needed_arguments.__wrapped__(cls.run)
         )
         cls._quorate_hands_over = cls.hand_over is not Singleton.hand_over
-        cls._quorate_reconciles = cls.reconcile is not Singleton.reconcile
-        hooks = (*_HOOKS, "run") if cls._quorate_runs else _HOOKS
+        hooks = (*_HOOKS, "run") if runs else _HOOKS
         methods = {
             name: method
             for name, method in cls._quorate_methods.items()
@@ -250,13 +241,9 @@ class Singleton(GenServer, Generic[State]):
             )
         if cls.state_version:
             methods.pop("upgrade", None)
-        cls._quorate_checkpoint_version = cls.state_version
         is_called = cls.handle_info is not Singleton.handle_info or any(
-            name != "retire" and name not in cls._quorate_jobs for name in methods
+            name != "retire" and name not in jobs for name in methods
         )
-        cls._quorate_only_works = bool(cls._quorate_runs or cls._quorate_jobs) and not is_called
-        cls._quorate_starts_plainly = not (cls._quorate_runs or cls._quorate_jobs or cls.state_version)
-        cls._quorate_stops_plainly = not cls._quorate_durable and not iscoroutinefunction(cls.hand_over)
         own: dict[str, Callable[..., Any]] = {
             DELETE: _delete,
             MESSAGE: _message,
@@ -266,6 +253,22 @@ class Singleton(GenServer, Generic[State]):
         }
         own |= {name + DELIVER: at_least_once(one) for name, one in methods.items() if name.isidentifier()}
         cls._quorate_set_methods({**methods, **own})
+        cls._quorate_description = Description(
+            methods=cls._quorate_methods,
+            jobs=jobs,
+            only_one=only_one,
+            is_named="_quorate_name" in vars(cls),
+            runs=runs,
+            hands_over=cls._quorate_hands_over,
+            reconciles=cls.reconcile is not Singleton.reconcile,
+            terminates=cls._quorate_terminates,
+            only_works=bool(runs or jobs) and not is_called,
+            starts_plainly=not (runs or jobs or cls.state_version),
+            stops_plainly=not iscoroutinefunction(cls.hand_over),
+            checkpoint_version=cls.state_version,
+        )
+        cls._quorate_jobs, cls._quorate_only_one = jobs, only_one
+        cls._quorate_only_works = cls._quorate_description.only_works
 
     def take_over(self, state: State | None) -> Awaitable[None] | None:
         """Start or continue with `state`.
@@ -504,7 +507,7 @@ def state_types(kind: type[Singleton[Any]]) -> list[type | RegisteredType[Any]]:
         for generic in base.__dict__.get("__orig_bases__", ())
         if isinstance(get_origin(generic), type) and issubclass(get_origin(generic), Singleton)
         for argument in get_args(generic)
-        if getattr(kind, "_quorate_model", None) is None  # a model is stored as plain data
+        if kind._quorate_model is None  # a model is stored as plain data
     ]
     declared += kind.state_types
     found: dict[type, type | RegisteredType[Any]] = {

@@ -32,7 +32,7 @@ def version_of(stored: object) -> int:
 
 def marked(server: Any, state: object) -> object:
     """The state as it is stored."""
-    version = server._quorate_checkpoint_version
+    version = server._quorate_description.checkpoint_version
     return Versioned(state, version) if version and state is not None else state
 
 
@@ -45,7 +45,11 @@ async def upgraded(server: Any, stored: object) -> Any:
     version = version_of(stored)
     require_readable(type(server), version)
     state = unmarked(stored)
-    if state is None or version >= server._quorate_checkpoint_version or not hasattr(server, "upgrade"):
+    if (
+        state is None
+        or version >= server._quorate_description.checkpoint_version
+        or not hasattr(server, "upgrade")
+    ):
         return state
     result = server.upgrade(Versioned(state, version))
     return await result if isawaitable(result) else result

@@ -2,12 +2,13 @@
 
 from collections.abc import Callable
 from inspect import isasyncgenfunction, isfunction, isgeneratorfunction, ismethod
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakKeyDictionary, WeakSet
 
 from quorate.core import GenServer, TooLarge
 from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.signatures import signature
+from quorate.registry.description import Description, description_of
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import entities_partition, partition_named
 
@@ -17,7 +18,17 @@ from .rows import Address, describe, is_entity
 if TYPE_CHECKING:
     from quorate.registry.transactions.journal import Journal
 
+    from .mail import Mail
+
 ARGUMENTS_LIMIT_BYTES = 256 * 1024
+
+
+class Mailer(Protocol):
+    """The runtime of a `Durable`."""
+
+    description: Description
+
+    def need_mail(self) -> "Mail": ...
 
 
 class Entrance:
@@ -37,11 +48,12 @@ class Entrance:
 
         from .refusals import require_readable_errors
 
-        journal, server = self._sender()
+        journal = self._sender()
+        runtime: Mailer = journal.host  # type: ignore[assignment]  # `transactions` knows no outbox
         method = method.__func__ if ismethod(method) else method
         name = self._checked(method, args, kwargs)
         to, is_exported = self._receiver(to, name)
-        has_hook = REFUSED in server._quorate_methods
+        has_hook = REFUSED in runtime.description.methods
         if has_hook and method not in self._readable:
             require_readable_errors(self._kernel.exports, method)
             self._readable.add(method)
@@ -56,16 +68,15 @@ class Entrance:
                 size_bytes=size_bytes,
                 limit_bytes=ARGUMENTS_LIMIT_BYTES,
             )
-        sender = server._quorate_runtime.need_mail().sender
+        sender = runtime.need_mail().sender
         sender.require_room(size_bytes)
         sender.add(to, name, arguments)
 
-    def _sender(self) -> "tuple[Journal, Any]":
+    def _sender(self) -> "Journal":
         from quorate.registry.transactions.journal import running_journal
 
         journal = running_journal()
-        cell: Any = None if journal is None else self._kernel.find(journal.host.pid)
-        if journal is None or cell is None:
+        if journal is None or self._kernel.find(journal.host.pid) is None:
             raise RuntimeError(
                 "after_save saves a message with the state of a running Durable, and this code belongs to none, so nothing was "
                 "sent. Use it from take_over on; elsewhere, use `await ref.once(key).call(...)` or ref.cast(...)"
@@ -75,7 +86,7 @@ class Entrance:
                 f"{journal.host} has retired or stopped, so nothing was sent. Call after_save before retire(), and not in terminate"
             )
         journal.require_writer("after_save")
-        return journal, cell.server
+        return journal
 
     def _checked(self, method: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
         """Returns the name of the method."""
@@ -115,7 +126,7 @@ class Entrance:
         if (
             isinstance(kind, type)
             and issubclass(kind, GenServer)
-            and method + DELIVER not in kind._quorate_methods
+            and method + DELIVER not in description_of(kind).methods
         ):
             raise TypeError(
                 f"{describe(to)} has no public method {method!r}, so nothing was sent; name one of {kind.__qualname__}"

@@ -19,6 +19,7 @@ from quorate.core import DecodeError, Exports, pack, unpack
 from quorate.core.values.changed_fields import aliases_of
 from quorate.core.values.exports import LIBRARY, class_part, python_path, runs_as
 from quorate.core.values.message_types import field_names_of
+from quorate.registry.description import NO_SINGLETON, description_of
 
 VERSION = 1
 UNNAMED, NAMED, FUNCTION = "class", "named", "function"
@@ -48,9 +49,9 @@ class Declaration:
                 continue
             if (given := given_name(kind)) is not None:
                 classes[repr(given)] = [FUNCTION, exports.name_of(kind)] if given != python_path(kind) else []
-            elif hasattr(kind, "_quorate_jobs"):
+            elif description_of(kind) is not NO_SINGLETON:
                 name = exports.name_of(kind)
-                is_named = name != python_path(kind) or "_quorate_name" in vars(kind)
+                is_named = name != python_path(kind) or description_of(kind).is_named
                 classes[name] = [NAMED if is_named else UNNAMED, _code_of(kind)]
             elif runs_as(kind) is None:
                 types[exports.name_of(kind)] = ["registered"] if exports.registration(kind) else _shape(kind)
@@ -92,7 +93,7 @@ class Declaration:
 
 def given_name(kind: object) -> object:
     """The name of the singleton that a loop, a job or a pool declares. None for any other class."""
-    return getattr(kind, "_quorate_only_one", None)
+    return description_of(kind).only_one
 
 
 def _code_of(kind: type) -> str:

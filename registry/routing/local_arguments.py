@@ -13,6 +13,7 @@ from typing import Any
 from quorate.core.processes.calls import PendingCall
 from quorate.core.processes.kernel import Kernel
 from quorate.core.values.inferred_types import has_model
+from quorate.registry.description import description_of
 
 SCALARS = frozenset({type(None), bool, int, float, str, bytes})  # need neither a copy nor a check
 WATCHED_CALLS = 100  # of each method, because they encode their arguments twice
@@ -43,7 +44,7 @@ class LocalArguments:
                 self._encoded(f"{kind.__qualname__}.{method}", args, kwargs)
             with suppress(RecursionError):  # they cannot be sent either
                 args, kwargs = self._copy((args, dict(kwargs)))
-        elif method in kind._quorate_methods:
+        elif method in description_of(kind).methods:
             before = self._encoded(called := f"{kind.__qualname__}.{method}", args, kwargs)
             if before is not None and (count := self._watched.get(called, 0)) < WATCHED_CALLS:
                 self._watched[called] = count + 1

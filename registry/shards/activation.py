@@ -31,6 +31,7 @@ from quorate.core.processes.refusals import NO_ENTITY
 from quorate.core.servers.generators import open_streams, retiring
 from quorate.core.servers.start import start_held
 from quorate.core.values.pid import CANCELLED
+from quorate.registry.description import Description
 from quorate.registry.due.delivery import is_of_a_reminder
 from quorate.registry.errors import ClaimLost
 from quorate.registry.objects.runtime import LastSave, Runtime, attach, gated
@@ -205,7 +206,7 @@ class Activation:
             if state is not None:
                 require_readable(shard.kind, version_of(state))
             server, control = Context().run(
-                start_held, lease.site.kernel, shard.kind, lease.valid, lease.lasts_s, shard.factory
+                start_held, lease.site.kernel, shard.kind, lease.valid, shard.lasts_s, shard.factory
             )
         except USERS_ERRORS as error:
             self.error = error
@@ -213,12 +214,12 @@ class Activation:
             return None
         server.name, server.fence = self.term, self.fence
         self.runtime, self.control = attach(server, self), control
-        control.on_exit = self._exited
+        control.on_exit = self  # a bound method would cost each entity 64 bytes
         if lease.site.listener is not None:
             lease.site.listener.starts(self, state)
-        if shard.kind._quorate_terminates:
+        if shard.description.terminates:
             control.reprieve = lease.has_time
-        plainly = shard.kind._quorate_starts_plainly and not self.has_former_state
+        plainly = shard.description.starts_plainly and not self.has_former_state
         taking = self._begin(state, control) if plainly else self.take_over(state)
         waiting, self._returned = self._returned, ()
         for message in waiting:
@@ -448,21 +449,21 @@ class Activation:
 
     def hand_over_now(self) -> Handed | Awaitable[object] | None:
         """Call `hand_over` without a task, if there is nothing to wait for. Unless that is all, pass the result to `hand_over`."""
-        control, server = self.control, self.server
-        assert control is not None and control.dependents is not None and server is not None
-        if not server._quorate_stops_plainly or control.dependents or self._retiring:
+        control, runtime = self.control, self.runtime
+        assert control is not None and control.dependents is not None and runtime is not None
+        if not self.shard.description.stops_plainly or control.dependents or self._retiring:
             return None
         if not control.cell.at_rest() or self._children:
             return None
         control.dependents.end()
         control.dependents.exempt()
-        if not server._quorate_hands_over:
+        if not runtime.hands_over:
             return self._handed(self.last_save())
         result = control.run_now(lambda server: server.hand_over())
         if isawaitable(result):
             return result
         control.dependents.end()
-        return self._handed(marked(server, result))
+        return self._handed(marked(runtime.server, result))
 
     async def hand_over(self, begun: Handed | Awaitable[object] | None) -> Handed:
         """Stop what it has started, and call its `hand_over`. Raises what that raises, `HandOverTooSlow` and `CalleeExited`."""
@@ -516,8 +517,8 @@ class Activation:
     @property
     def interrupted(self) -> bool:
         """Whether a message was cut off in the middle, which `hand_over` may show."""
-        server, control = self.server, self.control
-        return server is not None and server._quorate_hands_over and control is not None and control.cut_off
+        runtime, control = self.runtime, self.control
+        return control is not None and control.cut_off and runtime is not None and runtime.hands_over
 
     def end(self, reason: object) -> None:
         """Stop the process."""
@@ -526,7 +527,7 @@ class Activation:
             self.control.hold()
             self.shard.site.kernel.stop_process(self.control.pid, reason)
 
-    def _exited(self, reason: object) -> None:
+    def __call__(self, reason: object) -> None:
         """The process is dead. The activation is over when everything that it has started is, too."""
         assert self.control is not None
         if self._retiring is not None or self.control.dependents or self._children:
@@ -692,7 +693,7 @@ class Activation:
     def missed(self, method: str, error: Exception) -> None:
         """A cast does not fit the class."""
         self.shard.site.kernel.warn_of_dropped_cast(str(self), error)
-        self._report(CRASH, error, method if method in self.shard.kind._quorate_methods else "")
+        self._report(CRASH, error, method if method in self.shard.description.methods else "")
 
     def _report(self, kind: str, error: BaseException, method: str = "") -> None:
         """Count a failure for operators, unless the loss of the lease explains it."""
@@ -712,7 +713,7 @@ class Activation:
             self._jobs = JobKeeper(
                 shard.lease,
                 self.key or shard.lease.name,
-                shard.kind._quorate_jobs,
+                shard.description.jobs,
                 lambda: None if self.stage in DELETED else shard.exists(self),
             )
         return self._jobs
@@ -822,6 +823,8 @@ class Home(Protocol):
     lease: Lease
     site: Site
     kind: type[Singleton[Any]]
+    description: Description
+    lasts_s: Callable[[], float]
     factory: Factory | None
     states: States
     was_durable: bool

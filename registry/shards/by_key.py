@@ -66,7 +66,7 @@ class StatesByKey:
         self._doubted: dict[bytes, GuardedRecord] = {}  # those of which a write may still be carried out late
         self._adopting: set[bytes] = set()
         self._recovering: set[bytes] = set()  # see `blocks`
-        self._merges = Merges(shard) if shard.kind._quorate_reconciles else None
+        self._merges = Merges(shard) if shard.description.reconciles else None
 
     # Records
 
@@ -352,7 +352,7 @@ class StatesByKey:
 
     async def _adopt_one(self, key: bytes, left: Left, level: int) -> None:
         shard, record, merges = self._shard, self._for_writing(key), self._merges if left.run else None
-        if left.state is None and not shard.kind._quorate_hands_over:
+        if left.state is None and not shard.description.hands_over:
             return  # left by a version that took the lack of `hand_over` for a deletion
         if merges is not None and merges.ledger.is_needless(key, left.run):
             return

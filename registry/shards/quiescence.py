@@ -87,7 +87,7 @@ class Quiescence:
             if self.reentrant_calls() and self._wanted() and self._only_reentrant():
                 self._release()
                 await sleep(self._clock, self._within(open_s))
-            elif any(one.server is not None and one.server._quorate_jobs for one in doors.members()):
+            elif any(one.runtime is not None and one.shard.description.jobs for one in doors.members()):
                 await self._drained(WAIT_S)
         return False
 

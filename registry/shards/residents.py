@@ -186,7 +186,7 @@ class Residents(Keys):
     def began(self, activation: Activation) -> None:
         key = activation.key
         tidy_jobs(activation)
-        if not self.shard.kind._quorate_runs:  # `run` may fail again
+        if not self.shard.description.runs:  # `run` may fail again
             self._started_well(key)
         if key in self._failing or self._has_record(key):
             self._site.clock.call_later(STEADY_S, self._is_steady, activation)

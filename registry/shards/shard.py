@@ -34,6 +34,7 @@ from quorate.core import (
     timeout,
 )
 from quorate.core.goals import reachable
+from quorate.registry.description import description_of
 from quorate.registry.due.delivery import Deliveries, Due
 from quorate.registry.due.reminder import Reminder
 from quorate.registry.due.waker import WAKE, Wake, Waker
@@ -154,7 +155,9 @@ class Shard:
     ) -> None:
         self.lease = lease
         self.site = lease.site
+        self.lasts_s = lease.lasts_s  # bound once, for all activations
         self.kind = kind
+        self.description = description_of(kind)
         self.factory = lease.site.node.exports.factory_of(kind)
         self.policy = policy
         self.active: dict[bytes, Activation] = {}
@@ -180,7 +183,7 @@ class Shard:
         self._reminders: Reminders | None = None
         self._waker: Waker | None = None
         self._process: Pid | None = None
-        record = None if kind._quorate_durable else self.site.store.peek(STORED + lease.name).value
+        record = None if self.description.durable else self.site.store.peek(STORED + lease.name).value
         self.was_durable = record is not None and bool(Stored.decode(record).store)
         self.states = policy.states(self, holder)
         self.keys = policy.keys(self)
@@ -465,7 +468,7 @@ class Shard:
         if one.key in self._saved:
             return one.stage is not Stage.RUNNING or (self.is_open and _is_held(one) and one.has_messages())
         control, runs = one.control, self.is_open and not self._quiescing and one.stage is Stage.RUNNING
-        if control is None or not (runs and self.kind._quorate_hands_over and one.has_messages()):
+        if control is None or not (runs and self.description.hands_over and one.has_messages()):
             return False
         if any(one.jobs()) or control.reentrant_calls or control.cell.owed_answers():
             return False  # `hand_over` would end them, and they may be waiting for the backlog
@@ -863,7 +866,7 @@ class Shard:
     def may_have_stored(self) -> bool:
         """Whether the class is `Durable`, or was."""
         stored = Stored.decode(self.site.store.peek(STORED + self.lease.name).value)
-        return self.kind._quorate_durable or stored.store == self.site.stores.homes.of(stored).states.name
+        return self.description.durable or stored.store == self.site.stores.homes.of(stored).states.name
 
     def stored(self) -> Owned:
         """The way to the state store."""
@@ -899,7 +902,7 @@ class Shard:
         if self._reminders is None:
             from quorate.registry.objects.reminders import Reminders
 
-            site, runs = self.site, self.active.__contains__ if self.kind._quorate_durable else None
+            site, runs = self.site, self.active.__contains__ if self.description.durable else None
             deliveries = Deliveries(
                 self.lease.name, site.clock, site.due, self._remind, self.log, self._moves, site.failures
             )

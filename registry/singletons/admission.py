@@ -18,6 +18,7 @@ from typing import NamedTuple
 from quorate.consensus import StoreError, Timing
 from quorate.consensus.store import BUSY_TTL_S
 from quorate.core import ConfigError, DecodeError, NameInUse, QuorateError, sleep, timeout
+from quorate.registry.description import description_of
 from quorate.registry.records.capabilities import TOO_OLD
 from quorate.registry.records.keys import MEMBERS
 from quorate.registry.records.members import Member, decode_member, member_key
@@ -73,9 +74,7 @@ class Admission:
         """Begin to check, if anything is in doubt. The node offers these classes."""
         if self._hosts and kinds != self._kinds:
             servers, self._kinds = self._site.node.exports.servers(), kinds
-            self._durable = frozenset(
-                one for one in kinds if getattr(servers.get(one), "_quorate_durable", False)
-            )
+            self._durable = frozenset(one for one in kinds if description_of(servers.get(one)).durable)
         if not self._checking and self._is_due():
             self._checking = True
             self._site.task(self._keep_checking())

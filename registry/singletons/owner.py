@@ -366,7 +366,7 @@ class ShardOwner:
         if (
             (self._failed or self.name in site.directory.failures)
             and shard.policy.alone
-            and shard.kind._quorate_runs
+            and shard.description.runs
         ):
             site.later(STEADY_S, self._started_well, tenure)  # `run` may fail again
         else:
@@ -631,7 +631,7 @@ class ShardOwner:
     async def _terminate(self, tenure: Tenure) -> None:
         """Run `terminate`. It may take long, and the node may die in it, so try to save the cargo first."""
         shard = tenure.shard
-        if shard.active and shard.kind._quorate_terminates and tenure.may_park():
+        if shard.active and shard.description.terminates and tenure.may_park():
             with suppress(ClaimLost, StoreError, TooLarge, TimeoutError):
                 async with timeout(self._site.clock, SAVE_S):
                     await tenure.checkpoint(_cargo_of(tenure))

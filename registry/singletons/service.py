@@ -21,10 +21,11 @@ from quorate.core import (
     ProcessNode,
     Ref,
 )
+from quorate.registry.description import description_of
 from quorate.registry.entities.coverage import CONCURRENCY, PATIENCE_S
 from quorate.registry.errors import NotASingleton, SingletonError
 from quorate.registry.names.registration import Name, term_of
-from quorate.registry.objects.functions import Function
+from quorate.registry.objects.functions import blocking_function
 from quorate.registry.objects.singleton import Singleton, check_singleton, state_types
 from quorate.registry.placement.identities import confirmed_identity, displaced, identity_of
 from quorate.registry.placement.placement import MAX_MOVES, SETTLE_S
@@ -151,10 +152,10 @@ class Singletons:
                 check_singleton(kind, self._node.exports)
                 for part in state_types(kind):
                     self._node.exports.export(part)
-            if issubclass(kind, Function) and kind._quorate_blocks and not self._only_calls:
+            if (function := blocking_function(kind)) and not self._only_calls:
                 from quorate.registry.objects.blocking import require_runnable
 
-                require_runnable(kind._quorate_function, self._node.runtime)
+                require_runnable(function, self._node.runtime)
         self._parts.open(self.get if self._declares else None)
 
     async def get(self, name: Name[S], *, pin: str | None = None, timeout_s: float | None = None) -> Ref[S]:
@@ -266,7 +267,7 @@ class Singletons:
         return identity
 
     def _check_entity(self, kind: type[S]) -> None:
-        if check_singleton(kind, self._node.exports)._quorate_jobs:
+        if description_of(check_singleton(kind, self._node.exports)).jobs:
             raise NotASingleton(
                 f"{kind.__qualname__} has periodic jobs, so it can only be a singleton, which always runs"
             )

@@ -13,6 +13,7 @@ from typing import Any
 from quorate.core import Clock, Request
 from quorate.core.scheduling.tracing import CALL
 from quorate.core.values.message_types import MessageTypes
+from quorate.registry.description import description_of
 from quorate.registry.due.waker import WAKE
 from quorate.registry.entities.mask import Mask
 from quorate.registry.models.mentions import secret_names
@@ -64,7 +65,7 @@ class Narrator:
     """`current` is the message in progress. Those `aside` are reentrant, or have run ahead of a commit."""
 
     def __init__(self, story: Story, clock: Clock, node: str, kind: type, types: MessageTypes) -> None:
-        schema = getattr(kind, "_quorate_schema", None)
+        schema = description_of(kind).schema
         self.story = story
         self.mask = Mask(types) if schema is None else Mask(types, secret_names(schema.types), schema.types)
         self.current: Turn | None = None

@@ -24,6 +24,7 @@ from typing import Any
 
 from quorate.consensus import StoreError
 from quorate.core import CalleeExited, EncodeError
+from quorate.registry.description import Description
 from quorate.registry.errors import ClaimLost
 from quorate.registry.objects.runtime import Runtime
 from quorate.registry.records.keys import encode_name
@@ -136,11 +137,7 @@ class Process:
     exited: bool = False
 
     pid, dependents, terminated = None, NoTasks(), False
-    _quorate_hands_over, _quorate_checkpoint_version = True, 0
-
-    @property
-    def _quorate_stops_plainly(self) -> bool:
-        return self.home.trouble != "hand_over waits"
+    _quorate_hands_over, _quorate_description = True, Description()
 
     @property
     def at_rest(self) -> bool:
@@ -239,6 +236,10 @@ class Home(Shard):
         # What the properties are about:
         self.void = ""  # why its memory does not count
         self.deleted = self.handed = self.ends = False
+
+    @property
+    def description(self) -> Description:
+        return Description(hands_over=True, stops_plainly=self.trouble != "hand_over waits")
 
     @property
     def policy(self) -> Policy:
@@ -434,7 +435,7 @@ class Life(World):
     def exit(self, state: State) -> None:
         home = state["shard"]
         home.process.exited, home.process.busy, home.process.taking = True, False, False
-        home.one._exited(SAVED)
+        home.one(SAVED)
 
     # The tasks of the node
 

@@ -4,6 +4,7 @@ import logging
 from types import SimpleNamespace
 
 from quorate.consensus import TxnResult
+from quorate.registry.description import Description
 from quorate.registry.shards.by_key import StatesByKey
 from quorate.registry.shards.lease import Write
 from quorate.registry.shards.ledger import Left, decoded, fence_bytes
@@ -23,9 +24,10 @@ def test_a_state_that_equals_its_checkpoint_is_kept_if_a_later_write_in_doubt_la
 
     site = SimpleNamespace(store=store)
     lease = SimpleNamespace(name=b"partition", fence=FENCE, site=site, txn=txn)
-    kind = SimpleNamespace(_quorate_reconciles=True, _quorate_hands_over=True)
+    description = Description(reconciles=True, hands_over=True)
     states = StatesByKey(
-        SimpleNamespace(lease=lease, site=site, active={}, kind=kind), SimpleNamespace(may_lack=bool)
+        SimpleNamespace(lease=lease, site=site, active={}, description=description),
+        SimpleNamespace(may_lack=bool),
     )
     store.put(states.record(b"key").key, fence_bytes(FENCE) + b"first")
     record = states._for_writing(b"key")

@@ -1,0 +1,36 @@
+"""What the library has found out about a class of singletons or entities, when that was defined.
+
+Settings such as `idle_after_s` are not in it, because a program may assign them later.
+"""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+
+@dataclass(frozen=True, slots=True)
+class Description:
+    """`runs`, `hands_over`, `reconciles` and `terminates` say whether the class defines that hook."""
+
+    methods: Mapping[str, Callable[..., Any]] = field(default_factory=dict)  # also the library's own
+    jobs: Mapping[str, Any] = field(default_factory=dict)  # each `Schedule`, by the name of its method
+    only_one: object = None  # the name of the singleton that a loop, a job or a pool declares
+    is_named: bool = False  # in its `class` line
+    runs: bool = False
+    hands_over: bool = False
+    reconciles: bool = False
+    terminates: bool = False
+    only_works: bool = False  # it has `run` or jobs, and handles no messages
+    starts_plainly: bool = True  # `take_over` is all that a start needs
+    stops_plainly: bool = False  # a stop needs only `hand_over`, which is no `async def`
+    checkpoint_version: int = 0
+    durable: bool = False
+    schema: Any = None  # the `Schema` of its model
+
+
+NO_SINGLETON = Description()
+
+
+def description_of(kind: object) -> Description:
+    """`NO_SINGLETON` for anything but a singleton or its class."""
+    return getattr(kind, "_quorate_description", NO_SINGLETON)
