@@ -179,15 +179,18 @@ class Collector:
         if not gc.isenabled() or not gc.get_threshold()[0]:  # the program has turned collections off
             return
         with self._lock():
-            counts = [census() for census in self._nodes] + [(0, load()) for load in tuple(self._loads)]
-            explained = sum(PROCESS_BLOCKS * some + RECORD_BLOCKS * records for some, records in counts)
-            if not self.applied and explained >= MANY:
-                self._apply(explained)
-            elif (many_steps or explained >= GROWING) and not self._froze_before:
-                self._freeze()
+            if not self.applied:
+                if (explained := self._explained()) >= MANY:
+                    self._apply(explained)
+                elif (many_steps or explained >= GROWING) and not self._froze_before:
+                    self._freeze()
             if self.applied and self._heap is not None:
                 self._follow_room()
-                self._collect(self._heap, explained, now)
+                self._collect(self._heap, now)
+
+    def _explained(self) -> int:
+        counts = [census() for census in self._nodes] + [(0, load()) for load in tuple(self._loads)]
+        return sum(PROCESS_BLOCKS * some + RECORD_BLOCKS * records for some, records in counts)
 
     def _apply(self, explained: int) -> None:
         if self._heap is None:
@@ -233,7 +236,7 @@ class Collector:
         if not self._has_program_frozen():  # Python can only unfreeze all objects together
             gc.unfreeze()
 
-    def _collect(self, heap: Heap, explained: int, now: float) -> None:
+    def _collect(self, heap: Heap, now: float) -> None:
         # Python collects only when more objects were created than freed. While new objects replace old ones, as when
         # singletons move, it would let any number pile up for the next collection.
         if (young := _count(0)) > self._thresholds[0]:
@@ -241,7 +244,7 @@ class Collector:
         if now < self._count_at and self._uncounted < COUNT_OBJECTS:
             return
         self._count_at, self._uncounted = now + COUNT_S, 0
-        if heap.count(_blocks(), peak_bytes(), explained):
+        if heap.count(_blocks(), peak_bytes(), self._explained()):
             self._examine_all()
             heap.examined(_blocks(), peak_bytes())
 
