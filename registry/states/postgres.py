@@ -183,16 +183,8 @@ class PostgresStates(CheckedStore):
         raise why_left_out(self, self.where, write, last, adds=sql.ADDITIONS in more)
 
     async def _store(self, writes: Sequence[StateWrite], history: bytes, *more: str) -> list[bool]:
-        fences = [(f"\\x{write.owner.hex()}", write.fence.text(), write.since.text()) for write in writes]
-        changes = [
-            (str(place), f"\\x{key.hex()}", f"\\x{part.hex()}", value)
-            for place, write in enumerate(writes, 1)
-            for key, own in write.states.items()
-            for part, value in own.items()
-        ]
-        *texts, values = *zip(*fences, strict=True), *(zip(*changes, strict=True) if changes else [()] * 4)
-        columns = *map(",".join, texts), values
-        if None in values:
+        columns, deletes = _columns(writes)
+        if deletes:
             more = *more, sql.DELETIONS
         statement = sql.writing(
             quoted(self._schema or await self._find_tables()), self.condition, self._timeline, history, *more
@@ -242,6 +234,20 @@ class PostgresStates(CheckedStore):
 
     def _incomplete(self) -> DatabaseProblem:
         return DatabaseProblem(f"the database {self.where} {INCOMPLETE}")
+
+
+def _columns(writes: Sequence[StateWrite]) -> tuple[list[object], bool]:
+    """The arguments of `writing`, and whether they delete a part."""
+    fences = [(f"\\x{write.owner.hex()}", write.fence.text(), write.since.text()) for write in writes]
+    changes, values = list[tuple[str, ...]](), bytearray()
+    for place, write in enumerate(writes, 1):
+        for key, own in write.states.items():
+            for part, value in own.items():
+                size, start = -1 if value is None else len(value), len(values) + 1
+                changes.append((str(place), f"\\x{key.hex()}", f"\\x{part.hex()}", str(size), str(start)))
+                values += value or b""
+    texts = *zip(*fences, strict=True), *(zip(*changes, strict=True) if changes else [()] * 5)
+    return [*map(",".join, texts), values], "-1" in texts[-2]
 
 
 def _lone_values(write: StateWrite) -> list[bytes] | None:

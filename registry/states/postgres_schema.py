@@ -97,7 +97,7 @@ SELECT ARRAY(SELECT key FROM found WHERE key IS NOT NULL LIMIT $4)
 # out like that, so it fails the statement after a short wait. That limit is set before the owners are read, and so before any row is locked.
 # The look-ups are subqueries, because a join could hash all rows. So are the arrays: if the server knew their sizes, it would plan each
 # small batch anew. The first line locks the tables in the order of `pg_restore --clean`, so that the two do not deadlock.
-# All arrays but that of the values come as text with commas, because asyncpg examines each element of an array in Python.
+# The values are joined in $9, and the size -1 deletes a part. The arrays come as text, because asyncpg examines each element of an array in Python.
 _WRITE = f"""
 WITH first AS (SELECT FROM {{schema}}.quorate_parts), given AS (
     SELECT * FROM unnest(
@@ -112,10 +112,10 @@ WITH first AS (SELECT FROM {{schema}}.quorate_parts), given AS (
 ), raised AS (
     UPDATE {{schema}}.quorate_fences SET fence = locked.fence FROM locked WHERE ctid = found RETURNING place, locked.owner
 ), changes AS (
-    SELECT owner, key, part, value FROM raised JOIN unnest(
+    SELECT owner, key, part, substr((SELECT $9::bytea), start, nullif(size, -1)) AS value FROM raised JOIN unnest(
         (SELECT string_to_array($4, ',')::bigint[]), (SELECT string_to_array($5, ',')::bytea[]),
-        (SELECT string_to_array($6, ',')::bytea[]), (SELECT $7::bytea[])
-    ) AS given (place, key, part, value) USING (place)
+        (SELECT string_to_array($6, ',')::bytea[]), (SELECT string_to_array($7, ',')::int[]), (SELECT string_to_array($8, ',')::int[])
+    ) AS given (place, key, part, size, start) USING (place)
 ), written AS (
     INSERT INTO {{schema}}.quorate_parts SELECT * FROM changes WHERE value IS NOT NULL
     ON CONFLICT (sha256(owner), sha256(key), sha256(part)) DO UPDATE SET value = excluded.value
