@@ -49,6 +49,11 @@ class NodeSession:
         self._ran_out()
         return NO_SESSION
 
+    def is_alive(self, session: int) -> bool:
+        """Whether `id` is this one. Each gate asks that, so it is one step."""
+        is_valid = self._clock.monotonic() < self._holder.valid_until
+        return session == (self._holder.id if is_valid else self.id)
+
     def peek(self) -> int:
         """`id` for a report, which has no effect. So an observer does not tell a paused node of its loss before the node looks."""
         return self._holder.id if self._clock.monotonic() < self._holder.valid_until else NO_SESSION

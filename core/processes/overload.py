@@ -101,6 +101,8 @@ class Overload:
             return None
         key = callee, way
         now, queue, own = self.clock.monotonic(), self.queues.get(way), self.queues.get(key)
+        if queue is not None and queue.margin == math.inf and now >= queue.sheds_until:
+            queue = None  # it refuses nothing
         is_busy = key in self.lone if own is None else own.waiting > 0
         if queue is not None and queue.concerns(is_busy, timeout_s) and queue.refuses(now, timeout_s):
             text = queue.refusal = queue.refusal or self._report(f"the method {way[2]} on {way[0]}")

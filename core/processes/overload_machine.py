@@ -61,7 +61,6 @@ class Queue:
         "_capacity",
         "_hopeless",
         "_level_s",
-        "_margin",
         "_needed_s",
         "_pace_s",
         "_past",
@@ -69,6 +68,7 @@ class Queue:
         "_period",
         "_shed_since",
         "front",
+        "margin",
         "replied_at",
         "sheds_until",
         "waiting",
@@ -82,7 +82,7 @@ class Queue:
         self._period = Period(now)
         self._past: tuple[Period, ...] = ()
         self._level_s = 0.0  # the delay before the queue began to grow
-        self._margin = math.inf  # a call is hopeless if it would wait for so many timeouts
+        self.margin = math.inf  # a call is hopeless if it would wait for so many timeouts
         self._hopeless = 0  # such calls, of which a few prove nothing
         self._pace_s = 0.0  # by which each waiting call delays a new one
         self._bare_s = math.inf  # the least delay so far
@@ -103,7 +103,7 @@ class Queue:
             if is_short or (silent_s > calm_s and silent_s > self._patience_s):
                 return False
         else:
-            if wait_s <= self._margin * timeout_s or silent_s > calm_s:
+            if wait_s <= self.margin * timeout_s or silent_s > calm_s:
                 return False
             self._hopeless += 1
             if self._hopeless < FEW:
@@ -153,9 +153,9 @@ class Queue:
         is_late = all(2 * one.late > one.replies for one in past)
         is_flood = self.waiting > FLOOD and self._grows(recent)
         if is_flood or (len(past) == PERIODS and (is_late or self._grows(past))):
-            self._margin = 1 + FEW / sum(one.replies for one in past)  # few replies give a rough pace
+            self.margin = 1 + FEW / sum(one.replies for one in past)  # few replies give a rough pace
         else:
-            self._margin, self._hopeless = math.inf, 0
+            self.margin, self._hopeless = math.inf, 0
 
     def _measure(self, now: float) -> None:
         recent, last, rate = self._past[-2:], self._past[-1], _rate(self._past)

@@ -7,8 +7,10 @@ The part may be early, but is never late or missing. It is made earlier in the t
 from collections.abc import Callable
 from math import inf
 
-from quorate.registry.states.hints import DUE, Hint
+from quorate.registry.states.hints import DUE, IMMEDIATELY, Hint
 from quorate.registry.transactions.journal import Journal
+
+_DUE_NOW = Hint(IMMEDIATELY).encode()
 
 Source = Callable[[], Hint | float | None]
 """Returns the earliest time at which its rows need the object to run, in seconds since 1970."""
@@ -29,6 +31,8 @@ class Agenda:
 
     def need(self, at: float, longest_s: float = inf) -> None:
         """Have the object run at this time. See `Hint`."""
+        if self._journal.parts.get(DUE) == _DUE_NOW:  # as while an outbox is busy
+            return
         stored = self._stored()
         if stored is None or at < stored.at:
             self._journal.change(DUE, Hint(at, longest_s).encode())

@@ -46,7 +46,7 @@ class ConvoyCell(InlineServerCell):
 
     def _following(self) -> Steps | None:
         """The task of an `async def` method leaves those messages that could share a commit to `run`."""
-        if type(self.driver) is Withheld or (self.mailbox and self._is_marked(self.mailbox[0])):
+        if self.mailbox and self._is_marked(self.mailbox[0]):
             return None
         return super()._following()
 
@@ -65,7 +65,7 @@ class ConvoyCell(InlineServerCell):
         self._ahead, dependents.not_before = ahead, partial(self._after_writes, journal)
         journal.runs_ahead = True
         try:
-            while self._has_follower() and journal.machine.may_run_ahead():
+            while self.mailbox and self._has_follower() and journal.machine.may_run_ahead():
                 request = self._next_item()
                 ahead.append((request, outcome := self._outcome_of(request)))
                 if type(outcome) is not Withheld and not isinstance(outcome, CallRejected):

@@ -62,9 +62,6 @@ class _Field:
     supplied: bool = False  # a default factory has added to it, so it has to be saved
     draft: Draft | None = None
 
-    def is_large(self) -> bool:
-        return self.snapshot.size() >= LARGE or sum(map(len, self.stored.values())) >= LARGE_BYTES
-
     def store(self, encoded: dict[bytes, bytes], changes: Changes) -> None:
         if encoded != self.encoded or self.supplied:
             changes.update(difference(self.stored, encoded))
@@ -605,8 +602,9 @@ class ModelState:
                 field = self._fields[name]
                 field.snapshot, field.draft = snapshot, None
                 field.store(encoded, changes)
-                if name not in self._large and field.is_large():
-                    self._warn_of_size(name, field)
+                size_bytes = sum(map(len, field.stored.values()))
+                if name not in self._large and (snapshot.size() >= LARGE or size_bytes >= LARGE_BYTES):
+                    self._warn_of_size(name, size_bytes)
             if places is not None:
                 self._homes = homes_after(self._homes, places, self._snapshots())
             if self._outdated:
@@ -832,9 +830,9 @@ class ModelState:
         as_rows = isinstance(value, dict) or (field.name not in field.stored and bool(field.stored))
         return self._layout.encode_field(field.name, plain, f"{STATE}.{name}", as_rows=as_rows)
 
-    def _warn_of_size(self, name: str, field: _Field) -> None:
+    def _warn_of_size(self, name: str, size_bytes: int) -> None:
         self._large += (name,)
         self._warn(
-            f"has {sum(map(len, field.stored.values())):,} bytes in {STATE}.{name}, and each change pays for all of them. Keep "
+            f"has {size_bytes:,} bytes in {STATE}.{name}, and each change pays for all of them. Keep "
             "what grows in a field of the type quorate.Table[key, row], where a message pays only for the rows that it touches"
         )

@@ -110,7 +110,7 @@ class _Ownership:
     __slots__ = ("accepted", "next")
 
     def __init__(self) -> None:
-        self.accepted: dict[Pid, int] = {}  # the last sequence accepted, by router
+        self.accepted: dict[str, int] = {}  # the last sequence accepted, by the node of its router
         self.next: Owner | None = None
 
     def takes(self, item: Envelope | Flush) -> bool:
@@ -118,9 +118,9 @@ class _Ownership:
         if isinstance(item, Flush):
             return True
         sequence = item.message.sequence
-        if sequence <= self.accepted.get(item.router, 0):
+        if sequence <= self.accepted.get(item.router.node, 0):
             return False
-        self.accepted[item.router] = sequence
+        self.accepted[item.router.node] = sequence
         return True
 
 
@@ -156,7 +156,7 @@ class Delivery:
     def senders(self) -> list[Pid]:
         """The routers that have sent something to the present ownership."""
         ownership = self._ownerships.get(self.owned)
-        return list(ownership.accepted) if ownership is not None else []
+        return [self._routers[node] for node in ownership.accepted] if ownership is not None else []
 
     def arrived(self, item: Envelope | Flush) -> list[Effect]:
         """Handle a message or a flush that came from a router, or was forwarded by another host."""
@@ -168,7 +168,7 @@ class Delivery:
                 # Its node has restarted since, so nothing waits for this; or this host does not know yet that it has restarted.
                 return [Bounce(item)] if isinstance(item, Envelope) else []
             if known is not None:
-                self._router_gone(known)
+                self.forget(known)
             self._routers[router.node] = router
         ownership = self._ownerships.get(item.fence)
         if ownership is None:
@@ -246,17 +246,13 @@ class Delivery:
         return list(self._routers.values())
 
     def forget(self, router: Pid) -> None:
-        """This router has been away for longer than any of its messages can be on their way."""
+        """Nothing more will come from this router: it was replaced, or has been away for longer than a message can travel."""
         if self._routers.get(router.node) == router:
             del self._routers[router.node]
-        self._router_gone(router)
-
-    def _router_gone(self, router: Pid) -> None:
-        """Nothing more will come from this router."""
+            for ownership in self._ownerships.values():
+                ownership.accepted.pop(router.node, None)
         self._returned.pop(router, None)
         self._torn.pop(router, None)
-        for ownership in self._ownerships.values():
-            ownership.accepted.pop(router, None)
         for host, sent in self._forwarded.items():
             self._forwarded[host] = {key: last for key, last in sent.items() if key[0] != router}
         for followed in self._followed.values():

@@ -30,6 +30,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from hashlib import blake2b
 from math import inf
+from operator import call
 from typing import Any, Generic, Literal, Protocol, TypeVar
 
 from quorate.consensus import (
@@ -170,17 +171,18 @@ class Stores:
         owners, writes = batch
         try:
             async with timeout(self.clock, ATTEMPT_S):
-                results = list(zip(owners, writes, await save_all(writes) if writes else (), strict=True))
+                results = zip(owners, writes, await save_all(writes) if writes else (), strict=True)
+                ends = [partial(owner.batch_ended, write, stored=stored) for owner, write, stored in results]
         except (Exception, asyncio.CancelledError) as error:
             for owner, write in zip(owners, writes, strict=True):
                 owner.batch_failed(write, error)
             if not isinstance(error, Exception):
                 raise
         else:
-            if len(results) == 1:  # a lone save has a budget of calls
-                _end_write(results[0])
+            if len(ends) == 1:  # a lone save has a budget of calls
+                ends[0]()
             else:
-                self._ends.add(_end_write, results)
+                self._ends.add(call, ends)
 
     def needs_index(self, name: bytes) -> bool:
         """Whether this is a partition of entities, and its state store cannot list them."""
@@ -276,11 +278,6 @@ class _Operation:
 
 
 Batch = tuple[list["Owned"], list[StateWrite]]
-
-
-def _end_write(result: "tuple[Owned, StateWrite, bool]") -> None:
-    owner, write, stored = result
-    owner.batch_ended(write, stored=stored)
 
 
 def _next_batch(waiting: "deque[Owned]") -> Batch:
