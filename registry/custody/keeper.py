@@ -19,15 +19,15 @@ from quorate.core.goals import reachable
 from quorate.core.runtime.window import Window
 from quorate.registry.logs import log_about
 from quorate.registry.placement.choice import version_order
-from quorate.registry.records.keys import ASSIGNMENTS, HISTORIES, OWNERS, WANTS, decode_name
+from quorate.registry.records.keys import HISTORIES, OWNERS, WANTS, decode_name
 from quorate.registry.records.parking import ParkedState, Parking
 from quorate.registry.records.singleton_records import (
     CHECKPOINT_BYTES,
     STATE_BYTES,
     History,
     OwnerRecord,
+    assignment,
     decode_spec,
-    encode_assignment,
     encode_spec,
 )
 from quorate.registry.routing.bulk import Bulk, WithState, large_states
@@ -265,11 +265,8 @@ class Keeper:
             return
 
         async def assign() -> None:
-            key = ASSIGNMENTS + name
             with suppress(StoreError):  # the state is offered again
-                await site.store.txn(
-                    [unchanged(key, revision)], [Put(key, encode_assignment(site.codec, me))]
-                )
+                await site.store.txn(*assignment(site.codec, name, me, revision))
 
         other = directory.members.get(node, member)
         older = version_order(member.labels.version) < version_order(other.labels.version)

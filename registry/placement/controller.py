@@ -11,15 +11,15 @@ from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from quorate.consensus import Compare, Op, Put, Store, StoreError, unchanged
+from quorate.consensus import Store, StoreError
 from quorate.core import ProcessNode, sleep
 from quorate.core.goals import reachable
 from quorate.core.runtime.window import Window
 from quorate.hashing import Key, encode
 from quorate.registry.records.capabilities import EXODUS
 from quorate.registry.records.directory import Directory
-from quorate.registry.records.keys import ASSIGNMENTS, WANTS, is_partition
-from quorate.registry.records.singleton_records import encode_assignment, is_on_demand
+from quorate.registry.records.keys import is_partition
+from quorate.registry.records.singleton_records import Guarded, assignment, is_on_demand
 from quorate.registry.records.txn_groups import TxnGroups
 from quorate.registry.routing.transport import SingletonTransport
 
@@ -97,7 +97,7 @@ class Controller:
         transport: SingletonTransport,
         *,
         clear: Callable[[bytes], Coroutine[Any, Any, None]],
-        release: Callable[[bytes], tuple[list[Compare], list[Op]] | None],
+        release: Callable[[bytes], Guarded | None],
         max_moves: int,
         settle_s: float,
     ) -> None:
@@ -267,12 +267,11 @@ class Controller:
 
     async def _assign(self, action: Assign) -> None:
         """Write an assignment. If that fails, or the plan was outdated, consider the singleton again later."""
-        name, key = action.name, ASSIGNMENTS + action.name
-        guard = [unchanged(WANTS + name, action.want_revision), unchanged(key, action.assigned_revision)]
+        name, want = action.name, action.want_revision
         release = self._release(name) if self._applies(action) and self._may_wait(name) else None
-        guards, then = release or ([], [Put(key, encode_assignment(self._codec, action.node))])
+        txn = release or assignment(self._codec, name, action.node, action.assigned_revision, want=want)
         try:
-            if not (await self._groups.txn(self._store.session.id, guard + guards, then)).succeeded:
+            if not (await self._groups.txn(self._store.session.id, *txn)).succeeded:
                 self._failed[name] = None
         except StoreError:
             self._failed[name] = None

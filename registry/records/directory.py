@@ -1,6 +1,6 @@
 """This node's copy of the singleton records in the store, decoded and kept up to date by watches.
 
-It is a cache; the store is the authority. It keeps nothing of a released partition (`singletons/vacancy.py`).
+It is a cache; the store is the authority. It keeps nothing of a released partition (`partitions/`).
 
 Changes are applied in order, some in each turn of the loop. The end of a session can queue those of ten thousand partitions. Callers
 must not wait for all of them, so meanwhile the new owner of a partition without one is read ahead.
@@ -220,6 +220,10 @@ class Directory:
     def released_hint(self, name: bytes) -> bytes | None:
         """`SingletonSpec.released`, from this node's copy of the store."""
         return released_in(self._codec, self._store.peek(WANTS + name).value)
+
+    def is_stopping(self, node: str) -> bool:
+        member = self.members.get(node)
+        return member is not None and member.stopping
 
     def allows_releases(self) -> bool:
         return self._store.peek(RELEASES).value is not None

@@ -11,10 +11,10 @@
     mu/<node>  empty; it has no member record, but is new  in the session of that node; see `singletons/old_nodes.py`
     mt/<node>  what keeps failing on it                   in the session of that node; see `troubles.py`
     mo/        empty; only 0.4.0 uses it                   durable
-    mr/        empty; idle partitions may be released      durable; see `singletons/vacancy.py`
+    mr/        empty; idle partitions may be released      durable; see `partitions/partition_machine.py`
     pr/<pool>/<id>  [pid] of a runner                     in the session of the runner; see `quorate/pools/runner.py`
     sw/<name>  which singleton is wanted                  durable
-    sa/<name>  the node it is assigned to                 durable, written by controllers and `Keeper._fetch`
+    sa/<name>  the node it is assigned to                 durable, written by `singleton_records.assignment`
     so/<name>  its owner                                  in the session of the owner's node
     sc/<name>  its last checkpoint                        durable, written by owners
     sf/<name>  why it does not start                      in the session of the node that tries
@@ -30,13 +30,13 @@
     sb/...     the cluster and its state store            see `states/records.py`
     sd/<name>  it has stored states or reminders          durable, written by owners; outlives a removal
     sk/<name>  these are in use; a recent write's fence   durable, written by owners
-    st/<name>  the partition has stored hints             durable; see `states/hints.py`, `singletons/hint_search.py`
+    st/<name>  the partition has stored hints             durable; see `states/hints.py`, `partitions/alarms.py`
     sp/...     reminders, and states in parts             durable; see `states/coordination.py`
     sx/<name>  keys in a state store that cannot list     durable; see `states/key_index.py`
     sv/...     the journal of states on the voters        durable; see `states/journal.py`
 
 Entities and partitioned singletons live in partitions, which are owned as singletons are (`PartitionName`).
-`singletons/vacancy.py` says which records a partition without work keeps.
+`partitions/partition_machine.py` says which records a partition without work keeps.
 
 Text is stored as it is, so that names can be listed by prefix. All other names are encoded by `canonical`,
 which keeps types apart and gives equal values equal bytes. The store's limit on keys determines the longest

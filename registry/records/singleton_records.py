@@ -8,11 +8,23 @@ nodes of this version are running.
 from collections.abc import Collection, Container, Sequence
 from dataclasses import dataclass, replace
 
-from quorate.consensus import VALUE_LIMIT_BYTES, KeyValue
+from quorate.consensus import VALUE_LIMIT_BYTES, Compare, KeyValue, Op, Put, unchanged
 from quorate.core import Codec, ConfigError, DecodeError, Pid, TooLarge, record
 
-from .keys import CHECKPOINTS, HISTORIES, decode_name, holds_singletons, is_partition, singletons_partition
+from .keys import (
+    ASSIGNMENTS,
+    CHECKPOINTS,
+    HISTORIES,
+    OWNERS,
+    WANTS,
+    decode_name,
+    holds_singletons,
+    is_partition,
+    singletons_partition,
+)
 from .members import ANYWHERE, Where
+
+Guarded = tuple[list[Compare], list[Op]]  # a transaction
 
 CHECKPOINT_BYTES = VALUE_LIMIT_BYTES - 1024  # a handed-over state up to this size becomes the checkpoint
 LARGE_BYTES = 16 * 1024 * 1024  # of a state: above this, a warning is logged
@@ -251,8 +263,13 @@ def decode_spec(codec: Codec, item: KeyValue) -> SingletonSpec:
     raise _bad(item)
 
 
-def encode_assignment(codec: Codec, node: str) -> bytes:
-    return codec.encode([node])
+def assignment(
+    codec: Codec, name: bytes, node: str, replaces: int, *, want: int | None = None, fence: int | None = None
+) -> Guarded:
+    """The only way to assign a shard. The numbers are the revisions of the assignment, spec and owner that the choice relies on (0: absent)."""
+    seen = (WANTS, want), (OWNERS, fence), (ASSIGNMENTS, replaces)
+    guards = [unchanged(prefix + name, revision) for prefix, revision in seen if revision is not None]
+    return guards, [Put(ASSIGNMENTS + name, codec.encode([node]))]
 
 
 def decode_assignment(codec: Codec, item: KeyValue) -> str:

@@ -10,19 +10,18 @@ from contextlib import suppress
 from math import inf
 from typing import Self
 
-from quorate.consensus import Delete, Put, StoreError, absent, unchanged
+from quorate.consensus import Delete, Put, StoreError
 from quorate.core import sleep, slices, timeout
 from quorate.core.goals import reachable
+from quorate.registry.partitions.exodus import Exodus
 from quorate.registry.records.keys import (
-    ASSIGNMENTS,
     MEMBERS,
-    WANTS,
     WORKING,
     decode_name,
     is_partition,
     partition_named,
 )
-from quorate.registry.records.singleton_records import encode_assignment
+from quorate.registry.records.singleton_records import assignment
 from quorate.registry.records.statuses import DrainReport
 from quorate.registry.routing.demand import SEND_S, Demand
 from quorate.registry.shards.deadline import Deadline
@@ -31,7 +30,6 @@ from quorate.registry.shards.lease import RETRY_S
 from quorate.registry.shards.pacer import while_falling
 from quorate.registry.shards.site import Site
 
-from .exodus import Exodus
 from .host import Host
 from .owner import ShardOwner
 
@@ -72,7 +70,7 @@ class Drain:
 
     def __init__(self, host: Host, demand: Demand, deadline: Deadline) -> None:
         self._host = host
-        self._site = host.site
+        site = self._site = host.site
         self._demand = demand
         self._deadline = deadline
         self._cast_rounds = 0
@@ -81,7 +79,7 @@ class Drain:
         self._announcing = asyncio.Lock()
         self._worked_at = deadline.began  # when work was last seen in progress
         self._objects = 0
-        self._exodus = Exodus(host)
+        self._exodus = Exodus(host, site.store, site.clock, site.transport, site.stops, site.drains)
 
     def __enter__(self) -> Self:
         self._site.drains.append(self._deadline)
@@ -206,9 +204,8 @@ class Drain:
         me = directory.members.get(site.node.name)
 
         async def assign(name: bytes, revision: int) -> None:
-            put = Put(ASSIGNMENTS + name, encode_assignment(site.codec, site.node.name))
             with suppress(StoreError):  # it is tried again
-                await site.store.txn([unchanged(WANTS + name, revision), absent(put.key)], [put])
+                await site.store.txn(*assignment(site.codec, name, site.node.name, 0, want=revision))
             self._placing.remove(name)
 
         for name in sorted(directory.wants.keys() - directory.places.keys() - self._placing):

@@ -8,9 +8,11 @@ from typing import Any
 
 from quorate.core import Backlog, Pid, ProcessControl
 from quorate.registry.custody.keeper import Keeper
+from quorate.registry.partitions.partition_machine import PartitionMachine
+from quorate.registry.partitions.releases import Releases
 from quorate.registry.placement.departures import Departures
 from quorate.registry.records.parking import Parking
-from quorate.registry.records.singleton_records import OwnerRecord
+from quorate.registry.records.singleton_records import Guarded, OwnerRecord
 from quorate.registry.routing.expiries import Expiries
 from quorate.registry.routing.lost_links import LostLinks
 from quorate.registry.routing.messages import (
@@ -25,7 +27,6 @@ from quorate.registry.shards.site import Site
 
 from .owner import ShardOwner
 from .ownership_machine import Phase
-from .releases import Releases
 from .transactions import Transactions
 
 WAITING_AT_A_TICK = 100  # names with waiting messages that are checked in one tick
@@ -43,7 +44,15 @@ class Host:
         """`start(name)` has a released partition run."""
         self.site = site
         self.keeper = Keeper(site, parking, start)
-        self.transactions = Transactions(self.keeper)
+        self.transactions = Transactions(site.pid, site.codec, site.store, site.groups, self.keeper)
+        self.partitions = PartitionMachine(
+            site.node.name,
+            site.codec,
+            lambda key: site.store.peek(key).value,
+            site.directory,
+            self.keeper.histories,
+            self.transactions.acquisition,
+        )
         self.departures = Departures(site.clock, site.stops)
         self.owners: dict[bytes, ShardOwner] = {}
         self.shards: dict[bytes, Shard] = {}  # that run here, or are about to
@@ -51,7 +60,7 @@ class Host:
         self.postponed: set[bytes] = set()  # see `postpone`
         self.finishing = False  # see `finish`
         self.changed = asyncio.Event()  # set whenever a shard starts or stops here
-        self.releases = Releases(site, self.changed)
+        self.releases = Releases(site.transport, self.changed)
         self.lost_links = LostLinks(site.clock, site.transport.submit, self.owners)
         # Names that are not in the store, or have waiting messages: when the last message or the removal arrived.
         self._waiting: OrderedDict[bytes, float] = OrderedDict()
@@ -84,6 +93,14 @@ class Host:
     def pid_of(self, name: bytes) -> Pid | None:
         owner, key = self.locate(name)
         return None if owner is None or owner.tenure is None else owner.tenure.shard.pid_of(key)
+
+    def vacate(self, name: bytes) -> bool:
+        return self.owners[name].vacate()
+
+    def orphan_release(self, name: bytes) -> Guarded | None:
+        kind, has_reminders = self.site.kind_of(name), self.site.stores.has_reminders(name)
+        may_park = kind is None or kind._quorate_hands_over
+        return self.partitions.orphan_release(name, may_park=may_park, has_reminders=has_reminders)
 
     # Events
 

@@ -1,7 +1,7 @@
 """Tells all nodes that the state store has lost writes, so that what is due in the older states runs without a call.
 
 An owner notices a loss at its next read or write, and the oldest member by its `Audit`. That node puts the record `LOSS`. Then all
-owners check their claims, the objects of an ended claim start again, and `hint_search.py` starts the released partitions.
+owners check their claims, the objects of an ended claim start again, and `partitions/alarms.py` starts the released partitions.
 For the claims that end, see `states/losses.py`.
 """
 

@@ -7,13 +7,13 @@ from contextlib import suppress
 
 from quorate.consensus import Put, SessionLost, StoreError, unchanged
 from quorate.core import sleep, timeout
+from quorate.registry.partitions.releases import releases_if_new
 from quorate.registry.placement.identities import Identities
 from quorate.registry.records.members import Labels, Member, encode_member, member_key
 from quorate.registry.states import buckets
 
 from .admission import Admission
 from .host import Host
-from .vacancy import releases_if_new
 
 log = logging.getLogger("quorate.registry")
 
@@ -171,7 +171,7 @@ class MemberRecord:
             while unwritten := self._unwritten():
                 session, member = unwritten
                 put = Put(self._key, encode_member(self._site.codec, member), session)
-                also = releases_if_new(self._site) if member.exports else []
+                also = releases_if_new(self._site.store, self._site.directory) if member.exports else []
                 last = self._site.store.peek(self._key).value
                 guard = unchanged(self._key, last.mod_revision if last else 0)
                 self._admission.sessions.add(session)

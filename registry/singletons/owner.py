@@ -48,6 +48,8 @@ from quorate.registry.custody.tenure import Tenure
 from quorate.registry.errors import ClaimLost, NotASingleton
 from quorate.registry.logs import LOGGER, failure_text, log_about
 from quorate.registry.objects.versions import require_readable, version_of
+from quorate.registry.partitions.partition_machine import PartitionMachine
+from quorate.registry.partitions.releases import SOON_S, Releases, as_idle, is_idle
 from quorate.registry.placement.departures import Departures
 from quorate.registry.records.keys import FAILURES, decode_name, is_partition
 from quorate.registry.records.members import decode_member, member_key
@@ -57,6 +59,7 @@ from quorate.registry.records.singleton_records import (
     LARGE_BYTES,
     STATE_BYTES,
     STEADY_S,
+    Guarded,
     OwnerRecord,
     StartFailure,
     Target,
@@ -79,9 +82,7 @@ from quorate.registry.shards.site import Site
 from . import ownership_machine as o
 from .inbox import Inbox
 from .ownership_machine import Ownership, Phase
-from .releases import SOON_S, Releases
 from .transactions import Transactions
-from .vacancy import Vacancy, may_vacate
 
 LOOK_S = 0.1  # how often to look whether an earlier `hand_over` has ended
 DISMANTLE_S = 30.0  # after a release, when no task of its shard is left
@@ -99,6 +100,7 @@ class Home(Protocol):
     lost_links: LostLinks
     moved: set[bytes]
     postponed: set[bytes]
+    partitions: PartitionMachine
     releases: Releases
     changed: asyncio.Event
 
@@ -705,9 +707,9 @@ class ShardOwner:
     # -- a partition without work ------------------------------------------------------------------------------
 
     def vacate(self) -> bool:
-        """Release a partition of entities, if it has no work (`vacancy.py`). Returns whether it has ended here."""
+        """Release a partition of entities, if it has no work (`partitions/`). Returns whether it has ended here."""
         tenure = self.tenure
-        if tenure is not None and may_vacate(self._host.keeper, tenure):
+        if tenure is not None and is_idle(self._host.partitions, tenure):
             self._perform(self.machine.idle(tenure.lease.fence, self._site.now()))
         return self.tenure is not tenure
 
@@ -722,18 +724,19 @@ class ShardOwner:
 
     def _vacate(self, effect: o.Vacate, tenure: Tenure) -> None:
         reachable("partitions: one without work is released")
-        vacancy, self.moved_to, self.cannot_move = Vacancy(self._host.keeper, tenure), None, None
+        release = self._host.partitions.release(self.name, as_idle(tenure), self._site.clock.wall())
+        self.moved_to = self.cannot_move = None
         may_wait = self.name in self._host.postponed and tenure.shard.idle_s() > SOON_S
         self._host.moved.add(self.name)  # a drain has not left it behind
         self.inbox.vacated(MOVED)
         self._set_tenure(None)
         tenure.shard.end(MOVED)
-        write = partial(self._vacating, effect, vacancy, tenure.shard)
+        write = partial(self._vacating, effect, release, tenure.shard)
         self._host.releases.add(self.name, write, may_wait=may_wait)
 
-    async def _vacating(self, effect: o.Vacate, vacancy: Vacancy, shard: Shard) -> None:
+    async def _vacating(self, effect: o.Vacate, release: Guarded, shard: Shard) -> None:
         try:
-            succeeded, own, revision = await vacancy.record()
+            succeeded, own, revision = await self._host.transactions.vacate(shard.lease, release)
         except StoreError as error:
             self.log.info("cannot release the partition %r yet, will retry: %s", self.term, error)
             self._tell(self.machine.release_failed, effect.op)

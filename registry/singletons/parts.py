@@ -22,6 +22,8 @@ from quorate.registry.logs import log_about
 from quorate.registry.names.registration import Name
 from quorate.registry.objects.singleton import Singleton
 from quorate.registry.outbox.entrance import Entrance
+from quorate.registry.partitions.alarms import HintSearch, Released
+from quorate.registry.partitions.appointments import Appointments
 from quorate.registry.placement.controller import Controller
 from quorate.registry.placement.identities import identity_of
 from quorate.registry.placement.wants import Wants
@@ -43,17 +45,13 @@ from quorate.registry.states.port import StateStore
 from quorate.registry.states.sweeper import Sweeper
 from quorate.registry.stories.stories import Stories
 
-from .appointments import Appointments
 from .dropped_jobs import DroppedJobs
-from .hint_search import HintSearch
 from .host import Host
 from .isolation import Isolation
 from .loss_watch import LossWatch
 from .member_record import MemberRecord
 from .old_nodes import OldNodes
-from .released import Released
 from .trouble_record import TroubleRecord
-from .vacancy import orphan_release
 
 log = logging.getLogger("quorate.registry")
 
@@ -87,15 +85,11 @@ class Parts:
         directory = self.directory = Directory(store, node.exports, node.kernel.codec, self._clock)
         renames = self._renames = Renames(store, directory, node.exports, transport.task)
         self.wants = Wants(node, store, directory, renames)
-        self.host = Host(
-            Site(node, store, directory, renames, transport, config, self._ref, states),
-            Parking(disk),
-            self.wants.add_partition,
-        )
+        site = Site(node, store, directory, renames, transport, config, self._ref, states)
+        self.host = Host(site, Parking(disk), start := self.wants.add_partition)
+        partitions = self.host.partitions
         self._probes = Probes(self._clock, transport)
-        self._appointments = Appointments(
-            self.host.site, self.host.transactions, self._probes, self.wants.add_partition
-        )
+        self._appointments = Appointments(partitions, store, self._clock, transport, self._probes, start)
         self.router = Router(
             node,
             directory,
@@ -103,28 +97,28 @@ class Parts:
             self._appointments.add_partition,
             self.host.find_local,
             LocalArguments(node.kernel, _copier),
-            self.host.site.failures,
+            site.failures,
         )
         self.router.after_save = Entrance(node.kernel, directory, partial(identity_of, store)).after_save
-        self.sweeper = Sweeper(self.host.site.stores)
-        self.mover = Mover(node.name, self.host.site.stores, lambda: directory.members.values(), self._owned)
-        self._dropped_jobs = DroppedJobs(self.host.site)
-        self._loss_watch = LossWatch(self.host.site, self.host.shards)
-        self._hint_search = HintSearch(self.host.site, self.host.shards, self.wants.add_partition)
-        self._old_nodes = OldNodes(self.host.site)
-        self._released = Released(self.host.site, self.wants.add_partition)
-        self.catalog = Catalog(self.host.site, self.host.shards)
-        self.stories = Stories(self.host.site, self.host.shards)
-        self._troubles = TroubleRecord(self.host.site)
+        self.sweeper = Sweeper(site.stores)
+        self.mover = Mover(node.name, site.stores, lambda: directory.members.values(), self._owned)
+        self._dropped_jobs = DroppedJobs(site)
+        self._loss_watch = LossWatch(site, self.host.shards)
+        self._hint_search = HintSearch(partitions, site.stores, site.starts, self.host.shards, start)
+        self._old_nodes = OldNodes(site)
+        self._released = Released(partitions, store, self._clock, transport, site.due, start)
+        self.catalog = Catalog(site, self.host.shards)
+        self.stories = Stories(site, self.host.shards)
+        self._troubles = TroubleRecord(site)
         self.record = record(self.host)
-        self._isolation = Isolation(self.host.site, self.record, self.router.demand.unsent)
+        self._isolation = Isolation(site, self.record, self.router.demand.unsent)
         self.controller = Controller(
             node,
             store,
             directory,
             transport,
             clear=self.wants.clear,
-            release=partial(orphan_release, self.host.keeper),
+            release=self.host.orphan_release,
             max_moves=max_moves,
             settle_s=settle_s,
         )
@@ -176,7 +170,7 @@ class Parts:
         await self.host.site.stores.homes.close()
 
     async def _leave_routers(self) -> None:
-        """Routers may still take this node for the owner of the partitions that its stop has released (`releases.py`)."""
+        """Routers may still take this node for the owner of the partitions that its stop has released (`partitions/releases.py`)."""
         transport, releases = self.transport, self.host.releases
         if releases.deferred:
             members = [one.host for one in self.directory.members.values()]

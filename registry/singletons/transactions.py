@@ -13,18 +13,20 @@ from quorate.consensus import (
     KeyValue,
     Op,
     Put,
+    Store,
     TxnResult,
     absent,
     session_alive,
     unchanged,
 )
-from quorate.core import Pid
+from quorate.core import Codec, Pid
 from quorate.registry.custody.keeper import Keeper
 from quorate.registry.custody.machine import after_release
 from quorate.registry.custody.tenure import Tenure
 from quorate.registry.records.keys import ASSIGNMENTS, CHECKPOINTS, FAILURES, HISTORIES, OWNERS, is_partition
 from quorate.registry.records.singleton_records import (
     CHECKPOINT_BYTES,
+    Guarded,
     Missing,
     OwnerRecord,
     StartFailure,
@@ -33,7 +35,8 @@ from quorate.registry.records.singleton_records import (
     encode_failure,
     encode_owner,
 )
-from quorate.registry.shards.lease import revision_of
+from quorate.registry.records.txn_groups import TxnGroups
+from quorate.registry.shards.lease import Lease, revision_of
 
 Answer = tuple[OwnerRecord | None, int]
 
@@ -41,22 +44,20 @@ ACQUIRE_S = 60.0  # from the moment when the request is sent: long, because noth
 
 
 class Transactions:
-    """Those of one node."""
+    """The transactions of the host `pid`."""
 
-    def __init__(self, keeper: Keeper) -> None:
-        self._site = keeper.site
+    def __init__(self, pid: Pid, codec: Codec, store: Store, groups: TxnGroups, keeper: Keeper) -> None:
+        self._pid, self._codec, self._store, self._groups = pid, codec, store, groups
         self._parking = keeper.parking
         self._histories = keeper.histories
 
     async def acquire(self, name: bytes, session: int, assigned_revision: int) -> Answer:
         """Become the owner, if there is none and the assignment has not changed."""
-        guards, then = self.acquisition(name, self._site.pid, session, assigned_revision)
-        result = await self._site.groups.txn(session, guards, then, [Get(OWNERS + name)], timeout_s=ACQUIRE_S)
+        guards, then = self.acquisition(name, self._pid, session, assigned_revision)
+        result = await self._groups.txn(session, guards, then, [Get(OWNERS + name)], timeout_s=ACQUIRE_S)
         return self._read(result.results[0]), result.revision
 
-    def acquisition(
-        self, name: bytes, host: Pid, session: int, assigned_revision: int
-    ) -> tuple[list[Compare], list[Op]]:
+    def acquisition(self, name: bytes, host: Pid, session: int, assigned_revision: int) -> Guarded:
         """The guards and the operations of `acquire`, for any host."""
         histories = self._histories
         assigned = unchanged(ASSIGNMENTS + name, assigned_revision)
@@ -80,7 +81,7 @@ class Transactions:
             else:
                 await tenure.settle()
                 guards.append(unchanged(CHECKPOINTS + name, tenure.record.revision))
-                history = history.lacking(Missing(fence, self._site.node.name, tenure.record.revision))
+                history = history.lacking(Missing(fence, self._pid.node, tenure.record.revision))
             own = self._put_owner(name, target, session, fence, attempt)
             return await self._as_owner(
                 name, fence, guards, [own, histories.put(name, history, 0, target.node), *then]
@@ -88,7 +89,7 @@ class Transactions:
 
     async def reclaim(self, tenure: Tenure, session: int) -> Answer:
         """Continue under a new fence, so that everything guarded by the old one can only fail."""
-        name, fence, me = tenure.lease.name, tenure.lease.fence, self._site.pid
+        name, fence, me = tenure.lease.name, tenure.lease.fence, self._pid
         async with tenure.record.lock():
             await tenure.settle()
             # This node may lose its session before it hears of the new fence. Then it parks the state under the old one.
@@ -111,7 +112,7 @@ class Transactions:
             result = await self._txn(name, [unchanged(OWNERS + name, fence)], then, else_)
         if result.succeeded:
             return True, None, result.revision
-        history = decode_history(self._site.codec, result.results[1])
+        history = decode_history(self._codec, result.results[1])
         taken = history.knows(fence) and not history.lacks(fence)
         return taken, self._read(result.results[0]), result.revision
 
@@ -129,8 +130,13 @@ class Transactions:
             history = after_release(history, parked, revision_of(histories.checkpoint(name)), unwritten)
         then: list[Op] = [Delete(OWNERS + name), histories.put(name, history, fence, None)]
         if failure is not None:
-            then.append(Put(FAILURES + name, encode_failure(self._site.codec, failure), session))
+            then.append(Put(FAILURES + name, encode_failure(self._codec, failure), session))
         return await self._as_owner(name, fence, histories.as_known(name), then)
+
+    async def vacate(self, lease: Lease, release: Guarded) -> tuple[bool, OwnerRecord | None, int]:
+        """Carry out `PartitionMachine.release`. The first value says whether that has succeeded."""
+        result = await self._groups.txn(lease.session, *release, [Get(OWNERS + lease.name)])
+        return result.succeeded, None if result.succeeded else self._read(result.results[0]), result.revision
 
     async def _as_owner(self, name: bytes, fence: int, guards: list[Compare], then: Sequence[Op]) -> Answer:
         """Run a transaction whose first operation is on the owner's record."""
@@ -143,14 +149,13 @@ class Transactions:
         self, name: bytes, guards: list[Compare], then: Sequence[Op], else_: list[Op]
     ) -> TxnResult:
         """Partitions leave by the thousand, so they share their transactions."""
-        site = self._site
         if is_partition(name):
-            return await site.groups.txn(site.store.session.id, guards, then, else_)
-        return await site.store.txn(guards, then, else_, urgent=True)
+            return await self._groups.txn(self._store.session.id, guards, then, else_)
+        return await self._store.txn(guards, then, else_, urgent=True)
 
     def _read(self, item: KeyValue | None) -> OwnerRecord | None:
-        return None if item is None else decode_owner(self._site.codec, item)
+        return None if item is None else decode_owner(self._codec, item)
 
     def _put_owner(self, name: bytes, host: Pid, session: int, after: int = 0, attempt: int = 0) -> Put:
         own = OwnerRecord(host.node, host.creation, host, after, attempt)
-        return Put(OWNERS + name, encode_owner(self._site.codec, own), session)
+        return Put(OWNERS + name, encode_owner(self._codec, own), session)

@@ -1,6 +1,6 @@
 """Hosts that compete for one singleton: only the store's owner acts, no save is lost, and it ends up where it belongs.
 
-Real: each host's `Ownership`, `Transactions`, `Vacancy`, `Histories`, `Lease` and `GuardedRecord`, and the store's `StoreMachine`. The
+Real: each host's `Ownership`, `Transactions`, `PartitionMachine.release`, `Histories`, `Lease` and `GuardedRecord`, and the store's `StoreMachine`. The
 world stands in for `ShardOwner` and the shard. The singleton begins on host a. Its state is the list of its saves.
 
 Assumptions:
@@ -39,6 +39,8 @@ from quorate.consensus.state.machine import Outcome, StoreMachine, error_of
 from quorate.core import Codec, Pid
 from quorate.registry.custody.histories import Histories
 from quorate.registry.errors import ClaimLost
+from quorate.registry.partitions.partition_machine import PartitionMachine
+from quorate.registry.partitions.releases import as_idle
 from quorate.registry.records.keys import ASSIGNMENTS, CHECKPOINTS, HISTORIES, OWNERS, encode_name
 from quorate.registry.records.singleton_records import (
     OwnerRecord,
@@ -51,7 +53,6 @@ from quorate.registry.shards.lease import GuardedRecord, Lease, Write
 from quorate.registry.singletons import ownership_machine as o
 from quorate.registry.singletons.ownership_machine import Ownership, Phase
 from quorate.registry.singletons.transactions import Transactions
-from quorate.registry.singletons.vacancy import Vacancy
 
 from .forms import freeze, thaw
 from .world import State, Step, World
@@ -231,7 +232,7 @@ class Replay:
         self.groups = SimpleNamespace(txn=lambda session, *txn, **options: self.txn(*txn))
         self.directory = SimpleNamespace(members={}, wants={NAME: SingletonSpec("kind", 0)})
         self.shard = SimpleNamespace(idle_s=lambda: inf, last_marks=list, keys=SimpleNamespace(rest_s=float))
-        self.encode_state, self.last_save = CODEC.encode, call.copy.saved
+        self.last_save = call.copy.saved
         self.parking = SimpleNamespace(get=lambda name, fence: None)
         self.histories = Histories(self.site)
         if call.process is not None:
@@ -267,7 +268,8 @@ class Replay:
 
     async def run(self) -> Any:
         effect, tenure = self._call.effect, cast(Any, self)
-        transactions, data = Transactions(tenure), self._call.process.data if self._call.process else b""
+        transactions = Transactions(self.pid, CODEC, self.store, self.groups, tenure)
+        data = self._call.process.data if self._call.process else b""
         match effect:
             case o.Acquire():
                 return await transactions.acquire(NAME, effect.session, effect.assigned_revision)
@@ -280,7 +282,10 @@ class Replay:
             case o.Retire():
                 return (await transactions.give_up(tenure, data))[1:]
             case o.Vacate():
-                return await Vacancy(tenure, tenure).record()
+                machine = PartitionMachine(
+                    "", CODEC, lambda key: self.peek(key).value, self.directory, self.histories, None
+                )
+                return await transactions.vacate(self.lease, machine.release(NAME, as_idle(tenure), 0.0))
             case o.Release():
                 return await transactions.release(NAME, effect.fence, 0, None)
         write = Write(self.histories.put_checkpoint(NAME, self.lease.fence, data).value)

@@ -4,7 +4,7 @@ from unittest.mock import patch
 
 from quorate.registry import Durable
 from quorate.registry.due.times import Times
-from quorate.registry.singletons import vacancy
+from quorate.registry.partitions import partition_machine
 from quorate.registry.states.hints import DUE, IMMEDIATELY, Front, Hint
 
 
@@ -15,8 +15,8 @@ def reminder_without_a_hint():
 
 def release_without_a_hint():
     """The spec of a released partition does not say when to start it."""
-    encode = vacancy.encode_released
-    return patch.object(vacancy, "encode_released", lambda codec, spec, _: encode(codec, spec, b""))
+    encode = partition_machine.encode_released
+    return patch.object(partition_machine, "encode_released", lambda codec, spec, _: encode(codec, spec, b""))
 
 
 def front_without_reminders():

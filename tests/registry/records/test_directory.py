@@ -8,11 +8,11 @@ from quorate.consensus.store import Timing
 from quorate.core import Pid
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.directory import FAR_BEHIND, Directory
-from quorate.registry.records.keys import ASSIGNMENTS, OWNERS, WANTS, PartitionName, encode_name
+from quorate.registry.records.keys import OWNERS, WANTS, PartitionName, encode_name
 from quorate.registry.records.singleton_records import (
     OwnerRecord,
     SingletonSpec,
-    encode_assignment,
+    assignment,
     encode_owner,
     encode_spec,
 )
@@ -36,7 +36,7 @@ def owned(codec, name, store):
     own = OwnerRecord(store.holder, 1, Pid(store.holder, 1, 1))
     return [
         Put(WANTS + name, encode_spec(codec, SingletonSpec("a", 0))),
-        Put(ASSIGNMENTS + name, encode_assignment(codec, store.holder)),
+        *assignment(codec, name, store.holder, 0)[1],
         Put(OWNERS + name, encode_owner(codec, own), store.session.id),
     ]
 

@@ -40,7 +40,10 @@ def stored(value: bytes, key: bytes = b"n/sx") -> KeyValue:
         ),
         (registration.encode_record(CODEC, HOST, {"zone": "eu"}, 5), registration.decode_entry),
         (singleton_records.encode_spec(CODEC, SingletonSpec("L", "x")), singleton_records.decode_spec),
-        (singleton_records.encode_assignment(CODEC, "a@h:1"), singleton_records.decode_assignment),
+        (
+            singleton_records.assignment(CODEC, b"name", "a@h:1", 0)[1][0].value,
+            singleton_records.decode_assignment,
+        ),
         (
             singleton_records.encode_owner(CODEC, OwnerRecord("a@h:1", 2, HOST, 0, 0)),
             singleton_records.decode_owner,

@@ -1,4 +1,4 @@
-"""The partitions that have ended on this node, until the store has recorded their release (`vacancy.py`).
+"""The partitions that have ended on this node, until the store has recorded their release.
 
 A node that stops may have thousands. Ending one is needed and cheap, but its record costs every node time, and is only a saving.
 So the records wait until all have ended, and then are written a few at a time. One for which a message arrives goes first.
@@ -11,22 +11,45 @@ from collections.abc import Callable, Coroutine
 from itertools import islice
 from typing import Any
 
-from quorate.registry.shards.site import Site
+from quorate.consensus import Put, Store
+from quorate.registry.custody.tenure import Tenure
+from quorate.registry.records.directory import Directory
+from quorate.registry.records.keys import HISTORIES, PARTITION, RELEASES
+from quorate.registry.routing.transport import SingletonTransport
+
+from .partition_machine import Idle, PartitionMachine
 
 AT_ONCE = 60
-SOON_S = (
-    60.0  # a partition with work within this time is recorded immediately, because only that starts it again
-)
+SOON_S = 60.0  # with work within this time, it is recorded immediately, because only that starts it again
 
 Write = Callable[[], Coroutine[Any, Any, None]]
+
+
+def releases_if_new(store: Store, directory: Directory) -> list[Put]:
+    """What a member writes with its record, and so before it owns a partition."""
+    if store.peek(RELEASES).value is not None or directory.too_old:
+        return []
+    return [] if store.peek_range(HISTORIES + PARTITION).value else [Put(RELEASES, b"")]
+
+
+def is_idle(machine: PartitionMachine, tenure: Tenure) -> bool:
+    """Whether this ownership can be released in this turn."""
+    if (rest_s := tenure.shard.keys.rest_s()) is None or not (tenure.lease.valid() and tenure.is_settled()):
+        return False
+    return machine.may_release(tenure.lease.name, tenure.shard.idle_s(), rest_s)
+
+
+def as_idle(tenure: Tenure) -> Idle:
+    shard, states = tenure.shard, (tenure.still_missing(), tenure.last_save(), tenure.may_park())
+    return Idle(tenure.lease.fence, shard.idle_s(), shard.keys.rest_s() or 0.0, *states, shard.last_marks())
 
 
 class Releases:
     """`changed` is set after each record."""
 
-    def __init__(self, site: Site, changed: asyncio.Event) -> None:
+    def __init__(self, transport: SingletonTransport, changed: asyncio.Event) -> None:
         self.deferred = False  # any record has had to wait
-        self._site = site
+        self._transport = transport
         self._changed = changed
         self._waiting: OrderedDict[bytes, Write] = OrderedDict()
         self.under_way = 0
@@ -58,7 +81,7 @@ class Releases:
 
     def _begin(self, name: bytes) -> "asyncio.Task[None]":
         self.under_way += 1
-        return self._site.task(self._write(self._waiting.pop(name)))
+        return self._transport.task(self._write(self._waiting.pop(name)))
 
     async def _write(self, write: Write) -> None:
         try:

@@ -8,20 +8,21 @@ closes: ending them all together would take no less time, and could cost the nod
 """
 
 from collections import OrderedDict
+from collections.abc import Sized
 from contextlib import suppress
+from typing import Protocol
 
-from quorate.consensus import Put, StoreError, unchanged
-from quorate.core import sleep, slices
-from quorate.registry.placement.chooser import Chooser
+from quorate.consensus import Store, StoreError
+from quorate.core import Backlog, Clock, sleep, slices
 from quorate.registry.placement.controller import AT_ONCE
-from quorate.registry.records.keys import ASSIGNMENTS, OWNERS
-from quorate.registry.records.singleton_records import encode_assignment, is_on_demand
 from quorate.registry.records.txn_groups import TxnGroups
+from quorate.registry.routing.transport import SingletonTransport
 from quorate.registry.shards.lease import RETRY_S
 from quorate.registry.shards.lifecycle import Stage
 from quorate.registry.shards.shard import Shard
 
-from .host import Host
+from .partition_machine import Chooser, PartitionMachine, WayOut, way_out
+from .releases import Releases
 
 STEP = 40  # partitions and entities that stop together
 RELEASED_AT_ONCE = 10  # partitions, in one turn of the loop
@@ -30,14 +31,34 @@ STORE_S = 0.005  # between two looks, while too many are under way
 STOP_S = 0.5  # for resting entities to stop, before their partition moves instead
 
 
-class Exodus:
-    """That of one drain."""
+class StoppingHost(Protocol):
+    partitions: PartitionMachine
+    releases: Releases
+    shards: dict[bytes, Shard]
+    finishing: bool
 
-    def __init__(self, host: Host) -> None:
-        site = self._site = host.site
-        self._host = host
-        self._chooser = Chooser(site.directory)
-        self._groups = TxnGroups(site.store, site.clock, site.task)  # so that no save waits behind them
+    def vacate(self, name: bytes) -> bool: ...
+    def postpone(self, name: bytes) -> None: ...
+    def resume(self, name: bytes) -> None: ...
+
+
+class Exodus:
+    """Serves one of the node's `drains`. `stops` has the entities that wait to be stopped."""
+
+    def __init__(
+        self,
+        host: StoppingHost,
+        store: Store,
+        clock: Clock,
+        transport: SingletonTransport,
+        stops: Backlog,
+        drains: Sized,
+    ) -> None:
+        self._host, self._machine = host, host.partitions
+        self._store, self._clock, self._transport = store, clock, transport
+        self._stops, self._drains = stops, drains
+        self._chooser = Chooser(self._machine.directory)
+        self._groups = TxnGroups(store, clock, transport.task)  # so that no save waits behind them
         self._seen: dict[bytes, int] = {}  # fences
         self._waiting: OrderedDict[bytes, Shard] = OrderedDict()
         self._moving: list[Shard] = []  # that have had their turn, but could not be released
@@ -45,98 +66,92 @@ class Exodus:
 
     def look(self, name: bytes, shard: Shard, *, busy: bool) -> None:
         """Call this regularly for each shard."""
-        host, site = self._host, self._site
+        host = self._host
         if self._seen.get(name) == shard.lease.fence:
-            if name in self._waiting and (busy or _has_hooks(shard)):
+            if name in self._waiting and _way_out(shard, busy=busy) is WayOut.MOVE:
                 del self._waiting[name]
                 self._send_on(shard)
-        elif self._can_leave(name):
+        elif self._machine.can_leave(name):
             self._seen[name] = shard.lease.fence
-            if busy or host.finishing or not _only_rests(shard):
+            if (way := _way_out(shard, busy=busy or host.finishing or _works(shard))) is WayOut.MOVE:
                 self._send_on(shard)
                 return
             self._waiting[name] = shard
-            if not (shard.kind._quorate_hands_over or shard.kind._quorate_terminates):
+            if way is WayOut.POSTPONE:
                 host.postpone(name)
             if not self._runs:
                 self._runs = True
-                site.task(self._run())
-
-    def _can_leave(self, name: bytes) -> bool:
-        directory, me = self._site.directory, self._site.node.name
-        if (want := directory.wants.get(name)) is None or not is_on_demand(name, want):
-            return False
-        return any(one.node != me and one.takes(want.kind) for one in directory.members.values())
+                self._transport.task(self._run())
 
     async def _run(self) -> None:
-        host, site = self._host, self._site
+        host = self._host
         await self._announced()
         while self._waiting or await host.releases.write_some():
             self._moving = [shard for shard in self._moving if not shard.over]
             if host.releases.under_way + len(self._moving) >= AT_ONCE and not host.finishing:
                 if not await host.releases.write_some():
-                    await sleep(site.clock, STORE_S)
+                    await sleep(self._clock, STORE_S)
                 continue
             shards, size = list[Shard](), 0
             while self._waiting and size < STEP:
                 shards.append(self._waiting.popitem(last=False)[1])
                 size += 1 + len(shards[-1].active)
-            await self._stop_entities([] if host.finishing else list(filter(_only_rests, shards)))
+            resting = (one for one in shards if _way_out(one, busy=_works(one)) is not WayOut.MOVE)
+            await self._stop_entities([] if host.finishing else list(resting))
             async for some in slices(shards, RELEASED_AT_ONCE):
                 for shard in some:
-                    site.transport.submit(self._release, shard)
+                    self._transport.submit(self._release, shard)
         self._runs = False
 
     async def _announced(self) -> None:
         """Wait until the store lists this node as stopping. Then it knows of the nodes that began to stop before it."""
-        site = self._site
-        while site.drains and site.store.session.valid() and not site.is_stopping(site.node.name):
-            await sleep(site.clock, STORE_S)
+        directory, me = self._machine.directory, self._machine.me
+        while self._drains and self._store.session.valid() and not directory.is_stopping(me):
+            await sleep(self._clock, STORE_S)
 
     async def _stop_entities(self, shards: list[Shard]) -> None:
-        site, until = self._site, self._site.now() + STOP_S
+        until = self._clock.monotonic() + STOP_S
         for shard in shards:
             shard.keys.stop_resting()
-        await sleep(site.clock, LOOK_S)
-        while shards and site.now() < until and (not site.stops.empty or any(map(_stops_entities, shards))):
-            await sleep(site.clock, LOOK_S)
+        await sleep(self._clock, LOOK_S)
+        while (
+            shards
+            and self._clock.monotonic() < until
+            and (not self._stops.empty or any(map(_stops_entities, shards)))
+        ):
+            await sleep(self._clock, LOOK_S)
 
     def _release(self, shard: Shard) -> None:
         """If no node is left to take a partition, it stays until one joins, because the work in progress here may call it."""
         host, name = self._host, shard.lease.name
-        if host.shards.get(name) is not shard or (not host.finishing and host.owners[name].vacate()):
+        if host.shards.get(name) is not shard or (not host.finishing and host.vacate(name)):
             host.resume(name)
         else:
             self._moving.append(shard)
             self._send_on(shard)
 
     def _send_on(self, shard: Shard) -> None:
-        self._site.task(self._assign(shard))
+        self._transport.task(self._assign(shard))
         self._host.resume(shard.lease.name)
 
     async def _assign(self, shard: Shard) -> None:
         """Once the partition has no owner, the leader assigns it."""
-        site, lease, name = self._site, shard.lease, shard.lease.name
+        lease, name = shard.lease, shard.lease.name
         await self._announced()
-        while not shard.over and lease.valid():
-            assigned, revision = site.directory.places.get(name, (None, 0))
-            if assigned != site.node.name:
-                return
-            guards = [unchanged(OWNERS + name, lease.fence), unchanged(ASSIGNMENTS + name, revision)]
-            with self._chooser.node_for(name, assigned) as node, suppress(StoreError):
-                if node is not None and node != assigned:
-                    put = Put(ASSIGNMENTS + name, encode_assignment(site.codec, node))
-                    await self._groups.txn(lease.session, guards, [put])
-            await sleep(site.clock, RETRY_S)
+        while not shard.over and lease.valid() and self._machine.is_assigned_here(name):
+            with self._chooser.node_for(name, self._machine.me) as node, suppress(StoreError):
+                if txn := self._machine.departure(name, lease.fence, node):
+                    await self._groups.txn(lease.session, *txn)
+            await sleep(self._clock, RETRY_S)
 
 
-def _only_rests(shard: Shard) -> bool:
-    """Whether it has no work, and its stop runs no code of the user."""
-    return not _has_hooks(shard) and all(one.rests for one in shard.active.values())
+def _works(shard: Shard) -> bool:
+    return not all(one.rests for one in shard.active.values())
 
 
-def _has_hooks(shard: Shard) -> bool:
-    return bool(shard.active) and (shard.kind._quorate_hands_over or shard.kind._quorate_terminates)
+def _way_out(shard: Shard, *, busy: bool) -> WayOut:
+    has_hooks = shard.kind._quorate_hands_over or shard.kind._quorate_terminates
+    return way_out(busy=busy, has_entities=bool(shard.active), has_hooks=has_hooks)
 
 
 def _stops_entities(shard: Shard) -> bool:
