@@ -20,7 +20,7 @@ Messages are lists, to which a later version may append fields:
     opening  node, creation and serial of the inlet, position, items and bytes of the first credit, timeout, whether it resumes, life, digests
     reply    node, creation and serial of the outlet, whether later items are encoded, the first item, life, digests. None: there are no items
     batch    position, bytes so far, items, end (None: more follows; []: complete; otherwise the error), life, digests
-    warning  a text for the log of the consumer
+    doubt    why the items that are being skipped may be new; or empty: the skipping is over
     credit   the position and the bytes at which the outlet has to wait
 
 The producer sets `life` and `digests` with its items. The consumer names the last ones when it opens another channel. 0.4.0 has no digests.
@@ -210,7 +210,7 @@ class Outlet(_End):
     def fail(self, error: Exception) -> None:
         self._end(error)
 
-    def warn(self, text: str) -> None:
+    def doubt(self, text: str) -> None:
         self._send([text], WhenFull.OWED)
 
     def ticket(self, here: Pid) -> Ticket | None:
@@ -325,6 +325,7 @@ class Inlet(_End):
         "_ended",
         "_owner",
         "_taken_bytes",
+        "doubt",
         "items",
         "stalled",
     )
@@ -334,7 +335,7 @@ class Inlet(_End):
     def __init__(self, kernel: Kernel, what: str, position: int, life: int, timeout_s: float | None) -> None:
         super().__init__(kernel, what, position, life, timeout_s)
         self.items: deque[Any] = deque()
-        self.stalled = False
+        self.stalled, self.doubt = False, ""
         self._batches: deque[Batch] = deque()
         self._ended: Any = None  # what follows `items`, as in a batch
         self._encoded = self._encodes = False  # `items` are; the outlet does
@@ -423,7 +424,9 @@ class Inlet(_End):
                 self.close()
             self._wake()
         elif type(message) is list and message and type(message[0]) is str:
-            self.kernel.limited_log.warning("a resumed stream may miss items: %.1000s", message[0])
+            self.doubt = message[0][:1000]
+            if self.doubt:
+                self.kernel.limited_log.warning("a resumed stream may miss items: %s", self.doubt)
         elif type(message) is Down:
             if message.ref != self._owner:
                 self._batches.append([-1, 0, [], self._broken(message), 0])

@@ -49,7 +49,8 @@ def stream_position() -> int:
                 yield line
 
     It is 0, unless the stream of an `@idempotent` method goes on after a break. A method that does not ask runs from its
-    beginning, and that many of its items are dropped. If they differ from those that the caller has, its node logs a warning.
+    beginning, and that many of its items are dropped. If they differ from those that the caller has, its node logs a warning,
+    and it gets `ResultLost` unless the method catches up within the timeout.
     Raises `RuntimeError` outside of a stream, and after the first `yield`.
     """
     producer = _PRODUCER.get()
@@ -202,7 +203,7 @@ class Producer:
     def _digest(self, item: object) -> None:
         """Keep checksums of the first 1, 2, 4, ... items and of all. So a live view is noticed long before it has caught up.
 
-        A difference is no error, because it may be only a timestamp.
+        A difference alone is no error, because it may be only a timestamp.
         """
         outlet, before = self.outlet, self.outlet.position - self._repeats
         crc = int.from_bytes(outlet.digests[-4:])
@@ -212,10 +213,12 @@ class Producer:
         is_comparable = self._repeats == 1 or (self._repeats and (before + 1).bit_count() == 1)
         if is_comparable and self._had and not self._had.startswith(outlet.digests):
             self._had = b""
-            outlet.warn(
+            outlet.doubt(
                 f"{outlet.what} was started again in {self._cell.describe()}. Its first {self._start} items are skipped, but "
                 "differ from those that were read. Call quorate.stream_position() before the first yield, so that none is skipped"
             )
+        if self._repeats == 1 and not self._had:
+            outlet.doubt("")
 
     def _of_the_method(self, error: asyncio.CancelledError) -> asyncio.CancelledError:
         """Raises a cancellation that is the library's, and returns any other."""

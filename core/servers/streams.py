@@ -5,7 +5,7 @@ from contextlib import suppress
 from contextvars import Context
 from typing import Any, Generic, Self, TypeVar
 
-from quorate.core.errors import CallError, QuorateError
+from quorate.core.errors import CallError, CallTimeout, QuorateError, ResultLost
 from quorate.core.scheduling.output_gate import OUTPUT_GATE, ungated
 
 from .channel import Inlet
@@ -84,6 +84,9 @@ class ReplyStream(Generic[T_co]):
                 self.position += 1
                 return item
         except Exception as error:
+            doubt = self._inlet.doubt if self._inlet and isinstance(error, CallTimeout) else ""
+            if doubt and self._close(lost := ResultLost(doubt)):
+                raise lost from error
             if self._close(error):
                 raise
         except BaseException:

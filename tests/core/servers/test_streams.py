@@ -417,8 +417,8 @@ def test_the_reader_is_warned_if_skipped_items_differ(
 
     async def main(a: ProcessNode, b: ProcessNode, sim: Simulation) -> None:
         stream = a.ref((await sim.start("n2", b.start(View))).pid, View).stream(View.watch)
-        with suppress(CallTimeout):
-            while (item := await anext(stream)) != 6:
+        with pytest.raises(CallTimeout if len(again) == 5 else ResultLost):
+            async for item in stream:
                 if item in (4, 5):
                     sim.reset("n1", "n2")
                     await asyncio.sleep(1)  # until there can be a new link
