@@ -22,7 +22,7 @@ OWN_STORE = """
 """
 # For a program that defines a `Singleton` or a `Durable`.
 CLASSES = """
-    registry.objects.durable registry.objects.children registry.objects.reminders registry.objects.reminder_moves
+    registry.objects.durable registry.objects.children registry.due.shared_reminders
     registry.due.pages registry.entities.entities registry.outbox.control registry.routing.once
     registry.shards.on_demand registry.shards.residents registry.states.key_index registry.states.transfer
 """

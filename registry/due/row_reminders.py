@@ -5,8 +5,7 @@ crash can neither undo nor prevent their writes. The part `DUE` is always exact,
 """
 
 from asyncio import Future, get_running_loop
-from collections.abc import Callable, Sequence
-from dataclasses import replace
+from collections.abc import Callable
 
 from quorate.core import slices
 from quorate.registry.states.hints import Hint
@@ -34,19 +33,18 @@ class RowReminders(OwnWrites):
     def earliest(self) -> Hint | None:
         return self._times.earliest()
 
-    async def start(self, adopted: Sequence[Reminder]) -> None:
-        """Go on with the stored reminders, and with those that were `adopted` from another place, which replace their namesakes."""
+    async def start(self) -> None:
+        """Go on with the stored reminders."""
         journal, now, ahead = self._journal, self._clock.wall(), None
-        stored = {one.name: one for one in await reminders_in(journal.parts, journal.key)}
         changed: Changed = {}
-        async for some in slices((stored | {one.name: replace(one) for one in adopted}).items(), AT_ONCE):
-            for name, found in some:
-                reminder = self.deliveries.interrupted(found, now) if found.begun else found
+        async for some in slices(await reminders_in(journal.parts, journal.key), AT_ONCE):
+            for stored in some:
+                reminder = self.deliveries.interrupted(stored, now) if stored.begun else stored
                 ahead = reminder if reminder.is_ahead(now) else ahead
                 reminder = reminder.by_clock(now)
-                self._put(journal.key, name, reminder)
-                if reminder is not stored.get(name):
-                    changed[name] = reminder
+                self._put(journal.key, stored.name, reminder)
+                if reminder is not stored:
+                    changed[stored.name] = reminder
         if ahead is not None:
             self.deliveries.warn_of_clock(ahead)
         journal.set_aside(TABLE)

@@ -39,17 +39,17 @@ class StateReminders:
     def earliest(self) -> Hint | None:
         return self._times.earliest()
 
-    async def start(self, adopted: Sequence[Reminder]) -> None:
-        """Go on with the stored reminders, and with those that were `adopted` from another place, which replace their namesakes."""
-        now, ahead = self._journal.clock.wall(), None
-        found = {one.name: one for one in (*await self.all(), *adopted)}
-        async for some in slices(enumerate(found.values(), 1), AT_ONCE):
-            for number, stored in some:
+    async def start(self) -> None:
+        """Go on with the stored reminders, in the transaction of `take_over`."""
+        now, ahead, start = self._journal.clock.wall(), None, self._journal.current()
+        assert start is not None
+        edits = start.edits
+        async for some in slices(await self.all(), AT_ONCE):
+            for stored in some:
                 reminder = self._deliveries.interrupted(stored, now) if stored.begun else stored
                 ahead = reminder if reminder.is_ahead(now) else ahead
                 self._put(reminder.name, reminder.by_clock(now))
-                if adopted and number % AT_ONCE == 0:  # a store limits the size of a write
-                    await self._journal.save()
+        start.edits = min(edits, start.edits)  # so that `take_over` may still make calls
         if ahead is not None:
             self._deliveries.warn_of_clock(ahead)
 

@@ -22,7 +22,6 @@ from quorate.registry.due.state_reminders import StateReminders
 from quorate.registry.due.waker import WAKE
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import LOGGER
-from quorate.registry.objects.reminder_moves import into_state, out_of_state
 from quorate.registry.objects.runtime import HostServices, LastSave, Runtime
 from quorate.registry.objects.stored_state import PlainView, StoredState
 from quorate.registry.objects.typed_state import ModelView
@@ -30,6 +29,7 @@ from quorate.registry.objects.versions import Versioned, require_readable, unmar
 from quorate.registry.outbox.delivery import Delivery
 from quorate.registry.outbox.mail import Mail, are_remains, has_mail
 from quorate.registry.outbox.protocol import REFUSED
+from quorate.registry.records.troubles import failure_in
 from quorate.registry.routing.once import ONCE
 from quorate.registry.states.remains import DORMANT, LEFT
 from quorate.registry.transactions.callers import SavedCaller
@@ -98,14 +98,12 @@ class DurableRuntime(Runtime):
             await self._load_mail(journal)
         if self.dormant:
             return
-        has_reminders = reminder_rows.TABLE in journal.parts.own_tables
         shared = self.host().reminders(self.fence)
         self._has_rows = not journal.typed and shared.stock.belong_in_states()
-        adopted = await shared.all_of(journal.key) if journal.typed or self._has_rows else ()
-        if (has_reminders or adopted) and isinstance(rows := self.own_writes(), RowReminders):
-            await rows.start(adopted)
-            await shared.forget(journal.key, adopted)
-            has_reminders, adopted = False, ()
+        await shared.gather(journal, in_state=journal.typed or self._has_rows)
+        has_reminders = reminder_rows.TABLE in journal.parts.own_tables
+        if has_reminders and isinstance(rows := self.own_writes(), RowReminders):
+            await rows.start()
 
         async def begin() -> None:
             take_over, conversion = super(DurableRuntime, self)._take_over, None
@@ -116,9 +114,8 @@ class DurableRuntime(Runtime):
                     has_own=self.hands_over or self.server.own_checkpoints,
                 )
             await self._upgrade(journal)
-            if has_reminders or adopted:
-                own = self.state_reminders()
-                await (out_of_state(journal, shared) if own is None else into_state(journal, own, adopted))
+            if has_reminders and (own := self.state_reminders()) is not None:
+                await own.start()
             if conversion is None:
                 await take_over(state)
                 return
@@ -129,8 +126,6 @@ class DurableRuntime(Runtime):
                 self.conversion = None
 
         await handle(journal, begin, contained=False)
-        if adopted:
-            await shared.forget(journal.key, adopted)
 
     async def _load(self) -> Journal:
         keeper, kernel, schema = self.host(), self.cell.kernel, self.description.schema
@@ -366,7 +361,7 @@ class DurableRuntime(Runtime):
         self.cell.kernel.limited_log.warning(f"%s {kind}%s", str(self), text[16:])
 
     def failed(self, error: BaseException) -> None:
-        report_failure(self.cell, error)
+        report_failure(self.cell, error, failure_in(type(self.cell.server), error)[0])
         self.host().message_failed(error)
 
     async def not_retiring(self) -> None:

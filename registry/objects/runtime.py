@@ -30,6 +30,7 @@ from .versions import marked, upgraded
 if TYPE_CHECKING:
     from quorate.registry.due.own_writes import OwnWrites
     from quorate.registry.due.row_reminders import RowReminders
+    from quorate.registry.due.shared_reminders import Reminders
     from quorate.registry.due.state_reminders import StateReminders
     from quorate.registry.outbox.mail import Mail
     from quorate.registry.transactions.journal import Journal
@@ -37,7 +38,6 @@ if TYPE_CHECKING:
 
     from .children import Children
     from .job_runner import Records
-    from .reminders import Reminders
 
 
 @dataclass(frozen=True, slots=True)

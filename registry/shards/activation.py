@@ -65,8 +65,8 @@ from .retirement import is_wanted_again, mark_retired
 from .site import Site
 
 if TYPE_CHECKING:
+    from quorate.registry.due.shared_reminders import Reminders
     from quorate.registry.objects.children import Children
-    from quorate.registry.objects.reminders import Reminders
     from quorate.registry.outbox.mail import Mail
     from quorate.registry.outbox.receiver import Receiver
 
@@ -639,9 +639,9 @@ class Activation:
             # A removal deletes `IN_USE`, and the reminders of entities have hints.
             record = (HAS_HINTS if self.is_entity else IN_USE) + lease.name
             if shard.site.store.peek(record).value is not None and shard.may_have_stored():
-                from quorate.registry.objects.reminder_moves import out_of_former_state
+                from quorate.registry.due.moves import empty_former_state
 
-                await out_of_former_state(shard.stored(), self.key, shard.reminders())
+                await empty_former_state(shard.stored(), self.key, shard.reminders())
         except QuorateError as error:
             shard.log(self.key, self.fence, self.pid).warning(
                 "%s was a Durable. If its state has reminders, they may wait until its next start: %s",

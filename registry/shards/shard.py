@@ -57,7 +57,7 @@ from .quiescence import Alone, Patience, Quiescence
 from .stragglers import Stragglers
 
 if TYPE_CHECKING:
-    from quorate.registry.objects.reminders import Reminders
+    from quorate.registry.due.shared_reminders import Reminders
 
 SAVED = "saved"  # the exit reason of an object that was stopped after it had handed its state over
 STOP_PATIENCES = 1.7  # for all activations to hand over and to save
@@ -900,7 +900,7 @@ class Shard:
     def reminders(self) -> "Reminders":
         """Those of earlier owners are delivered from the first call on."""
         if self._reminders is None:
-            from quorate.registry.objects.reminders import Reminders
+            from quorate.registry.due.shared_reminders import Reminders
 
             site, runs = self.site, self.active.__contains__ if self.description.durable else None
             deliveries = Deliveries(

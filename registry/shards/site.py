@@ -11,10 +11,10 @@ from weakref import WeakSet
 
 from quorate.consensus import Store
 from quorate.core import Backlog, ConfigError, EncodeError, Pid, ProcessNode, Ref, Subject, TooLarge
+from quorate.registry.due.stock import ReminderStock
 from quorate.registry.due.timetable import Budget
 from quorate.registry.due.waker import wakes_of_node
 from quorate.registry.logs import log_about
-from quorate.registry.objects.reminder_stock import ReminderStock
 from quorate.registry.objects.singleton import Singleton, state_types
 from quorate.registry.objects.versions import Versioned
 from quorate.registry.outbox.post import Post

@@ -105,7 +105,7 @@ class Parts:
         if (data := self.get(VERSION)) is not None:
             return int(data)
         others = bool(self.own_tables)
-        if REMINDERS in self.own_tables:
+        if others:
             rows = sum(len(rows) for name, rows in self.own_tables.items() if name != REMINDERS)
             others = rows > (self.get(DUE) is not None)
         return 0 if others or self.has_content() else None

@@ -9,8 +9,8 @@ import pytest
 from quorate import Singleton
 from quorate.core import Backlog
 from quorate.jepsen_like import Simulation, simulate
+from quorate.registry.due import stock
 from quorate.registry.due.timetable import GROWTH, HELD_S, LATE_S, LEAST, MOST, Budget, Timetable
-from quorate.registry.objects import reminder_stock
 from quorate.registry.states.owned import Owned
 
 from .support import deploy, seen
@@ -134,6 +134,6 @@ def test_the_partitions_of_a_node_take_turns_and_no_call_or_slow_method_waits_fo
             sim.kill("n1")
 
     real, under_way, concurrent = getattr(Owned, step), [], []
-    monkeypatch.setattr(reminder_stock, "UNASKED", 2)
+    monkeypatch.setattr(stock, "UNASKED", 2)
     monkeypatch.setattr("quorate.registry.due.timetable.MOST", 2)
     simulate(main)

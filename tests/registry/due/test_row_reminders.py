@@ -8,7 +8,9 @@ import pytest
 from quorate import Durable, Ref, TooLarge
 from quorate.consensus import Delete
 from quorate.jepsen_like import Simulation, simulate
+from quorate.registry.due import moves
 from quorate.registry.due.rows import PREFIX
+from quorate.registry.due.shared_reminders import Reminders
 from quorate.registry.records.keys import PARTS, encode_name
 from quorate.registry.states import reminder_place
 from quorate.registry.states.hints import DUE
@@ -309,3 +311,37 @@ def test_what_meets_a_carry_neither_loses_a_reminder_nor_brings_one_back(step, e
         assert not rows_in(database) and not in_coordination_store(sim)
 
     run(story, Slow())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("writes", [1, 2, 3, 4])
+@pytest.mark.parametrize(("before", "after"), [(Plain, Bell), (Bell, Plain)])
+def test_a_kill_after_any_write_of_a_move_loses_and_doubles_no_reminder(before, after, writes, monkeypatch):
+    async def story(sim, _, database):
+        def counting(write):
+            async def counted(*args):
+                result = await write(*args)
+                done.append(write)
+                if len(done) == writes:
+                    reached.set()
+                    await asyncio.Event().wait()
+                return result
+
+            return counted
+
+        done, reached = [], asyncio.Event()
+        await keep_in_states(sim, False)
+        await deploy(sim, before)
+        for name in "ab":
+            await sim.node("n1").entity(before, "x").call(before.set, "ring", name, after_s=10, name=name)
+        monkeypatch.setattr(moves, "AT_ONCE", 1)
+        for place in (moves.StateRows, Reminders):
+            for step in ("adopt", "forget"):
+                monkeypatch.setattr(place, step, counting(getattr(place, step)))
+        await deploy(sim, after)
+        await reached.wait()
+        await kill(sim)
+        await sim.run_for(15)
+        assert sorted(seen.rang) == ["a", "b"] and not rows_in(database) and not in_coordination_store(sim)
+
+    run(story)

@@ -1,7 +1,7 @@
 """The reminders that the ownerships of one node have in the coordination store.
 
 All are loaded within one budget. If the cluster keeps reminders in its states (`states/reminder_place.py`), those of sleeping entities
-are carried there in the background. An object that runs takes its own along at its next start (`reminder_moves.py`).
+are carried there in the background. An object that runs takes its own along at its next start (`moves.py`).
 """
 
 from asyncio import Lock, Semaphore, gather

@@ -1,24 +1,24 @@
-"""The reminders that the coordination store keeps. `due/delivery.py` delivers them.
+"""The reminders that the coordination store keeps. `delivery.py` delivers them.
 
 They are those of plain singletons and entities, and in some clusters those of a `Durable` without a model (`states/reminder_place.py`).
 The owner of a singleton or a partition loads them all. The beginnings and ends of deliveries that wait together share one write.
 """
 
-from asyncio import gather, sleep
+from asyncio import sleep
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
-from quorate.core import QuorateError, TooLarge, pack, slices
-from quorate.registry.due.delivery import UNDER_WAY, Deliveries
-from quorate.registry.due.own_writes import OwnWrites
-from quorate.registry.due.reminder import AT_ONCE, Changed, Following, Reminder
-from quorate.registry.due.rows import add_rows
+from quorate.core import TooLarge, pack, slices
 from quorate.registry.states.owned import Owned, Pending
-from quorate.registry.states.remains import LEFT
+from quorate.registry.transactions.journal import Journal
 
-from .reminder_stock import ReminderStock
+from .delivery import UNDER_WAY, Deliveries
+from .moves import SleepingStates, StateRows, move
+from .own_writes import OwnWrites
+from .reminder import AT_ONCE, Changed, Following, Reminder
+from .rows import TABLE, reminders_in
+from .stock import ReminderStock
 
 CARRIED = 16  # entities whose reminders are carried together
 SHARED = 2 * UNDER_WAY  # beginnings and ends of deliveries in one write, at most
@@ -43,9 +43,7 @@ class Reminders(OwnWrites):
         self._unread = stock.stores.has_reminders(owned.name)  # earlier owners may have left some
         self._loading: Pending[None] | None = None
         self._shared: tuple[Steps, Pending[None]] | None = None  # the write that further steps may join
-        self._carried: set[bytes] = (
-            set()
-        )  # keys that `carry` is at, until anything else changes their reminders
+        self._carried = set[bytes]()  # keys that `carry` is at, until anything else changes their reminders
         if self._unread:
             stock.load_later(self)
 
@@ -64,12 +62,6 @@ class Reminders(OwnWrites):
         self.deliveries.stop()
         self.stock.forget(self)
 
-    async def all_of(self, key: bytes) -> list[Reminder]:
-        """All reminders of an entity, after the changes that have begun."""
-        if await self._stored(key):
-            await self._change(key, dict).result()
-        return list(self._by_key.get(key, {}).values())
-
     async def set(self, reminder: Reminder, *, starts: bool, timed: bool) -> bool:
         await self.load().result()
         return await super().set(reminder, starts=starts, timed=timed)
@@ -81,18 +73,15 @@ class Reminders(OwnWrites):
 
     # From and to the states
 
-    async def adopt(self, key: bytes, reminders: Sequence[Reminder]) -> None:
-        """Store reminders as they are, unless their names are taken."""
-        await self.load().result()
-        await self._change(
-            key, lambda: {one.name: one for one in reminders if one.name not in self._by_key.get(key, ())}
-        ).result()
-
-    async def forget(self, key: bytes, reminders: Sequence[Reminder]) -> None:
-        """Delete reminders that another place has adopted."""
-        async for some in slices(reminders, AT_ONCE):
-            deleted: Changed = {one.name: None for one in some}
-            await self._change(key, deleted.copy).result()
+    async def gather(self, journal: Journal, *, in_state: bool) -> None:
+        """Bring the reminders of a starting object into one place."""
+        rows = StateRows(journal.parts, journal.save_apart)
+        if not in_state:
+            if TABLE in journal.parts.own_tables:
+                await move(rows, self, await reminders_in(journal.parts, journal.key))
+        elif await self._stored(journal.key):
+            await self._change(journal.key, dict).result()  # after the changes that have begun
+            await move(self, rows, await self._stored(journal.key))
 
     async def carry(self) -> bool:
         """Move the reminders of sleeping entities into their states. Returns whether none are left."""
@@ -100,35 +89,35 @@ class Reminders(OwnWrites):
             if not (self.stock.belong_in_states() and self._owned.lasts()):
                 return False
             self._carried = set(keys)
-            await gather(*map(self._copy_to_state, keys))
-            if names := [
-                (key, name) for key in keys if key in self._carried for name in self._by_key.get(key, ())
-            ]:
-                self._shared = None
-                await self._owned.run(partial(self._delete, names)).result()
+            few = [own for key in keys if len(own := self._by_key.get(key, {})) <= AT_ONCE]
+            await move(
+                self, SleepingStates(self._owned, self._sleeps), [one for own in few for one in own.values()]
+            )
         return not self._by_key
 
-    async def _copy_to_state(self, key: bytes) -> None:
-        """A start that begins meanwhile reads the state after this write, or else there is none."""
+    def _sleeps(self, one: Reminder) -> bool:
+        assert self._runs is not None
+        is_current = self._by_key.get(one.key, {}).get(one.name) is one
+        return is_current and one.key in self._carried and not self._runs(one.key)
 
-        def sleeps() -> bool:
-            assert self._runs is not None
-            return (
-                key in self._carried and not self._runs(key) and 0 < len(self._by_key.get(key, ())) <= AT_ONCE
-            )
+    async def adopt(self, reminders: Sequence[Reminder]) -> Sequence[Reminder]:
+        """Store reminders of one object, unless their names are taken."""
+        await self.load().result()
+        key, now = reminders[0].key, self._clock.wall()
+        ended = [self.deliveries.interrupted(one, now) if one.begun else one for one in reminders]
+        await self._change(
+            key, lambda: {one.name: one for one in ended if one.name not in self._by_key.get(key, ())}
+        ).result()
+        return reminders
 
-        with suppress(QuorateError):  # `Owned` reports it
-            if sleeps():
-                token, parts = await self._owned.load(key).result()
-                if sleeps() and LEFT not in parts:
-                    await add_rows(self._owned, key, token, parts, self._by_key[key].values()).result()
-                    return
-        self._carried.discard(key)
+    async def forget(self, reminders: Sequence[Reminder]) -> None:
+        async def attempt() -> None:
+            await self._owned.save_reminders({pack([one.key, one.name]): None for one in reminders})
+            for one in reminders:
+                self._put(one.key, one.name, None)
 
-    async def _delete(self, names: Sequence[tuple[bytes, str]]) -> None:
-        await self._owned.save_reminders(dict.fromkeys(pack([key, name]) for key, name in names))
-        for key, name in names:
-            self._put(key, name, None)
+        self._shared = None
+        await self._owned.run(attempt).result()
 
     # For deliveries
 
