@@ -21,6 +21,7 @@ from .errors import (
     OwnerUnreachable,
     PartlyDone,
     RegistryError,
+    Retry,
     SingletonConflict,
     SingletonError,
     SingletonOverloaded,
@@ -49,6 +50,7 @@ from .shards.site import HostConfig
 from .singletons.jobs import Jobs
 from .singletons.service import Singletons
 from .states.port import Fence, StateStore, StateWrite
+from .transactions.way import delivery_attempt
 
 if TYPE_CHECKING:
     from .entities.entities import Entities, EntityInfo, EntityResult
@@ -127,6 +129,7 @@ __all__ = [
     "Registered",
     "Registry",
     "RegistryError",
+    "Retry",
     "Singleton",
     "SingletonConflict",
     "SingletonError",
@@ -147,6 +150,7 @@ __all__ = [
     "commit",
     "cron",
     "decode_member",
+    "delivery_attempt",
     "delivery_key",
     "encode_name",
     "every",

@@ -6,6 +6,7 @@ QuorateError
     ├── ClaimLost           the process no longer owns the name (or the singleton): stop acting as its owner
     │   └── ConflictLost    two processes had an available name, and the other one keeps it
     ├── NotLocal            a node registers only its own processes: register it on the process's own node
+    ├── Retry               a method raises it, so that its reminder or its message of an outbox is repeated
     └── SingletonError
         ├── NotASingleton   the class is not a `Singleton`, or is not exported under that name
         ├── DoesNotStart    the singleton fails at each start: fix the cause given in the message
@@ -146,6 +147,14 @@ class PartlyDone(SingletonError, CallError):
     """A call with a key has ended without a reply, after a part of its changes was saved. It is not run again."""
 
     outcome: ErrorOutcome = "yes"
+
+
+class Retry(RegistryError):
+    """Raise it after an expected failure, in a method that runs for a reminder or for `Ref.after_save`.
+
+    The uncommitted changes of the state are undone, and the method runs again after a growing delay. The object goes on, and no
+    traceback is logged. To give up, look at `delivery_attempt()`. In a call or a cast, it is an exception like any other.
+    """
 
 
 class StateUnavailable(SingletonError):

@@ -63,6 +63,8 @@ _CURES: dict[str, dict[str, str]] = {  # by the beginning of the brief error
         "": "Fix __init__, upgrade or take_over, or roll the deploy back; the node's log has the traceback. The state is kept.",
     },
     REMINDER: {
+        "declared ": "The method has raised an error that it declares, so that run is not repeated. Set the reminder again if "
+        "it is needed. To have it repeated, raise quorate.Retry.",
         "cannot call": "Deploy a class that has this method with these arguments, or cancel the reminder in take_over.",
         "its object or its node": "The method ends its object or its node, and is given up after five times. Look for a lack "
         "of memory or for blocking code, then set the reminder again.",
@@ -72,6 +74,7 @@ _CURES: dict[str, dict[str, str]] = {  # by the beginning of the brief error
     OUTBOX: {
         REFUSED: f"The receiver has refused it, and the sender has no @quorate.on_refused. Remove the cause, {_RETRY_OR_DROP}",
         "PartlyDone": f"The receiver has saved a part of its changes. Read its state, {_RETRY_OR_DROP}",
+        "Retry": "The method waits for something else, and is tried again by itself. Later messages to that receiver wait.",
         "NotCallable": "The receiver lacks this method, or cannot take its arguments. Deploy a class that can, or drop the "
         "message, in the view Entities or with `quorate outbox`. Its later messages to that receiver wait.",
         "CallTimeout": "The receiver does not answer. Check that a node exports its class, and that it is neither paused nor "

@@ -4,26 +4,27 @@ A reminder is deleted, or set to its next time, when its method has returned. So
 
 A delivery is recorded before its method is called. If its end is not recorded, it was *interrupted*: perhaps the method has ended its
 object or its node. It is then repeated after growing delays, and given up after `ATTEMPTS` interruptions in a row. A method that
-raises, or that an orderly move or stop cancels, is repeated without limit.
+raises, or that an orderly move or stop cancels, is repeated without limit. A declared error ends its delivery.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
-from contextvars import ContextVar
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
-from traceback import walk_tb
 from typing import Any, Protocol
 
-from quorate.core import Clock, DecodeError, Exit
+from quorate.core import Clock, DecodeError, Exit, Request
 from quorate.core.goals import reachable
+from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.runtime.signatures import signature
-from quorate.core.servers.replies import for_the_caller
+from quorate.registry.errors import Retry
 from quorate.registry.records.failures import Failures
 from quorate.registry.records.keys import decode_name
 from quorate.registry.records.troubles import REMINDER, REPEATED, Failure, failure_in, stored_text
+from quorate.registry.routing import messages
+from quorate.registry.transactions.way import Way, running_way
 
-from .reminder import ATTEMPTS, MAX_DELAY_S, Following, Reminder
+from .reminder import ATTEMPTS, MAX_DELAY_S, OWED, Following, Reminder
 from .timetable import SET_S, Budget, Timetable
 
 LOG_EACH = 60  # of the tries to call a method that is missing, so about once an hour
@@ -31,9 +32,9 @@ UNDER_WAY = 8  # reminders of one owner that are being handled, before further o
 ERROR_CHARS = 200
 # For how long a failing reminder stays a trouble after its next time, if nothing more is heard of it; and one that is given up.
 UNHEARD_S, GIVEN_UP_S = 1.5 * MAX_DELAY_S, 3600.0
-
-# The reminder whose method has called this code.
-DELIVERED: ContextVar[Reminder | None] = ContextVar("delivered", default=None)
+REENTRANT_REMINDER = messages.REMINDER + " (reentrant)"
+IN_TURN_S = 2.0  # after which a `@reentrant` method that holds up its object is warned of
+DECLARED = "declared "  # before the type of such an error, in a trouble
 
 
 class Place(Protocol):
@@ -41,8 +42,6 @@ class Place(Protocol):
 
     async def begin(self, reminder: Reminder) -> None:
         """Store that a delivery begins."""
-
-    async def call(self, server: Any, method: str, args: Sequence[object]) -> None: ...
 
     async def handled(self, reminder: Reminder, following: Following) -> None:
         """Store the end of a delivery, with or after the changes of its method."""
@@ -69,86 +68,101 @@ class Due:
         """False if the reminder was cancelled or replaced meanwhile."""
         return self.deliveries.is_current(self.reminder)
 
+    def request(self, kind: Any) -> Request:
+        """This message for an object of that class."""
+        if kind.reentrant_reminders and hasattr(
+            getattr(kind, self.reminder.method, None), "_quorate_reentrant"
+        ):
+            self.deliveries.hold_namesakes(self.reminder)
+            return Request(REENTRANT_REMINDER, (self,), {}, self)
+        return Request(messages.REMINDER, (self,), {}, self)
+
     def reply(self, value: object) -> None:
         self.deliveries.delivered(self.reminder, failed=False)
 
     def fail(self, error: Exception) -> None:
         self.deliveries.delivered(self.reminder, failed=True)
 
-    async def handle(self, call: Callable[[], Awaitable[None]]) -> None:
-        """Record the delivery, make the call, and record its end."""
-        place, reminder = self.place, self.reminder
+
+class ReminderRun(Way):
+    """One delivery. Only the log and the operator hear of its errors."""
+
+    def __init__(self, server: Any, kernel: Kernel, method: Any, due: Due) -> None:
+        self._kernel, self.method, self.kwargs = kernel, method, {}
+        self.server, self.due, self.reminder, self.failures = server, due, due.reminder, due.reminder.tries
+
+    async def admit(self) -> bool | None:
+        server, due, place, reminder = self.server, self.due, self.due.place, self.reminder
+        if not due.current:
+            return False
+        try:  # another version of the class may have set it
+            if self.method is None:
+                raise LookupError("there is no such public method")
+            self.args = self._kernel.codec.decode_call(reminder.arguments)[0]
+            signature(self.method).bind(server, *self.args)
+        except (LookupError, TypeError, DecodeError) as error:
+            await _cannot_call(server, due, str(error))
+            return False
         await place.begin(reminder)
-        if not self.current:
-            return
-        self.deliveries.budget.release(reminder)  # the method may wait for long, which costs the node nothing
-        try:
-            reminder.runs = True
-            DELIVERED.set(reminder)
-            try:
-                await call()
-            finally:
-                reminder.runs = False
-                DELIVERED.set(None)
-        except (Exception, SystemExit, Exit) as error:
-            from quorate.registry.transactions.messages import Unsaved
+        if not due.current:
+            return False
+        due.deliveries.budget.release(reminder)  # the method may wait for long, which costs the node nothing
+        reminder.runs, self._timers, later = True, [], self._kernel.clock.call_later
+        if every_s := reminder.every_s:
+            text = f"has run for longer than its period of {every_s:g} s. The times that pass meanwhile are skipped"
+            self._timers.append(later(max(every_s, SET_S), self.warn, text))
+        if server.reentrant_reminders is None and hasattr(self.method, "_quorate_reentrant"):
+            text = (
+                "holds up all other messages, although its method is @reentrant. Set `reentrant_reminders = True` in the "
+                "class, so that it runs as in a call, or False to keep it so"
+            )
+            self._timers.append(later(IN_TURN_S, self.warn_once, text))
+        return None
 
-            on_purpose = isinstance(error, Exit) and not isinstance(error, Unsaved)
-            failed = partial(reminder.postponed, error=stored_text(error, ERROR_CHARS))
-            if not on_purpose and reminder.tries + 1 >= REPEATED:
-                self.deliveries.report(replace(reminder, tries=reminder.tries + 1), error)
-            await place.handled(reminder, reminder.following if on_purpose else failed)
-            raise
-        await place.handled(reminder, reminder.following)
+    def close(self) -> None:
+        self.reminder.runs = False
+        while self._timers:
+            self._timers.pop().cancel()
 
+    async def returned(self, result: object) -> None:
+        if not self.completed:
+            await self.due.place.handled(self.reminder, self.reminder.following)
 
-def is_of_a_reminder(error: BaseException) -> bool:
-    """Whether the method of a reminder has raised it. Then it was reported as that reminder's failure."""
-    return any(frame.f_code is Due.handle.__code__ for frame, _ in walk_tb(error.__traceback__))
+    async def refused(self, error: Exception) -> None:
+        cure = "With a model, the reminders that it has set are undone too. To have it repeated, raise quorate.Retry"
+        cure = "Its last block has completed it" if self.completed else cure
+        self.warn(f"has raised {type(error).__name__}, and is not repeated. {cure}")
+        self.due.deliveries.report(self.reminder, error, declared=True)
+        await self.returned(None)
 
+    async def exited(self, end: Exit) -> None:
+        from quorate.registry.transactions.messages import Unsaved
 
-async def remind(server: Any, delivery: Due) -> None:
-    """Handle the message that a reminder of a `Singleton` is due."""
-    reminder, kernel = delivery.reminder, server._quorate_cell.kernel
-    if not delivery.current:
-        return
-    try:
-        method, args = _call_in(server, reminder)
-    except (LookupError, TypeError, DecodeError) as error:
-        await _cannot_call(server, delivery, str(error))
-        return
+        await (self.failed if isinstance(end, Unsaved) else self.returned)(end)
 
-    async def call() -> None:
-        every_s = reminder.every_s
-        overrun = kernel.clock.call_later(max(every_s, SET_S), overran, every_s) if every_s else None
-        try:
-            await delivery.place.call(server, reminder.method, args)
-        except BaseException as error:
-            if for_the_caller(method, error) is None:  # otherwise it is dropped, as in a cast
-                raise
-        finally:
-            if overrun is not None:
-                overrun.cancel()
+    async def failed(self, error: BaseException) -> None:
+        if isinstance(error, Exception | SystemExit | Exit):
+            reminder, tries, text = self.reminder, self.failures + 1, stored_text(error, ERROR_CHARS)
+            if tries >= REPEATED:
+                self.due.deliveries.report(replace(reminder, tries=tries), error)
+                if isinstance(error, Retry) and tries.bit_count() == 1:
+                    self.warn(f"has failed {tries} times, and keeps trying: {text}")
+            await self.due.place.handled(reminder, partial(reminder.postponed, error=text))
 
-    def overran(every_s: float) -> None:
-        delivery.deliveries.log(reminder.key).warning(
-            "the reminder %r of %r has run for longer than its period of %g s. Other messages wait for it, and the times that pass "
-            "meanwhile are skipped",
-            reminder.title,
-            server.name,
-            every_s,
-        )
+    def warn(self, text: str) -> None:
+        reminder, server = self.reminder, self.server
+        facts = reminder.title, server.name, text, type(server).__qualname__, reminder.method
+        self.due.deliveries.log(reminder.key).warning("the reminder %r of %r %s (%s.%s)", *facts)
 
-    await delivery.handle(call)
+    def warn_once(self, text: str) -> None:
+        if self.reminder.method not in (warned := self.due.deliveries.warned):
+            warned.add(self.reminder.method)
+            self.warn(text)
 
 
-def _call_in(server: Any, reminder: Reminder) -> tuple[Callable[..., object], Any]:
-    """The method and the arguments. This raises if another version of the class has set a reminder that does not fit this one."""
-    if (method := server._quorate_methods.get(reminder.method)) is None:
-        raise LookupError("there is no such public method")
-    args, _ = server._quorate_cell.kernel.codec.decode_call(reminder.arguments)
-    signature(method).bind(server, *args)
-    return method, args
+def running_reminder() -> Reminder | None:
+    """The reminder whose method has called this code."""
+    return way.reminder if isinstance(way := running_way(), ReminderRun) else None
 
 
 async def _cannot_call(server: Any, delivery: Due, cause: str) -> None:
@@ -188,6 +202,10 @@ class Deliveries:
         self._deliver = deliver
         self._moves = moves
         self._failures = failures
+        self.warned: set[str] = set()  # methods
+        self._held: dict[
+            tuple[bytes, str], list[Reminder]
+        ] = {}  # a reentrant one, and those that wait for it
         self._stopped = False
         self._places: dict[Reminder, Place] = {}
         self._timetable = Timetable(clock, budget, UNDER_WAY, self._send)
@@ -206,8 +224,10 @@ class Deliveries:
         if self._failures.groups and not stays:
             self._failures.ended(REMINDER, (self._name, reminder.key), reminder.method, reminder.title)
 
-    def report(self, reminder: Reminder, error: BaseException | None = None) -> None:
-        """Tell operators that it keeps failing."""
+    def report(
+        self, reminder: Reminder, error: BaseException | None = None, *, declared: bool = False
+    ) -> None:
+        """Tell operators that it keeps failing, or has ended with a `declared` error."""
         failure = (
             Failure.stored(reminder.error or "") if error is None else failure_in(None, error, ERROR_CHARS)[1]
         )
@@ -215,9 +235,10 @@ class Deliveries:
         lasts_s = (
             GIVEN_UP_S if reminder.given_up else max(0.0, reminder.left_s(self._clock.wall())) + UNHEARD_S
         )
-        self._failures.stuck(
-            REMINDER, address, reminder.method, reminder.title, failure, reminder.tries, now, now + lasts_s
-        )
+        name, tries = reminder.title, reminder.tries + declared
+        if declared:  # it stays listed after the reminder's end
+            name, failure, lasts_s = name + OWED, failure._replace(brief=DECLARED + failure.brief), GIVEN_UP_S
+        self._failures.stuck(REMINDER, address, reminder.method, name, failure, tries, now, now + lasts_s)
 
     def stop(self) -> None:
         self._stopped = True
@@ -231,7 +252,14 @@ class Deliveries:
     def is_current(self, reminder: Reminder) -> bool:
         return reminder in self._places
 
+    def hold_namesakes(self, reminder: Reminder) -> None:
+        """Until it is `delivered`, a reminder that replaces it waits. Only one run of a name can be owed."""
+        self._held[_lane(reminder)] = [reminder]
+
     def delivered(self, reminder: Reminder, *, failed: bool) -> None:
+        if self._held and reminder in self._held.get(_lane(reminder), [])[:1]:
+            for waiting in filter(self.is_current, self._held.pop(_lane(reminder))[1:]):
+                self._schedule(waiting)
         if failed and reminder.sent and (place := self._places.get(reminder)) is not None:
             if reminder.begun and self._moves():
                 place.cut_off(reminder, lambda _: replace(reminder, begun=False))
@@ -281,6 +309,13 @@ class Deliveries:
     def _send(self, reminder: Reminder) -> None:
         if (place := self._places.get(reminder)) is None:
             self._timetable.done(reminder)
+        elif self._held and (held := self._held.get(_lane(reminder))):
+            held[1:] = *filter(self.is_current, held[1:]), reminder
+            self._timetable.done(reminder)
         else:
             reminder.sent = True
             self._deliver(Due(self, place, reminder))
+
+
+def _lane(reminder: Reminder) -> tuple[bytes, str]:
+    return reminder.key, reminder.name.removesuffix(OWED)

@@ -1,14 +1,12 @@
 """The reminders of classes without a model. Each change is a write of its own, and no error of a message undoes it."""
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
-from inspect import isawaitable
-from typing import Any
+from collections.abc import Callable, Mapping
 
-from quorate.core import Clock, call_method
+from quorate.core import Clock
 from quorate.registry.states.owned import Pending
 
-from .delivery import DELIVERED, Deliveries
+from .delivery import Deliveries, running_reminder
 from .reminder import OWED, Changed, Following, Reminder, ReminderStatus, loses_a_call, replacing, statuses_of
 
 
@@ -48,8 +46,7 @@ class OwnWrites(ABC):
 
         If a reminder cancels itself by name, its delivery is still owed, because the changes of its method are not saved yet.
         """
-        caller = DELIVERED.get()
-        spared = caller if caller is not None and caller.runs else None
+        spared = running_reminder()
 
         def changes() -> Changed:
             own = self._by_key.get(key, {})
@@ -66,10 +63,6 @@ class OwnWrites(ABC):
 
     @abstractmethod
     async def begin(self, reminder: Reminder) -> None: ...
-
-    async def call(self, server: Any, method: str, args: Sequence[object]) -> None:
-        if isawaitable(result := call_method(server._quorate_methods[method], server, tuple(args), {})):
-            await result
 
     async def handled(self, reminder: Reminder, following: Following) -> None:
         await self._replace(reminder, following).result()

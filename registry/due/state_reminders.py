@@ -5,21 +5,46 @@ object runs; in between, its `Agenda` has it started in time.
 """
 
 from bisect import bisect_left
-from collections.abc import Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext
 from functools import partial
-from typing import Any
+from typing import cast
 
 from quorate.core import slices
 from quorate.hashing import hash64
 from quorate.registry.states.hints import Hint
+from quorate.registry.transactions.blocks import transaction
 from quorate.registry.transactions.journal import Journal
-from quorate.registry.transactions.messages import handle, invoke
 
 from .agenda import Agenda
-from .delivery import Deliveries, Due, remind
+from .delivery import Deliveries, ReminderRun, running_reminder
 from .reminder import AT_ONCE, BESIDE, OWED, Following, Reminder, loses_a_call, replacing
 from .rows import TABLE, decode_row, encode_row, part_of, reminders_in
 from .times import Times
+
+
+class StateRun(ReminderRun):
+    """The end of the delivery goes with the method's last commit."""
+
+    async def admit(self) -> bool | None:
+        self._place = cast("StateReminders", self.due.place)
+        async with self._place.turn():
+            self._place.give(self.reminder.name)  # the last commit may not be durable yet
+            return await super().admit()
+
+    def commits_midway(self) -> None:
+        if (
+            hasattr(self.method, "_quorate_reentrant")
+            and self.server.reentrant_reminders
+            and not hasattr(self.method, "_quorate_idempotent")
+        ):
+            self.warn_once(
+                "commits before it is complete, so a crash there repeats those changes. Save them together in "
+                "`async with quorate.transaction(last=True):`, or mark the method @quorate.idempotent"
+            )
+
+    def complete(self) -> None:
+        self._place.end(self.reminder, self.reminder.following)
+        self.completed = True
 
 
 class StateReminders:
@@ -76,32 +101,24 @@ class StateReminders:
         return loses
 
     def cancel(self, name: str) -> None:
-        """A delivery that has begun stays owed, because its method may commit midway, and then fail."""
+        """A delivery that cancels itself stays owed, because its method may commit midway, and then fail."""
         self._journal.require_writer("cancel_reminder")
         rows, prefix = self._journal.parts.in_order(TABLE), (name + BESIDE).encode()
         beside = rows[bisect_left(rows, prefix) : bisect_left(rows, prefix + b"\xff")]
         found = list(filter(None, map(self._find, [name + OWED, name, *map(bytes.decode, beside)])))
+        own = running_reminder()
         for reminder in found:
             self._put(reminder.name, None)
-            if reminder.begun:
+            if reminder.begun and own is not None and own.title == name:
                 self._put(reminder.name.removesuffix(OWED) + OWED, reminder)
         if found:
             self._agenda.review()
 
     # For deliveries
 
-    async def handle(self, server: Any, delivery: Due) -> None:
-        """Make the message one transaction. If the method fails, its changes are undone, but the failure is stored."""
-
-        async def work() -> None:
-            self._give(delivery.reminder.name)  # the last commit may not be durable yet
-            try:
-                await remind(server, delivery)
-            except (Exception, SystemExit):
-                await self._journal.save()
-                raise
-
-        await handle(self._journal, work)
+    def turn(self) -> AbstractAsyncContextManager[None]:
+        """A reentrant delivery takes the turn for each of its records."""
+        return nullcontext() if self._journal.writer() or self._journal.retired else transaction()
 
     async def begin(self, reminder: Reminder) -> None:
         reminder.begun = True
@@ -109,15 +126,21 @@ class StateReminders:
         self._given[reminder.name] = reminder, row
         await self._journal.save_apart({part_of(reminder.name): row})
 
-    async def call(self, server: Any, method: str, args: Sequence[object]) -> None:
-        await invoke(self._journal, server._quorate_raw[method], server, args, {})
-
     async def handled(self, reminder: Reminder, following: Following) -> None:
+        """A failure is committed here, because its error goes on to undo the message."""
+        async with self.turn():
+            if (later := self.end(reminder, following)) is not None and later.tries:
+                await self._journal.save()
+
+    def end(self, reminder: Reminder, following: Following) -> Reminder | None:
+        """Returns what replaces it."""
+        later = None
         if (owed := self._find(reminder.name + OWED)) is not None and owed.begun:
             reminder.name, reminder.every_s = owed.name, None
         if (stored := self._find(reminder.name)) is not None and stored.begun == reminder.begun:
-            self._put(reminder.name, following(self._journal.clock.wall()))
+            self._put(reminder.name, later := following(self._journal.clock.wall()))
             self._agenda.review()
+        return later
 
     def cut_off(self, reminder: Reminder, following: Following) -> None:
         """If the process has ended, the next start finds the delivery without its end."""
@@ -127,7 +150,7 @@ class StateReminders:
             journal.change_apart(part_of(reminder.name), encode_row(reminder.name, later) if later else None)
             journal.save_later()
             self._times.follow(reminder.name, later)
-            self._give(reminder.name)
+            self.give(reminder.name)
 
     # Internal
 
@@ -144,13 +167,13 @@ class StateReminders:
     def _put(self, name: str, reminder: Reminder | None) -> None:
         journal = self._journal
         journal.change(part_of(name), None if reminder is None else encode_row(name, reminder))
-        journal.after_commit(partial(self._give, name))
+        journal.after_commit(partial(self.give, name))
         journal.on_undo(partial(self._follow, name))
         self._times.follow(name, reminder)
         if reminder is not None and not reminder.given_up:
             self._agenda.need(*reminder.hint)
 
-    def _give(self, name: str) -> None:
+    def give(self, name: str) -> None:
         """Have the deliveries follow a committed row."""
         row, (earlier, given) = (
             self._journal.committed.get(part_of(name)),

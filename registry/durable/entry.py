@@ -1,4 +1,12 @@
-"""The ways into a `Durable`. Each runs a method of the user as a transaction."""
+"""The one path by which a method of a `Durable` is reached. Its kind decides how it runs, and its `Way` what the commit records.
+
+| way in               | its `Way`        | the record       |
+|----------------------|------------------|------------------|
+| call, cast, callback | none             | nothing          |
+| call with a key      | `KeyedCall`      | the reply        |
+| message of an outbox | `MarkedDelivery` | its mark         |
+| reminder             | `ReminderRun`    | that it has run  |
+"""
 
 from asyncio import Task
 from collections.abc import Callable, Coroutine
@@ -7,23 +15,23 @@ from inspect import isawaitable, iscoroutinefunction
 from types import CoroutineType
 from typing import Any, Protocol
 
-from quorate.core import CallError, Request, TooLarge
+from quorate.core import CallError, Request, reentrant
 from quorate.core.scheduling.task_driver import awaiting
 from quorate.core.scheduling.withheld import Withheld
 from quorate.core.servers.control import SystemTask
-from quorate.registry.due.delivery import Due, remind
-from quorate.registry.due.state_reminders import StateReminders
+from quorate.registry.due.delivery import REENTRANT_REMINDER, Due
+from quorate.registry.due.state_reminders import StateReminders, StateRun
 from quorate.registry.due.waker import WAKE
-from quorate.registry.errors import ClaimLost
+from quorate.registry.objects.entry import remind
 from quorate.registry.objects.former_arguments import former_digests
 from quorate.registry.outbox.mail import has_mail
-from quorate.registry.outbox.methods import methods_for
+from quorate.registry.outbox.protocol import DELIVER, Attempt
+from quorate.registry.outbox.receiver import MarkedDelivery
 from quorate.registry.routing.messages import DELETE, RECONCILE, REMINDER
 from quorate.registry.routing.once import ONCE
 from quorate.registry.transactions.journal import EXCLUSIVE, Journal
 from quorate.registry.transactions.messages import (
     Method,
-    Unsaved,
     detached_arguments,
     handle,
     handle_eagerly,
@@ -34,9 +42,12 @@ from quorate.registry.transactions.messages import (
     result_of,
     runs_ahead,
 )
-from quorate.registry.transactions.transaction_machine import Transaction
+from quorate.registry.transactions.transaction_machine import Kind
+from quorate.registry.transactions.way import Way
 
 from .convoy import ConvoyCell
+from .kept_replies import KeyedCall
+from .outbox_methods import methods_for
 from .runtime import DurableRuntime
 
 
@@ -77,20 +88,38 @@ class DurableCell(ConvoyCell):
 
 def ways_in(raw: dict[str, Method], hook: Method | None) -> dict[str, Method]:
     """All that the process handles, for a class that has the methods `raw`, and this `on_refused`."""
-    return (
-        {name: _unkeyed(name, method) for name, method in raw.items()}
-        | {name + ONCE: _keyed(name, method) for name, method in raw.items() if name.isidentifier()}
-        | {REMINDER: _remind, WAKE: _wake}
-        | methods_for(raw, hook)
-    )
+    methods = {name: _entry(method, own=name in (DELETE, RECONCILE)) for name, method in raw.items()}
+    for name, method in raw.items():
+        if name.isidentifier():
+            methods[name + ONCE] = _entry(method, partial(_keyed_call, name))
+            methods[name + DELIVER] = _entry(method, _delivery)
+            for variant in ("", ONCE, DELIVER) if is_plain(method) else ():
+                runs_ahead(methods[name + variant])
+
+    async def reminder(server: Server, due: Due, kind: Kind = EXCLUSIVE) -> None:
+        """Without a model, the record is a write of its own, and the method is entered as for a call."""
+        runtime, method = server._quorate_runtime, raw.get(due.reminder.method)
+        if isinstance(runtime.reminders, StateReminders):
+            await _in_task(server, method, kind, StateRun(server, runtime.cell.kernel, method, due))
+        else:
+            await remind(server, due)
+
+    @reentrant
+    async def reentrant_reminder(server: Server, due: Due) -> None:
+        await reminder(server, due, Kind.REENTRANT)
+
+    own: dict[str, Method] = {REMINDER: reminder, REENTRANT_REMINDER: reentrant_reminder, WAKE: _wake}
+    return methods | own | methods_for(hook)
 
 
-def _saving(method: Method, *, own: bool = False) -> Method:
+def _entry(method: Method, way_of: Callable[..., Way] | None = None, *, own: bool = False) -> Method:
     """Make a method a transaction. If one of the library's `own` fails, the object crashes, also with a model."""
     told, kind = getattr(method, "_quorate_raises", ()), kind_of(method)
 
-    async def saving(server: Server, /, *args: Any, **kwargs: Any) -> Any:
+    async def enter(server: Server, /, *args: Any, **kwargs: Any) -> Any:
         runtime = server._quorate_runtime
+        if way_of is not None:
+            return await _in_task(server, method, kind, way_of(runtime, method, *args, **kwargs))
         journal, kept = runtime.journal or runtime.loaded(), runtime.kept
         if journal.typed and not own:
             args, kwargs = detached_arguments(journal, args, kwargs)
@@ -98,107 +127,70 @@ def _saving(method: Method, *, own: bool = False) -> Method:
         begun = journal.begin(kind, () if kept is None else kept.served())
         return await handle(journal, work, told, contained=not own, begun=begun)
 
-    def saving_plainly(server: Server, /, *args: Any, **kwargs: Any) -> Any:
+    def enter_plainly(server: Server, /, *args: Any, **kwargs: Any) -> Any:
         runtime = server._quorate_runtime
         journal, kept = runtime.journal or runtime.loaded(), runtime.kept
         if journal.must_wait() or (kept is not None and kept.follows()):
-            return saving(server, *args, **kwargs)  # only a task can wait, and knows its callers
-        if journal.typed:
-            args, kwargs = detached_arguments(journal, args, kwargs)
-        return handle_plainly(journal, method, server, args, kwargs, told)
+            return enter(server, *args, **kwargs)  # only a task can wait, and knows its callers
+        if way_of is None:
+            if journal.typed:
+                args, kwargs = detached_arguments(journal, args, kwargs)
+            return handle_plainly(journal, method, server, args, kwargs, told)
+        if (way := way_of(runtime, method, *args, **kwargs)).must_wait:
+            return _in_task(server, method, kind, way)
+        try:
+            result = handle_eagerly(journal, way.run, partial(invoke, journal, method, server))
+        except Exception as error:
+            if way.watch is None or (other := way.watch(error)) is error:
+                raise
+            raise other from error
+        if type(result) is Withheld and way.watch is not None:
+            result.watch(way.watch)
+        return _watched(way, result) if type(result) is CoroutineType else result
 
-    return wraps(method)(saving if iscoroutinefunction(method) else saving_plainly)
+    if way_of is None:
+        return wraps(method)(enter if iscoroutinefunction(method) else enter_plainly)
+    return enter_plainly if is_plain(method) else enter if kind is EXCLUSIVE else reentrant(enter)
 
 
-@_saving
+async def _in_task(server: Server, method: Any, kind: Kind, way: Way) -> Any:
+    journal, kept = server._quorate_runtime.loaded(), server._quorate_runtime.kept
+    one = journal.begin(kind, () if kept is None else kept.served())
+    work = partial(way.run, one, partial(invoke, journal, method, server))
+    return await _watched(way, handle(journal, work, begun=one))
+
+
+async def _watched(way: Way, steps: Coroutine[Any, Any, Any]) -> Any:
+    try:
+        return await steps
+    except Exception as error:
+        if way.watch is None or (other := way.watch(error)) is error:
+            raise
+        raise other from error
+
+
+def _keyed_call(name: str, runtime: DurableRuntime, method: Method, /, *fields: Any, **kwargs: Any) -> Way:
+    journal, kernel, (token, first), args = runtime.loaded(), runtime.cell.kernel, fields[:2], fields[2:]
+    if journal.typed:
+        args, kwargs = detached_arguments(journal, args, kwargs)
+    sign = None if kind_of(method) is EXCLUSIVE else kernel.new_pid()
+    former = partial(former_digests, kernel.exports, method, name, args, kwargs)
+    return KeyedCall(runtime.kept or runtime.keep_replies(), method, args, kwargs, token, first, sign, former)
+
+
+def _delivery(runtime: DurableRuntime, method: Method, *fields: Any, failures: int = 0) -> Way:
+    return MarkedDelivery(runtime.need_mail(), method, Attempt(*fields), failures, dormant=runtime.dormant)
+
+
+@_entry
 def _saving_callback(server: Server, callback: Callable[[], Any]) -> object:
     result = callback()
     return result if type(result) is CoroutineType else awaiting(result) if isawaitable(result) else None
 
 
-async def _remind(server: Server, delivery: Due) -> None:
-    """Without a model, only the call of the method is a transaction."""
-    own = server._quorate_runtime.reminders
-    await (own.handle(server, delivery) if isinstance(own, StateReminders) else remind(server, delivery))
-
-
-@_saving
+@_entry
 def _wake(server: Server) -> object:
     if server._quorate_runtime.dormant and not has_mail(server._quorate_runtime.loaded().parts):
         return server._quorate_runtime.retire()
     server._quorate_runtime.agenda().review()
     return None
-
-
-def _unkeyed(name: str, method: Method) -> Method:
-    saving = _saving(method, own=name in (DELETE, RECONCILE))
-    return runs_ahead(saving) if name.isidentifier() and is_plain(method) else saving
-
-
-def _keyed(name: str, method: Method) -> Method:
-    """The variant of a method for calls with a key."""
-    kind = kind_of(method)
-
-    def answer(
-        message: Transaction,
-        server: Server,
-        token: bytes,
-        first: float | None,
-        args: tuple[Any, ...],
-        kwargs: dict[str, Any],
-    ) -> Coroutine[Any, Any, Any]:
-        runtime = server._quorate_runtime
-        journal, kernel = runtime.loaded(), runtime.cell.kernel
-        kept = runtime.kept or runtime.keep_replies()
-        run = partial(invoke, journal, method, server, args, kwargs)
-
-        async def run_beside() -> Any:
-            with kept.follow(message, kernel.new_pid()):
-                return await run()
-
-        former = partial(former_digests, kernel.exports, method, name, args, kwargs)
-        return kept.answer(token, first, method, message, run if kind is EXCLUSIVE else run_beside, former)
-
-    async def keyed(server: Server, token: bytes, first: float | None, /, *args: Any, **kwargs: Any) -> Any:
-        runtime = server._quorate_runtime
-        journal, kept = runtime.loaded(), runtime.kept
-        if journal.typed:
-            args, kwargs = detached_arguments(journal, args, kwargs)
-        message = journal.begin(kind, () if kept is None else kept.served())
-        work = partial(answer, message, server, token, first, args, kwargs)
-        return await _repeatably(journal, handle(journal, work, begun=message))
-
-    def keyed_plainly(server: Server, token: bytes, first: float | None, /, *args: Any, **kwargs: Any) -> Any:
-        runtime = server._quorate_runtime
-        journal, kept = runtime.loaded(), runtime.kept
-        if journal.must_wait() or (kept is not None and kept.is_busy()):
-            return keyed(server, token, first, *args, **kwargs)
-        if journal.typed:
-            args, kwargs = detached_arguments(journal, args, kwargs)
-        try:
-            result = handle_eagerly(journal, answer, server, token, first, args, kwargs)
-        except Exception as error:
-            if _is_unsaved(journal, error):
-                raise Unsaved(error) from error
-            raise
-        if type(result) is Withheld:
-            result.watch(lambda error: Unsaved(error) if error and _is_unsaved(journal, error) else error)
-        return _repeatably(journal, result) if type(result) is CoroutineType else result
-
-    vars(keyed)["_quorate_reentrant"] = kind is not EXCLUSIVE
-    return runs_ahead(keyed_plainly) if is_plain(method) else keyed
-
-
-async def _repeatably(journal: Journal, steps: Coroutine[Any, Any, Any]) -> Any:
-    try:
-        return await steps
-    except Exception as error:
-        if _is_unsaved(journal, error):
-            raise Unsaved(error) from error
-        raise
-
-
-def _is_unsaved(journal: Journal, error: BaseException) -> bool:
-    """Whether the caller should repeat a call with a key, as it does after `Unsaved`."""
-    lost = isinstance(error, ClaimLost) and error is not journal.retired
-    return (lost or error is journal.machine.failure) and not isinstance(error, TooLarge)

@@ -7,26 +7,28 @@ returned, a mark goes with them. So a state never has a change of a call without
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from heapq import heappop, heappush
 from struct import Struct
 from typing import Any
 
-from quorate.core import CallerError, CallRejected, Exit, From, Pid, encode_value, slices
+from quorate.core import CallerError, Exit, From, Pid, TooLarge, encode_value, slices
 from quorate.core.goals import reachable
 from quorate.core.scheduling.call_context import CALL_CONTEXT, current_call_chain
-from quorate.core.servers.replies import LATER, as_raised_in_caller, for_the_caller
+from quorate.core.servers.replies import LATER, as_raised_in_caller
 from quorate.core.values.pid import NO_REPLY
+from quorate.registry.errors import ClaimLost
 from quorate.registry.routing.messages import encode_failure
 from quorate.registry.routing.once import BEGUN, DIGEST_BYTES, FORGOTTEN, FULL, REUSED
 from quorate.registry.states.buckets import REPLY
 from quorate.registry.transactions.callers import undo_for
 from quorate.registry.transactions.journal import Journal
+from quorate.registry.transactions.messages import Method, Unsaved
 from quorate.registry.transactions.parts import AT_ONCE
 from quorate.registry.transactions.transaction_machine import Phase, Transaction
+from quorate.registry.transactions.way import Way
 
 ROW = REPLY[1:]  # in the table without a name
 HEAD = Struct(f">dh{DIGEST_BYTES}s")
@@ -37,12 +39,55 @@ NEARLY_FULL = 0.8
 Answer = tuple[int, bytes]
 
 
-@dataclass(slots=True, eq=False)
-class KeyedCall:
-    """A call with a key, while its method runs."""
+@dataclass(eq=False)
+class KeyedCall(Way):
+    """A call with a key. If it is `@reentrant`, it may change the state by calling its own object. Its calls carry `sign` in their chain."""
 
-    message: Transaction
+    kept: "KeptReplies"
+    method: Method
+    args: Sequence[Any]
+    kwargs: Mapping[str, Any]
+    token: bytes
+    first: float | None
+    sign: Pid | None
+    former_digests: Callable[[], Iterator[bytes]]
+    at: float = 0.0
     answer: Answer | None = None  # see `KeyedCaller`
+    repeats = False
+
+    def __post_init__(self) -> None:
+        self.row, self.digest = ROW + self.token[:DIGEST_BYTES], self.token[DIGEST_BYTES:]
+        self.must_wait, self.watch = self.kept.is_busy(), self.kept.repeatable
+
+    async def admit(self) -> Answer | None:
+        return await self.kept.admit(self)
+
+    def close(self) -> None:
+        self.kept.release(self)
+
+    def commits_midway(self) -> None:
+        self.kept.keep(self, (BEGUN, b""), apart=True)
+
+    def complete(self) -> None:
+        if self.answer is not None:
+            self.kept.keep(self, self.answer)
+            self.completed = True
+
+    async def returned(self, result: object) -> Answer:
+        if self.answer is None and result is LATER:
+            raise TypeError(
+                "a call with a key cannot reply later, because its reply is saved with its changes"
+            )
+        return self.kept.keep(self, self.answer or encode_value(self.kept.codec, result))
+
+    async def refused(self, error: Exception) -> Answer:
+        return self.kept.keep(self, self.answer or encode_failure(self.kept.codec, error))
+
+    async def exited(self, end: Exit) -> None:
+        if self.answer is None and end.reply is NO_REPLY:
+            self.kept.keep(self, (BEGUN, b""))
+        else:
+            await super().exited(end)
 
 
 class KeyedCaller(From[Any]):
@@ -57,7 +102,8 @@ class KeyedCaller(From[Any]):
 
     @property
     def waiting(self) -> bool:
-        return self._call.answer is None and self._call.message.phase is not Phase.OVER
+        message = self._call.message
+        return self._call.answer is None and message is not None and message.phase is not Phase.OVER
 
     def reply(self, value: Any) -> None:
         if self.waiting:
@@ -78,16 +124,27 @@ class KeyedCaller(From[Any]):
 class KeptReplies:
     """Those of one activation. A key is kept for `for_s` seconds. With `limit` keys, new ones are refused, and none is given up."""
 
-    __slots__ = ("_by_age", "_calling", "_calls", "_for_s", "_journal", "_limit", "_running", "_size_bytes")
+    __slots__ = (
+        "_by_age",
+        "_calling",
+        "_calls",
+        "_for_s",
+        "_journal",
+        "_limit",
+        "_running",
+        "_size_bytes",
+        "codec",
+    )
 
     def __init__(self, journal: Journal, for_s: float, limit: int) -> None:
         self._journal = journal
+        self.codec = journal.codec
         self._for_s = for_s
         self._limit = limit
         self._calls: dict[Transaction, KeyedCall] = {}
         self._by_age: list[tuple[float, bytes]] = []  # a heap, with one entry for each row
         self._size_bytes = 0
-        self._calling: dict[Pid, Transaction] = {}  # see `follow`
+        self._calling: dict[Pid, Transaction] = {}  # by `KeyedCall.sign`
         self._running: dict[bytes, asyncio.Future[None] | None] = {}  # with what repetitions wait for
 
     @staticmethod
@@ -101,23 +158,12 @@ class KeptReplies:
                     heappush(self._by_age, (HEAD.unpack_from(data)[0], row))
                     self._size_bytes += len(data)
 
-    @contextmanager
-    def follow(self, message: Transaction, sign: Pid) -> Iterator[None]:
-        """While a `@reentrant` call runs, it may change the state by calling its own object. Its calls carry `sign` in their chain."""
-        handling = CALL_CONTEXT.get()
-        assert handling is not None
-        handling.chain, self._calling[sign] = (sign, *handling.chain), message
-        try:
-            yield
-        finally:
-            del self._calling[sign]
-
     def follows(self) -> bool:
         """Whether `served` needs the chain of the call."""
         return bool(self._calling)
 
     def is_busy(self) -> bool:
-        """Whether a call with a key is in progress, for which `answer` might wait."""
+        """Whether a call with a key is in progress, for which `admit` might wait."""
         return bool(self._running)
 
     def served(self) -> tuple[Transaction, ...]:
@@ -137,17 +183,9 @@ class KeptReplies:
         """Whether the running code belongs to a call with a key, or such a call waits for it."""
         return self.call_of(self._journal.current()) is not None or bool(self.served())
 
-    async def answer(
-        self,
-        token: bytes,
-        first: float | None,
-        method: object,
-        message: Transaction,
-        run: Callable[[], Awaitable[object]],
-        former_digests: Callable[[], Iterator[bytes]],
-    ) -> Answer:
-        """Return the kept reply, or a refusal, or else `run` the method. The reply counts when the state is saved."""
-        row, arguments, journal = ROW + token[:DIGEST_BYTES], token[DIGEST_BYTES:], self._journal
+    async def admit(self, call: KeyedCall) -> Answer | None:
+        """Return the kept reply, or a refusal. Otherwise the call is in progress until `release`."""
+        row, first, journal = call.row, call.first, self._journal
         while row in self._running:  # the method is `@reentrant`
             ended = self._running[row] = self._running[row] or asyncio.get_running_loop().create_future()
             await asyncio.shield(ended)
@@ -155,7 +193,7 @@ class KeptReplies:
         if data is not None:
             at, kind, known = HEAD.unpack_from(data)
             if first is not None or now < at + self._for_s:
-                if known != arguments and known not in former_digests():
+                if known != call.digest and known not in call.former_digests():
                     return (
                         REUSED,
                         b"was refused: an earlier call with that key was carried out, with another method or other arguments. This one has changed nothing",
@@ -166,7 +204,7 @@ class KeptReplies:
                         journal.listener.recognises_repeat()
                     return kind, data[HEAD.size :]
                 reachable("keys: a repeated call finds that it was partly done")
-                if not hasattr(method, "_quorate_idempotent"):
+                if not hasattr(call.method, "_quorate_idempotent"):
                     return BEGUN, (
                         b"has ended without a reply, after a part of its changes was saved, and is not run again. Read the "
                         b"state, then decide; if the method can go on from there, mark it @idempotent"
@@ -175,54 +213,40 @@ class KeptReplies:
             return FORGOTTEN, b"was first made more than once_for_s ago, so its outcome is unknown"
         elif (refusal := self._make_room(now)) is not None:
             return FULL, refusal
-        keep = partial(self._keep, journal.change, row, now, arguments)
-        message.before_write = partial(self._keep, journal.change_apart, row, now, arguments, BEGUN, b"")
-        self._calls[message] = call = KeyedCall(message)
-        self._running[row] = None
-        try:
-            result = await run()
-            if call.answer is not None:
-                return keep(*call.answer)
-            if result is LATER:
-                raise TypeError(
-                    "a call with a key cannot reply later, because its reply is saved with its changes"
-                )
-            return keep(*encode_value(journal.codec, result))
-        except Exit as end:
-            if call.answer is not None:
-                end.reply = keep(*call.answer)
-            elif end.reply is NO_REPLY:
-                keep(BEGUN, b"")
-            else:
-                end.reply = keep(*encode_value(journal.codec, end.reply))
-            raise
-        except CallRejected:
-            raise
-        except BaseException as error:
-            if (told := for_the_caller(method, error)) is None:
-                raise
-            return keep(*(call.answer or encode_failure(journal.codec, told)))
-        finally:
-            message.before_write = None
-            del self._calls[message]
-            if (waited := self._running.pop(row)) is not None:
-                waited.set_result(None)
+        assert call.message is not None
+        call.at, self._calls[call.message], self._running[row] = now, call, None
+        if call.sign is not None and (handling := CALL_CONTEXT.get()) is not None:
+            handling.chain, self._calling[call.sign] = (call.sign, *handling.chain), call.message
+        return None
 
-    def _keep(
-        self,
-        change: Callable[[bytes, bytes], object],
-        row: bytes,
-        at: float,
-        arguments: bytes,
-        kind: int,
-        body: bytes,
-    ) -> Answer:
-        before, data = self._journal.parts.rows(b"").get(row), HEAD.pack(at, kind, arguments) + body
-        if before is None:
-            heappush(self._by_age, (at, row))
+    def release(self, call: KeyedCall) -> None:
+        assert call.message is not None
+        del self._calls[call.message]
+        if call.sign is not None:
+            del self._calling[call.sign]
+        if (waited := self._running.pop(call.row)) is not None:
+            waited.set_result(None)
+
+    def keep(self, call: KeyedCall, answer: Answer, *, apart: bool = False) -> Answer:
+        journal, data = self._journal, HEAD.pack(call.at, answer[0], call.digest) + answer[1]
+        if (before := journal.parts.rows(b"").get(call.row)) is None:
+            heappush(self._by_age, (call.at, call.row))
         self._size_bytes += len(data) - len(before or b"")
-        change(b"\0" + row, data)
-        return kind, body
+        (journal.change_apart if apart else journal.change)(b"\0" + call.row, data)
+        return answer
+
+    def repeatable(self, error: BaseException | None) -> BaseException | None:
+        """Turn a failed save into `Unsaved`, after which the caller repeats its call."""
+        lost = isinstance(error, ClaimLost) and error is not self._journal.retired
+        if (
+            error is None
+            or isinstance(error, TooLarge)
+            or not (lost or error is self._journal.machine.failure)
+        ):
+            return error
+        unsaved = Unsaved(error)
+        unsaved.__cause__ = error
+        return unsaved
 
     def _make_room(self, now: float) -> bytes | None:
         """Delete the oldest keys if they have expired. Returns why there is no room for another, or None."""

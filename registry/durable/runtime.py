@@ -201,7 +201,7 @@ class DurableRuntime(Runtime):
     def caller(self, caller: From[Any]) -> From[Any]:
         """The caller as the object sees it: its replies wait for the save."""
         journal, kept = self.loaded(), self.kept
-        if type(caller) is Delivery:
+        if isinstance(caller, Delivery):
             return caller
         call = None if kept is None else kept.call_of(journal.current())
         if call is not None and (call.message is journal.current() or ONCE in caller._request.method):

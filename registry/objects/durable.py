@@ -17,7 +17,6 @@ from quorate.registry.models.schema import Schema
 from quorate.registry.outbox.refusals import hook_of
 from quorate.registry.transactions.blocks import transaction
 from quorate.registry.transactions.messages import (
-    Method,
     StreamCommits,
 )
 from quorate.registry.transactions.parts import LIFE
@@ -113,7 +112,7 @@ class Durable(Singleton[Any], Generic[Model]):
     """
 
     _quorate_cell_kind = DurableCell
-    _quorate_raw: ClassVar[dict[str, Method]] = {}  # the methods without their transactions
+
     _quorate_runtime_kind = DurableRuntime
     if TYPE_CHECKING:
         _quorate_runtime: DurableRuntime  # pyright: ignore[reportIncompatibleVariableOverride]  # only `attach` assigns it
@@ -129,9 +128,7 @@ class Durable(Singleton[Any], Generic[Model]):
                 raise TypeError(f"{cls.__qualname__}.{setting} must be a number over 0, not {value!r:.100}")
         cls._quorate_model = model = declared_model(cls, Durable)
         schema = None if model is None or is_open(model) else Schema(model)
-        cls._quorate_raw = raw = {
-            name: one for name, one in cls._quorate_methods.items() if one is not Durable.retire
-        }
+        raw = {name: one for name, one in cls._quorate_methods.items() if one is not Durable.retire}
         cls._quorate_set_methods(ways_in(raw, hook_of(cls)))
         cls._quorate_description = replace(
             cls._quorate_description,

@@ -41,16 +41,15 @@ from quorate.core.scheduling.call_context import current_process
 from quorate.core.servers.replies import for_the_caller
 from quorate.core.values.message_types import RegisteredType, field_names_of, field_types
 from quorate.registry.description import Description, description_of
-from quorate.registry.due.delivery import remind
 from quorate.registry.due.reminder import Reminder, first_time
 from quorate.registry.due.waker import WAKE
 from quorate.registry.errors import NotASingleton
 from quorate.registry.logs import LOGGER
-from quorate.registry.outbox.delivery import Delivery, at_least_once
-from quorate.registry.outbox.protocol import DELIVER
-from quorate.registry.routing.messages import DELETE, MESSAGE, RECONCILE, REMINDER
+from quorate.registry.outbox.delivery import Delivery
+from quorate.registry.routing.messages import DELETE, MESSAGE, RECONCILE
 
 from .awaitables import Awaited, Done, WithModel, coroutine_function
+from .entry import unrecorded_ways
 from .runtime import Runtime
 from .schedule import schedules_of
 from .versions import marked, upgraded
@@ -190,6 +189,12 @@ class Singleton(GenServer, Generic[State]):
     running_limit: ClassVar[int] = 100_000
     """With about so many running entities of this class on a node, idle ones are stopped early, unless `idle_after_s` is None."""
 
+    reentrant_reminders: ClassVar[bool | None] = None
+    """True: a reminder runs a `@reentrant` method as a call does, beside other messages. Two runs of one reminder never overlap.
+
+    Otherwise it is handled in turn, and with a model as one transaction. Unless this is False, a slow run logs a warning.
+    """
+
     state_version: ClassVar[int] = 0
     """Raise it when the form of the state changes, and define `upgrade(self, old: Versioned)`, which returns the new state.
 
@@ -248,10 +253,9 @@ class Singleton(GenServer, Generic[State]):
             DELETE: _delete,
             MESSAGE: _message,
             RECONCILE: _reconcile,
-            REMINDER: remind,
             WAKE: _wake,
         }
-        own |= {name + DELIVER: at_least_once(one) for name, one in methods.items() if name.isidentifier()}
+        own |= unrecorded_ways(methods)
         cls._quorate_set_methods({**methods, **own})
         cls._quorate_description = Description(
             methods=cls._quorate_methods,
@@ -407,10 +411,10 @@ class Singleton(GenServer, Generic[State]):
         delivered, and a periodic one that is set again unchanged keeps its time.
 
         * If the method raises, it is repeated after 0.1 to 60 s, without limit. Each delivery costs two writes to the
-          store.
+          store. `Retry` repeats it without a traceback. An error that `@raises` declares is logged, and ends the delivery.
         * A reminder that was given up stays as "failed" until it is set or cancelled, and `list_reminders` leaves it out. A
           periodic reminder then gets single attempts, at least ten minutes apart.
-        * A reminder is handled in turn with messages, even if its method is `@reentrant`. If the class lacks the method, an
+        * A reminder is handled in turn with messages, unless `reentrant_reminders` is set. If the class lacks the method, an
           error is logged, and the reminder waits for a version that has it.
         * A periodic reminder runs once for all times that it has missed, and skips the times that pass while it runs.
         * A reminder that cancels or replaces itself is still repeated if that delivery is interrupted.

@@ -123,10 +123,16 @@ async def _call(post: Post, sender: Address, row: Row, ticket: bytes, *, again: 
     doublings = min(row.attempts, 10) if row.error_type == CallTimeout.__name__ else 0
     timeout_s = min(FIRST_TIMEOUT_S * 2**doublings, MAX_TIMEOUT_S)
     attempt = row.stream, row.number, *sender, ticket, again, row.arguments
-    kind, body = await post.call(row.to, timeout_s, row.method + DELIVER, *attempt)
+    count = {"failures": row.attempts} if row.attempts and post.counts_attempts() else {}
+    kind, body = await post.call(row.to, timeout_s, row.method + DELIVER, *attempt, **count)
     if kind == BEGUN:
+        cure = (
+            "raise it before the first commit"
+            if body
+            else "if the method can go on from there, mark it @idempotent"
+        )
         raise PartlyDone(
-            "the method has ended after a part of its changes was saved, and is not run again. Read the receiver's state, "
-            "then drop the message or retry it by its key; if the method can go on from there, mark it @idempotent"
+            f"the method has {'raised ' + body.decode() if body else 'ended'} after a part of its changes was saved, and is not "
+            f"run again. Read the receiver's state, then drop the message or retry it by its key; {cure}"
         )
     return kind, body

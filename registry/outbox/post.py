@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Any, Protocol
 from quorate.consensus import Store
 from quorate.core import Backlog, NoProcess, NotCallable, ProcessNode, QuorateError, Ref
 from quorate.core.servers.late_calls import Variant
+from quorate.registry.records.capabilities import COUNT_ATTEMPTS
+from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import WANTS
 from quorate.registry.states.losses import NO_PART
 
@@ -57,6 +59,7 @@ class Post:
         self,
         node: ProcessNode,
         store: Store,
+        directory: Directory,
         ref: Callable[[bytes, bytes], Ref[Any]],
         task: Callable[[Coroutine[Any, Any, Any]], Task[Any]],
     ) -> None:
@@ -69,7 +72,12 @@ class Post:
         self.crashes: OrderedDict[str, Row] = (
             OrderedDict()
         )  # by key: messages that have crashed their own sender
+        self.warned: set[object] = set()  # methods that commit midway
         self._store = store
+        self._directory = directory
+
+    def counts_attempts(self) -> bool:
+        return all(member.can(COUNT_ATTEMPTS) for member in self._directory.members.values())
 
     def release(self, stalled: Stalled) -> None:
         """Its entity has started, or has left this node."""
@@ -88,9 +96,11 @@ class Post:
         if len(self.tickets) > TICKETS_LIMIT:
             self.tickets.popitem(last=False)
 
-    def call(self, to: Address, timeout_s: float, method: str, *args: object) -> Coroutine[Any, Any, Any]:
+    def call(
+        self, to: Address, timeout_s: float, method: str, *args: object, **kwargs: object
+    ) -> Coroutine[Any, Any, Any]:
         variant: Any = Variant(method)
-        return self.ref(*to).within(timeout_s).call(variant, *args)
+        return self.ref(*to).within(timeout_s).call(variant, *args, **kwargs)
 
     async def confirm(self, sender: Address, stream: bytes, number: int) -> bool:
         """Whether a sender will never repeat its messages up to this one. Raises the errors of a call, and of the store."""

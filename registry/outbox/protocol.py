@@ -4,6 +4,7 @@ A *stream* is what one start of a sender saves for one receiver. Its identity is
 restores of its state, share one.
 
 1. The sender saves a row with its state. Then it calls the variant `DELIVER` of the method, with the fields of an `Attempt`.
+   If all members can `COUNT_ATTEMPTS`, a repetition adds the keyword `failures`.
 2. A `Durable` may answer `TICKET`, and the sender repeats the attempt with that. A ticket names the receiver's claim, so no attempt
    from before a restore runs under a later claim. The rest of it is for a stream without a mark (`receiver_machine.py`).
 3. The receiver runs the method, saves a mark with its changes, and answers `DONE`, or with a declared error.
@@ -35,9 +36,12 @@ LIST, RETRY, DROP = "(list unsent)", "(retry unsent)", "(drop unsent)"  # see `c
 DONE = -1
 UNMARKED = -2  # done, by a receiver that would do it again
 TICKET = -3  # the body is the ticket
-BEGUN = -4  # the method has saved a part of its changes, and has not returned
+BEGUN = (
+    -4
+)  # the method has saved a part of its changes, and has not returned. A body names its declared error
 
 TOUCH = b"touch"
+STILL_RUNNING = "an earlier attempt is still running"  # the text of a `NotCallable`
 
 Answer = tuple[int, bytes]
 

@@ -8,6 +8,7 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from functools import partial
+from typing import TYPE_CHECKING
 
 from quorate.core import CallRejected, Exit, NotCallable, QuorateError, Timer
 from quorate.core.servers.repeats import STORED
@@ -15,18 +16,102 @@ from quorate.registry.routing.messages import encode_failure
 from quorate.registry.states.losses import NO_PART
 from quorate.registry.states.owned import CLAIM_ID_BYTES
 from quorate.registry.states.remains import LEFT, WANTED
+from quorate.registry.transactions.callers import undo_for
 from quorate.registry.transactions.journal import Journal
-from quorate.registry.transactions.messages import Method, invoke
+from quorate.registry.transactions.messages import Method
 from quorate.registry.transactions.transaction_machine import Transaction
 
 from .delivery import Delivery
 from .post import Post, can_save, touch
-from .protocol import BEGUN, DONE, TICKET, TOUCH, Answer, Attempt
+from .protocol import BEGUN, DONE, STILL_RUNNING, TICKET, TOUCH, Answer, Attempt
 from .receiver_machine import ReceiverMachine, Verdict
-from .rows import MARKS, Address, Mark, decode_mark, decode_row, encode, is_entity, mark_part, row_part
+from .rows import (
+    MARKS,
+    Address,
+    Mark,
+    decode_mark,
+    decode_row,
+    encode,
+    is_entity,
+    key_of,
+    mark_part,
+    row_part,
+)
+
+if TYPE_CHECKING:
+    from .mail import Mail
 
 MARKS_LIMIT = 256
 ASKED_AT_ONCE = 32
+MIDWAY = (
+    "lets {} commit before its message is complete. After a crash or an error there, the message is PartlyDone, and later ones wait "
+    "for an operator. Save all its changes together, at its end or in `async with quorate.transaction(last=True):`. If the "
+    "method can run again after that commit, mark it @quorate.idempotent"
+)
+
+
+class MarkedDelivery(Delivery):
+    """A message for a `Durable`, whose mark goes with the method's last commit."""
+
+    begun = False  # this attempt or an earlier one has committed changes
+
+    def __init__(
+        self, mail: "Mail", method: Method, attempt: Attempt, failures: int, *, dormant: bool
+    ) -> None:
+        self._journal, self._receiver, self._warned = (
+            (journal := mail.journal),
+            mail.receiver,
+            mail.post.warned,
+        )
+        super().__init__(journal.codec, method, attempt, failures)
+        self.dormant = self.must_wait = dormant
+        if attempt.entity == journal.key and attempt.shard == journal.owned.name:
+            # An object sends itself its effects outside, so these do not run ahead of a commit.
+            self.must_wait |= journal.runs_ahead or journal.machine.failure is not None
+            self.watch = partial(mail.sender.own_method_raised, key_of(attempt.stream, attempt.number))
+
+    def fail(self, error: Exception) -> None:
+        super().fail(error)
+        undo_for(self._journal, self.message, error)
+
+    async def admit(self) -> Answer | None:
+        if (answer := self._receiver.judge(self) or await super().admit()) is None:
+            self._receiver.running[self.attempt.stream] = self
+        return answer
+
+    def close(self) -> None:
+        del self._receiver.running[self.attempt.stream]
+
+    def commits_midway(self) -> None:
+        """If that changes nothing, the message can still be repeated."""
+        journal, one, method = self._journal, self.message, self.method
+        if any(work.before for each, work in journal.machine.unsaved.items() if one in (each, *each.serves)):
+            self.begun = True
+            self._receiver.keep(journal.change_apart, self.attempt, (BEGUN, b""))
+            if not (method in self._warned or journal.retired or hasattr(method, "_quorate_idempotent")):
+                self._warned.add(method)
+                journal.host.warn(MIDWAY.format(method.__name__))
+
+    def complete(self) -> None:
+        self._completion, self.completed = self._answer(self._error), True
+        self._error = None
+
+    def _answer(self, refusal: Exception | None) -> Answer:
+        answer = DONE, b""
+        if self.completed:
+            if refusal is not None:
+                name, kind = self.method.__name__, type(refusal).__name__
+                self._journal.host.warn(
+                    f"drops a {kind} of {name}, whose last block has completed its message"
+                )
+            return self._completion
+        if refusal is not None:  # the sender must not compensate for a message that has had an effect
+            answer = (
+                (BEGUN, type(refusal).__name__.encode())
+                if self.begun
+                else encode_failure(self.codec, refusal)
+            )
+        return self._receiver.keep(self._journal.change, self.attempt, answer)
 
 
 class Receiver:
@@ -45,7 +130,7 @@ class Receiver:
         self._emptied = emptied
         self._machine = ReceiverMachine(post.token(12))
         self._limit = MARKS_LIMIT
-        self._running: dict[bytes, tuple[Transaction, Attempt]] = {}
+        self.running: dict[bytes, MarkedDelivery] = {}  # by stream
         # By stream. The least recently used is first, with the number of times that its sender was asked in vain.
         self._unasked = OrderedDict.fromkeys(journal.parts.rows(MARKS), 0)
         self._asking: dict[bytes, Task[None]] = {}
@@ -59,13 +144,11 @@ class Receiver:
         while self._resting:
             self._resting.popitem()[1].cancel()
 
-    async def answer(
-        self, one: Transaction, attempt: Attempt, method: Method, server: object | None
-    ) -> Answer:
-        """Run the method in the transaction `one`, unless it has run. `server` is None while the object is dormant."""
-        journal, stream = self._journal, attempt.stream
-        if stream in self._running:  # the method is `@reentrant`
-            raise CallRejected(NotCallable("an earlier attempt is still running"))
+    def judge(self, delivery: MarkedDelivery) -> Answer | None:
+        """The answer to an attempt, or None if its method has to run."""
+        journal, attempt, stream = self._journal, delivery.attempt, delivery.attempt.stream
+        if stream in self.running:  # the method is `@reentrant`
+            raise CallRejected(NotCallable(STILL_RUNNING))
         self._confirmed.discard(stream)
         claim = journal.token.claim_id
         if attempt.ticket == TOUCH:
@@ -84,26 +167,17 @@ class Receiver:
             assert mark is not None
             if mark.kind != BEGUN:
                 return self._repeat((mark.kind, mark.body))
-            if not (attempt.again or hasattr(method, "_quorate_idempotent")):
+            if not (attempt.again or (hasattr(delivery.method, "_quorate_idempotent") and not mark.body)):
                 return mark.kind, mark.body
+            delivery.begun = True
         if attempt.entity == journal.key and self._is_orphan(attempt):
             return encode_failure(journal.codec, NotCallable("the entity was deleted after it had sent this"))
-        if server is None:
+        if delivery.dormant:
             if not is_entity((journal.owned.name, journal.key)):
                 raise CallRejected(NotCallable("the singleton has retired"))
             journal.change_apart(LEFT, WANTED)
             raise Exit(reply=(TICKET, b""))  # the next attempt starts a new life
-        self._running[stream] = one, attempt
-        one.before_write = partial(self._begun, one, attempt)
-        try:
-            call, keep = (
-                partial(invoke, journal, method, server),
-                partial(self._keep, journal.change, attempt),
-            )
-            return await Delivery(attempt).run(journal.codec, method, call, keep)
-        finally:
-            one.before_write = None
-            del self._running[stream]
+        return None
 
     async def touch(self) -> Answer | None:
         """Answer a `TOUCH` outside of the object's process. None if it can no longer save."""
@@ -120,26 +194,17 @@ class Receiver:
             self._journal.listener.recognises_repeat()
         return answer
 
-    def _begun(self, one: Transaction, attempt: Attempt) -> None:
-        """The method commits midway. If that changes nothing, it can still be repeated."""
-        unsaved = self._journal.machine.unsaved
-        if any(work.before for each, work in unsaved.items() if each is one or one in each.serves):
-            self._keep(self._journal.change_apart, attempt, (BEGUN, b""))
-
     def marks_of(self, retiring: Collection[Transaction]) -> dict[bytes, bytes]:
         """A message that retires its receiver has had its effect by that, even if its method has not returned."""
-        attempts = [attempt for one, attempt in self._running.values() if one in retiring]
+        attempts = [one.attempt for one in self.running.values() if one.message in retiring]
         return {mark_part(attempt.stream): _encoded(attempt, (DONE, b"")) for attempt in attempts}
 
     def _mark(self, stream: bytes) -> Mark | None:
         data = self._journal.parts.rows(MARKS).get(stream)
         return None if data is None else decode_mark(data)
 
-    def _keep(
-        self, change: Callable[[bytes, bytes], object], attempt: Attempt, answer: Answer | None
-    ) -> Answer:
-        stream, answer = attempt.stream, answer or (DONE, b"")
-        change(mark_part(stream), _encoded(attempt, answer))
+    def keep(self, change: Callable[[bytes, bytes], object], attempt: Attempt, answer: Answer) -> Answer:
+        change(mark_part(stream := attempt.stream), _encoded(attempt, answer))
         if stream not in self._asking and stream not in self._resting:
             self._unasked[stream] = 0
             self._unasked.move_to_end(stream)

@@ -18,7 +18,7 @@ from quorate.core.runtime.window import Window
 from quorate.core.servers.repeats import STORED
 from quorate.core.values.text import exception_parts
 from quorate.registry.due.agenda import Agenda
-from quorate.registry.errors import OutboxFull, PartlyDone
+from quorate.registry.errors import OutboxFull, PartlyDone, Retry
 from quorate.registry.routing.messages import decode_answer
 from quorate.registry.states.hints import IMMEDIATELY
 from quorate.registry.states.losses import NO_PART
@@ -26,7 +26,7 @@ from quorate.registry.transactions.journal import Journal
 
 from .attempts import MAX_TIMEOUT_S, Anchor, deliver, outcome_of
 from .post import SHOWN_BYTES, Post, Stalled, can_save
-from .protocol import DONE, REFUSED, TICKET, UNMARKED, Answer
+from .protocol import DONE, REFUSED, STILL_RUNNING, TICKET, UNMARKED, Answer
 from .rows import ROWS, Address, Row, decode_row, describe, encode, row_part
 from .sender_machine import LANE_BYTES, SenderMachine, Stage
 
@@ -120,10 +120,12 @@ class Sender:
             self._post.backlog.add(lambda call: call.cancel(), list(self._calls.values()))
         self._unlist()
 
-    def own_method_raised(self, key: str, error: Exception) -> None:
+    def own_method_raised(self, key: str, error: BaseException | None) -> BaseException | None:
         """If one of its own messages crashes the object, nothing can be saved. So the node tells the next start of that failure."""
-        for row in () if isinstance(error, CallRejected) else self.find(key):
-            self._post.keep_crash(_after_failure(row, error))
+        if isinstance(error, Exception) and not isinstance(error, CallRejected):
+            for row in self.find(key):
+                self._post.keep_crash(_after_failure(row, error))
+        return error
 
     async def confirm(self, stream: bytes, number: int) -> bool:
         """See `Post.confirm`."""
@@ -280,7 +282,12 @@ class Sender:
             else:
                 await self._set_aside(row, decode_answer(journal.codec, kind, body)[1])
         except Exception as error:  # noqa: BLE001 -- whatever a receiver or the hook raises
-            self._failed(_after_failure(row, error))
+            age_s = journal.clock.wall() - row.saved_at
+            if isinstance(error, NotCallable) and STILL_RUNNING in str(error) and age_s < MAX_TIMEOUT_S:
+                self.rows[number] = row._replace(error=STILL_RUNNING)
+                self._rest(number, min(max(LEASE_WAIT_S, age_s / 10), STORED.max_delay_s))
+            else:
+                self._failed(_after_failure(row, error))
 
     async def _repeat(self, row: Row) -> Answer:
         """Like `_deliver`, in a task that `suspend` can pass on to the next start."""
@@ -324,6 +331,9 @@ class Sender:
         if can_save(journal) and self._is_stored(row.number):
             before, self.rows[row.number] = self.rows[row.number], row
             self._list(row.number)
+            if row.error_type == Retry.__name__:  # the method may give up by this count
+                journal.change_apart(row_part(row.number), encode(row))
+                journal.save_later()
             # A long outage must not cost a write and a line of the log for each attempt.
             if row.attempts.bit_count() == 1 or row.error_type != before.error_type:
                 journal.change_apart(row_part(row.number), encode(row))

@@ -9,11 +9,12 @@ EXODUS = "exodus"  # when it stops, it gives its partitions away without the lea
 ISOLATION = "isolate"  # it heeds the complaints of callers that cannot reach it
 STATE_MOVES = "move"  # it follows `quorate states move`
 DECLARATIONS = "declare"  # it records what it exports, so that renames are noticed
+COUNT_ATTEMPTS = "count"  # it can be told how often a message of an outbox has failed
 
 UNSTATED = frozenset({APPOINTMENTS, EXODUS, ISOLATION, STATE_MOVES, DECLARATIONS})
 """The capabilities of 0.4.0, whose record has no list of them."""
 
-OWN = UNSTATED
+OWN = UNSTATED | {COUNT_ATTEMPTS}
 REQUIRED = UNSTATED
 
 BARRED = "barred"

@@ -32,7 +32,6 @@ from quorate.core.servers.generators import open_streams, retiring
 from quorate.core.servers.start import start_held
 from quorate.core.values.pid import CANCELLED
 from quorate.registry.description import Description
-from quorate.registry.due.delivery import is_of_a_reminder
 from quorate.registry.errors import ClaimLost
 from quorate.registry.objects.runtime import LastSave, Runtime, attach, gated
 from quorate.registry.objects.singleton import Parked, Singleton
@@ -55,6 +54,7 @@ from quorate.registry.records.troubles import CRASH, START, failure_in
 from quorate.registry.routing.messages import DELETE
 from quorate.registry.states.owned import Owned, Pending
 from quorate.registry.states.records import SETTING
+from quorate.registry.transactions.way import is_repeated
 
 from .lease import GuardedRecord, Lease
 from .ledger import fence_in
@@ -362,12 +362,12 @@ class Activation:
     def _suits(self, message: Message) -> bool:
         if not self.dormant:
             return True
-        from quorate.registry.outbox.methods import suits_dormant
+        from quorate.registry.durable.outbox_methods import suits_dormant
 
         return suits_dormant(message.request.method)
 
     def _begins_life(self, message: Message) -> bool:
-        from quorate.registry.outbox.methods import suits_dormant
+        from quorate.registry.durable.outbox_methods import suits_dormant
 
         method = message.request.method
         creates = self.is_entity and message.origin.creates and getattr(message.caller, "current", True)
@@ -687,7 +687,7 @@ class Activation:
             self.step(Event.DROP)
 
     def message_failed(self, error: BaseException) -> None:
-        if not is_of_a_reminder(error):
+        if not is_repeated(error):
             self._report(CRASH, error)
 
     def missed(self, method: str, error: Exception) -> None:

@@ -42,7 +42,7 @@ from quorate.registry.logs import log_about
 from quorate.registry.objects.runtime import runtime_of
 from quorate.registry.objects.singleton import Singleton
 from quorate.registry.records.keys import STORED, decode_name
-from quorate.registry.routing.messages import IF_EXISTS, REMINDER
+from quorate.registry.routing.messages import IF_EXISTS
 from quorate.registry.routing.route_machine import HELD_LIMIT, HELD_LIMIT_BYTES
 from quorate.registry.states.owned import Owned
 from quorate.registry.states.records import Stored
@@ -597,7 +597,7 @@ class Shard:
 
     def _remind(self, due: Due) -> None:
         if not self.over:
-            self.deliver(due.reminder.key, Request(REMINDER, (due,), {}, due))
+            self.deliver(due.reminder.key, due.request(self.kind))
 
     def _wake(self, wake: Wake) -> None:
         if wake.in_vain:

@@ -92,7 +92,7 @@ class Site:
         self.drains: list[Deadline] = []  # of the drains in progress, which add and remove them
         self.pid = transport.pid
         self.ref = ref
-        self.post = Post(node, store, ref, transport.task)
+        self.post = Post(node, store, directory, ref, transport.task)
         self.failures = Failures(self.class_of)
         self.listener: ShardListener | None = None
         self.starts = Backlog(self.clock, STARTS_AT_ONCE)

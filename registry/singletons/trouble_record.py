@@ -8,6 +8,7 @@ from itertools import islice
 from math import inf
 
 from quorate.consensus import Delete, Put, StoreError
+from quorate.registry.outbox.protocol import STILL_RUNNING
 from quorate.registry.outbox.rows import Address, Row, describe, is_entity
 from quorate.registry.records.keys import TROUBLES
 from quorate.registry.records.troubles import OUTBOX, REPEATED, Trouble, encode_troubles
@@ -67,7 +68,9 @@ class TroubleRecord:
             stuck = [
                 row
                 for row in rows
-                if row.refused or row.attempts >= REPEATED or wall > row.saved_at + STUCK_S
+                if row.refused
+                or row.attempts >= REPEATED
+                or (wall > row.saved_at + STUCK_S and row.error != STILL_RUNNING)
             ]
             for row in {row.method: row for row in stuck}.values():
                 one = self._undelivered(address, row, more=len(failing) > SENDERS_LIMIT)

@@ -93,7 +93,7 @@ def _of_variant(mask: Mask, how: str, method: str, args: Sequence[Any], kwargs: 
             f"message {short_key(key_of(attempt.stream, attempt.number))}: ", " from the outbox of"
         )
         return words._replace(other=describe((attempt.shard, attempt.entity)))
-    if method == REMINDER:
+    if method.startswith(REMINDER):
         reminder = args[0].reminder
         again = f", attempt {reminder.tries + 1}" * bool(reminder.tries)
         return of_stored_call(mask, reminder.method, reminder.arguments).within("reminder ", again)

@@ -11,16 +11,17 @@ from quorate.core.processes.turns import TurnWait
 from quorate.core.scheduling.call_context import CALL_CONTEXT, CallContext, check_cycle, current_call_chain
 from quorate.core.servers.reentrancy import ReentrantCall
 
-from .journal import EXCLUSIVE, RUNNING, Journal, running_journal
+from .journal import EXCLUSIVE, RUNNING, SEALED, Journal, running_journal
 from .messages import prepare
 from .transaction_machine import Phase, Transaction
+from .way import running_way
 
 WARN_S, PARENT_S = 2.0, 30.0  # for a task that waits for the end of the transaction that has started it
 LOOK_S = 0.25  # between two looks whether that transaction awaits the task
 
 
 @asynccontextmanager
-async def transaction() -> AsyncGenerator[None, None]:
+async def transaction(*, last: bool = False) -> AsyncGenerator[None, None]:
     """Change the state of a `Durable[Model]` in `run`, a job, a task or a `@reentrant` method.
 
         async with quorate.transaction():
@@ -32,6 +33,11 @@ async def transaction() -> AsyncGenerator[None, None]:
     Inside a message or another block of the same task, an error undoes the block alone, and the outer one commits. In another task that a message has
     started, it waits for the end of that message, for at most 30 s.
 
+    With `last=True`, the block is the last commit of its method, also of one that is not `@reentrant`. The same commit completes the
+    method's reminder or its message of `Ref.after_save`, so no later error or crash repeats or refuses that. A call with a key is
+    completed if it has its reply by then, from `self.caller().reply(...)`. A change after the block raises `RuntimeError`, and so does
+    such a block inside another. If the block fails, it completes nothing, and another may follow.
+
     Raises `RuntimeError` outside of a `Durable` with a model, `CallCycle` if its wait is a deadlock, and what `commit` raises.
     """
     journal = _journal_for("transaction()")
@@ -41,28 +47,48 @@ async def transaction() -> AsyncGenerator[None, None]:
             "one, make the changes with no await in between, and then await self.state.save()"
         )
     outer, running = journal.current(), RUNNING.get()
-    if outer is not None and outer.task is current_task() and outer is journal.writer():
+    is_inner, end = outer is not None and outer.task is current_task() and outer is journal.writer(), None
+    if last and outer is not None and outer.kind is EXCLUSIVE and (outer.blocks or not is_inner):
+        raise RuntimeError(
+            f"{journal.host} cannot begin quorate.transaction(last=True) inside another block, or in a task of a method that is "
+            "not @reentrant. Put last=True on the method's outermost block"
+        )
+    if outer is not None and is_inner:
+        _require_unsealed(journal, outer)
         with journal.view.block(outer, partial(journal.savepoint, outer)) as savepoint:
+            outer.blocks += 1
             try:
-                yield
-            except BaseException as error:
-                if not isinstance(error, Exit):
-                    journal.undo(outer, savepoint)
+                try:
+                    yield
+                except Exit as raised:
+                    end = raised
+                if last:
+                    await prepare(journal, outer)
+            except BaseException:
+                journal.undo(outer, savepoint)
                 raise
             finally:
+                outer.blocks -= 1
                 journal.machine.release(savepoint)
+        if last:
+            _seal(outer)
+            journal.write(outer)
+            await _durable(journal, outer)
+        if end is not None:
+            raise end
         return
     journal.view.changes(None)
     call = outer if outer is not None and outer.kind is not EXCLUSIVE else None
     if call is not None:
         check_cycle(current_call_chain(), journal.host.pid, lambda _: str(journal.host))
     one = journal.begin(EXCLUSIVE, () if call is None else (call, *call.serves))
-    end = None
+    one.blocks, way = 1, running_way()
     try:
         if one.phase is Phase.WAITING:
             await (_turn if outer is call else _turn_after_parent)(journal, one)
         one.task = current_task()
         await journal.earlier_commits(one)
+        _require_unsealed(journal, call)
         with _occupying(journal.host.pid), journal.host.occupied_by(one.task):
             try:
                 yield
@@ -70,6 +96,12 @@ async def transaction() -> AsyncGenerator[None, None]:
                 end = raised
             journal.view.changes(None)
             await prepare(journal, one)
+        if last and call is not None:
+            if way is not running_way():
+                raise RuntimeError(
+                    f"{journal.host} undoes a quorate.transaction(last=True), because its method has ended. Await the block's task"
+                )
+            _seal(call)
     except BaseException as error:
         try:
             if isinstance(error, Exception):
@@ -86,6 +118,20 @@ async def transaction() -> AsyncGenerator[None, None]:
     await _durable(journal, one)
     if end is not None:
         raise end
+
+
+def _require_unsealed(journal: Journal, message: Transaction | None) -> None:
+    if message is not None and message.sealed:
+        raise RuntimeError(f"{journal.host} cannot begin a block {SEALED}")
+
+
+def _seal(message: Transaction) -> None:
+    """The commit has to follow without an `await`."""
+    if (way := running_way()) is not None and way.message is message:
+        way.complete()
+        if way.completed:
+            message.before_write = None
+    message.sealed = True
 
 
 async def commit() -> None:

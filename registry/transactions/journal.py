@@ -37,6 +37,9 @@ from .transaction_machine import (
 )
 
 SAVE_S = 1.0  # after which a change is saved if no reply has needed it
+SEALED = (
+    "after its quorate.transaction(last=True). That block is saved, and this is not; move it into the block"
+)
 
 # A task of another library may keep its context for ever, so the reference to the state is weak.
 RUNNING: ContextVar[tuple["ref[Journal] | None", Transaction | None]] = ContextVar(
@@ -208,6 +211,8 @@ class Journal:
                 f"{self.host} cannot use {what} here, so nothing happened. In run, jobs, tasks and @reentrant methods, "
                 "put it inside `async with quorate.transaction():`"
             )
+        if (one := RUNNING.get()[1]) is not None and one.sealed:
+            raise RuntimeError(f"{self.host} cannot use {what} {SEALED}")
 
     def refuse_left_behind(self, what: str) -> None:
         """Raise `RuntimeError` in a task that a failed message or block has awaited. It also warns, because `gather` drops such an error.
@@ -405,6 +410,8 @@ class Journal:
     def _apply(self, one: Transaction, changes: Changes) -> None:
         for part, data in changes.items():
             self.machine.change(one, part, data)
+        if one.sealed and one.edits:
+            raise RuntimeError(f"{self.host} cannot change its state {SEALED}")
         if changes and self.closed:
             raise RuntimeError("the state cannot be changed any more, because it was handed over")
 

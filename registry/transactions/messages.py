@@ -4,6 +4,7 @@
 |----------------------------|-----------------------------|-------------------------------|
 | returns, or raises `Exit`  | commit                      | commit                        |
 | raises a declared error    | undo                        | commit                        |
+| asks for a `Retry`         | undo                        | undo                          |
 | raises any other exception | undo; the object goes on    | abort; the object restarts    |
 | is cancelled               | undo                        | abort                         |
 """
@@ -22,9 +23,10 @@ from quorate.core.servers.generators import Producer
 from quorate.core.servers.replies import expected_in
 from quorate.core.values.text import exception_parts
 
-from .journal import EXCLUSIVE, OPEN, RUNNING, SAVE_S, STALLED, Journal
+from .journal import EXCLUSIVE, OPEN, RUNNING, SAVE_S, SEALED, STALLED, Journal
 from .parts import LIFE
 from .transaction_machine import Kind, Life, Phase, Transaction
+from .way import asks_for_retry
 
 Method = Callable[..., Any]
 Told = tuple[type[Exception], ...]  # what a method raises for its caller
@@ -242,6 +244,8 @@ async def prepare(journal: Journal, one: Transaction) -> None:
     await journal.collect_in_slices(one)
     if one.retires:
         one.retires = False
+        if one.sealed:
+            raise RuntimeError(f"{journal.host} cannot retire {SEALED}")
         await journal.host.retire()
 
 
@@ -257,6 +261,9 @@ def _after_error(
     journal: Journal, one: Transaction, error: BaseException, told: Told, *, contained: bool
 ) -> BaseException | None:
     """Apply the table. Returns what to raise after the commit, or None if the transaction is aborted."""
+    if asks_for_retry(error):
+        (journal.undo if one.undoable else journal.abort)(one)
+        return error
     declared = isinstance(error, CallRejected) or expected_in(error, told) is not None
     if isinstance(error, Exit) and journal.typed:
         try:

@@ -64,6 +64,8 @@ class Transaction:
     undoable: bool = True  # no other transaction has overwritten or saved its changes
     edits: int = 0  # since its last commit, other than marks
     before_write: Effect | None = None  # called if changes for it are saved before it is over
+    blocks: int = 0  # of `quorate.transaction()` that are open in it
+    sealed: bool = False  # its last block has committed, so it may change nothing more
     retires: bool = False  # its commit deletes the object
     failed: bool = False  # it was undone in a class with a model, so its tasks may change nothing any more
     eager: bool = False  # it runs a coroutine without a task

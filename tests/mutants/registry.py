@@ -349,7 +349,7 @@ MUTANTS = (
     Mutant(
         "a reminder deleted although its method has raised",
         "due/delivery.py",
-        "reminder.following if on_purpose else failed",
+        "partial(reminder.postponed, error=text)",
         "reminder.following",
         first="states/test_reminders.py::test_a_reminder_that_raises_is_repeated_after_growing_delays",
     ),

@@ -1,4 +1,4 @@
-"""The methods by which a `Durable` takes part in `protocol.py`."""
+"""The methods by which a `Durable` takes part in `outbox/protocol.py`."""
 
 from collections.abc import Callable
 from functools import partial
@@ -6,62 +6,26 @@ from typing import Any
 
 from quorate.core import CallRejected, NotCallable, QuorateError, reentrant, slices
 from quorate.registry.due.waker import WAKE
+from quorate.registry.outbox.mail import Mail
+from quorate.registry.outbox.protocol import CONFIRM, DELIVER, DROP, LIST, REFUSED, RETRY
+from quorate.registry.outbox.refusals import Refused
+from quorate.registry.outbox.rows import Row, encode
+from quorate.registry.outbox.sender import AT_ONCE
 from quorate.registry.routing.messages import decode_answer
-from quorate.registry.transactions.messages import (
-    Method,
-    handle,
-    handle_eagerly,
-    invoke,
-    is_plain,
-    kind_of,
-    runs_ahead,
-)
-
-from .mail import Mail
-from .protocol import CONFIRM, DELIVER, DROP, LIST, REFUSED, RETRY, Attempt
-from .refusals import Refused
-from .rows import Row, encode, key_of
-from .sender import AT_ONCE
+from quorate.registry.transactions.messages import Method, handle, invoke
 
 PAGE_BYTES = 128 * 1024
 
 
-def methods_for(raw: dict[str, Method], hook: Method | None) -> dict[str, Method]:
-    """Those of a class that has the methods `raw`, and this `on_refused`."""
-    variants = {name + DELIVER: _once(method) for name, method in raw.items() if name.isidentifier()}
+def methods_for(hook: Method | None) -> dict[str, Method]:
+    """Those of a class that has this `on_refused`. `durable/entry.py` adds the variants `DELIVER`."""
     own: dict[str, Method] = {CONFIRM: _confirm, LIST: _list, RETRY: _retry, DROP: _drop}
-    return variants | own | ({} if hook is None else {REFUSED: _telling(hook)})
+    return own | ({} if hook is None else {REFUSED: _telling(hook)})
 
 
 def suits_dormant(method: str) -> bool:
     """Whether a dormant object handles this method. A repeated message must not begin a new life."""
     return method in (WAKE, CONFIRM, LIST, RETRY, DROP) or method.endswith(DELIVER)
-
-
-def _once(method: Method) -> Method:
-    kind = kind_of(method)
-
-    async def deliver(server: Any, /, *fields: Any) -> Any:
-        mail, attempt = server._quorate_runtime.need_mail(), Attempt(*fields)
-        one, awake = mail.journal.begin(kind), None if server._quorate_runtime.dormant else server
-        work = partial(mail.receiver.answer, one, attempt, method, awake)
-        try:
-            return await handle(mail.journal, work, begun=one)
-        except Exception as error:
-            mail.sender.own_method_raised(key_of(attempt.stream, attempt.number), error)
-            raise
-
-    def deliver_plainly(server: Any, /, *fields: Any) -> Any:
-        mail, attempt = server._quorate_runtime.need_mail(), Attempt(*fields)
-        journal = mail.journal
-        # An object sends itself its effects outside, so these do not run ahead of a commit.
-        is_own = (attempt.shard, attempt.entity) == (journal.owned.name, journal.key)
-        if is_own or server._quorate_runtime.dormant or journal.must_wait():
-            return deliver(server, *fields)
-        return handle_eagerly(journal, mail.receiver.answer, attempt, method, server)
-
-    vars(deliver)["_quorate_reentrant"] = hasattr(method, "_quorate_reentrant")
-    return runs_ahead(deliver_plainly) if is_plain(method) else deliver
 
 
 def _telling(hook: Method) -> Method:

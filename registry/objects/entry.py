@@ -1,0 +1,44 @@
+"""How reminders, and messages of an outbox, reach a method whose transaction does not record them. See also `durable/entry.py`."""
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from inspect import isawaitable
+from typing import Any
+
+from quorate.core import GenServer, call_method, reentrant
+from quorate.registry.due.delivery import REENTRANT_REMINDER, Due, ReminderRun
+from quorate.registry.outbox.delivery import Delivery
+from quorate.registry.outbox.protocol import DELIVER, Attempt
+from quorate.registry.routing.messages import REMINDER
+
+Method = Callable[..., Any]
+
+
+def unrecorded_ways(methods: dict[str, Method]) -> dict[str, Method]:
+    variants = {name + DELIVER: _at_least_once(one) for name, one in methods.items() if name.isidentifier()}
+    return variants | {REMINDER: remind, REENTRANT_REMINDER: _remind_reentrantly}
+
+
+async def remind(server: Any, due: Due) -> None:
+    method = server._quorate_methods.get(due.reminder.method)
+    await ReminderRun(server, server._quorate_cell.kernel, method, due).run(
+        None, partial(_call, method, server)
+    )
+
+
+@reentrant
+async def _remind_reentrantly(server: Any, due: Due) -> None:
+    await remind(server, due)
+
+
+def _at_least_once(method: Method) -> Method:
+    async def deliver(server: GenServer, /, *fields: Any, failures: int = 0) -> Any:
+        delivery = Delivery(server._quorate_cell.kernel.codec, method, Attempt(*fields), failures)
+        return await delivery.run(None, partial(_call, method, server))
+
+    return reentrant(deliver) if hasattr(method, "_quorate_reentrant") else deliver
+
+
+async def _call(method: Method, server: object, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+    if isawaitable(result := call_method(method, server, args, kwargs)):
+        await result

@@ -1,0 +1,118 @@
+"""One run of a method whose ending is recorded: for a call with a key, a reminder, or a message of an outbox.
+
+`Way.run` tells the endings apart. A subclass decides only what is recorded, and who hears of it.
+"""
+
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any
+
+from quorate.core import CallRejected, Exit, RemoteError
+from quorate.core.servers.replies import expected_in, for_the_caller
+from quorate.core.values.text import exception_parts
+from quorate.registry.errors import Retry
+
+if TYPE_CHECKING:
+    from .transaction_machine import Transaction
+
+# It is emptied at the end of the method, because tasks may keep their context for ever.
+_RUNNING: ContextVar[Sequence["Way"]] = ContextVar("quorate_way", default=())
+_REPEATED = "_quorate_repeated"
+
+
+class Postponed(CallRejected):
+    """Ends a delivery whose method has raised `Retry`. Its object goes on."""
+
+
+class Way:
+    method: Callable[..., Any]
+    args: Sequence[Any]
+    kwargs: Mapping[str, Any]
+    message: "Transaction | None" = None
+    repeats = True  # after a failure, without a caller
+    failures = 0  # of earlier attempts
+    completed = False  # a last block has committed the record
+    must_wait = False  # before the method, so even a `def` method needs a task
+    watch: Callable[[Any], Any] | None = (
+        None  # gets the error that ends the transaction, and returns what to raise
+    )
+
+    async def run(self, message: "Transaction | None", call: Callable[..., Awaitable[object]]) -> Any:
+        """Await `call(args, kwargs)`, in the transaction `message` if there is one. Returns the reply."""
+        self.message = message
+        if (reply := await self.admit()) is not None:
+            return reply
+        _RUNNING.set(running := [self])
+        if message is not None:
+            message.before_write = self.commits_midway
+        try:
+            try:
+                result = await call(self.args, self.kwargs)
+            finally:
+                running.clear()
+                if message is not None:
+                    message.before_write = None
+                self.close()
+        except Exit as end:
+            await self.exited(end)
+            raise
+        except BaseException as error:
+            retry = expected_in(error, (Retry,)) if self.repeats else None
+            retry = retry if isinstance(retry, Retry) else None
+            told = retry or (None if isinstance(error, CallRejected) else for_the_caller(self.method, error))
+            if told is not None and (retry is None or self.completed):
+                return await self.refused(told)
+            if self.repeats and not self.completed:
+                vars(error)[_REPEATED] = True
+                await self.failed(retry or error)
+            if retry is None:
+                raise
+            raise Postponed(RemoteError(Retry.__name__, *exception_parts(retry)[1:])) from None
+        return await self.returned(result)
+
+    async def admit(self) -> object:
+        """Returns the reply if the method must not run. Otherwise `close` follows the method."""
+
+    def close(self) -> None: ...
+
+    def commits_midway(self) -> None:
+        """Changes of the method are about to be saved while it runs."""
+
+    def complete(self) -> None:
+        """A last block commits now. If the record is known, add it, and set `completed`."""
+
+    async def returned(self, result: object) -> object:
+        """Record the ending, and return the reply."""
+
+    async def refused(self, error: Exception) -> object:
+        """Like `returned`, after a declared error."""
+
+    async def exited(self, end: Exit) -> None:
+        end.reply = await self.returned(end.reply)
+
+    async def failed(self, error: BaseException) -> None:
+        """The method has to run again."""
+
+
+def running_way() -> Way | None:
+    return next(iter(_RUNNING.get()), None)
+
+
+def delivery_attempt() -> int:
+    """Which attempt at a reminder, or at a message of `Ref.after_save`, is running. The first is 1. In any other code, it is 1.
+
+    Attempts that have not reached the object count too. After a crash, the count of a message may fall back to one that was stored
+    earlier. It stays 1 while the cluster has a node of Quorate 0.4.0.
+    """
+    return 1 if (way := running_way()) is None else way.failures + 1
+
+
+def asks_for_retry(error: BaseException) -> bool:
+    """Whether the running delivery ends with a `Retry`."""
+    repeats = (way := running_way()) is not None and way.repeats
+    return type(error) is Postponed or (repeats and isinstance(expected_in(error, (Retry,)), Retry))
+
+
+def is_repeated(error: BaseException) -> bool:
+    """Whether it has failed a reminder or a message of an outbox. Then operators see it as the trouble of that."""
+    return _REPEATED in vars(error)

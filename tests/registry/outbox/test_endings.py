@@ -1,0 +1,227 @@
+"""Last blocks, `Retry`, and the other endings of messages and reminders."""
+
+import asyncio
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+
+import pytest
+
+import quorate
+from quorate.jepsen_like import Simulation, simulate
+from quorate.registry.records.keys import TROUBLES
+from quorate.registry.records.troubles import decode_troubles
+
+ways = pytest.mark.parametrize("way", ["send", "remind"])
+methods = pytest.mark.parametrize("method", ["in_turn", "beside"])
+
+
+class Declined(Exception):
+    pass
+
+
+@dataclass
+class Book:
+    items: list[int] = field(default_factory=list)
+
+
+class Sender(quorate.Durable[Book], name="sender"):
+    def send(self, to: quorate.Ref, method: str) -> None:
+        to.after_save(getattr(Methods, method))
+
+    @quorate.on_refused
+    def refund(self, refused: quorate.Refused) -> None:
+        raise AssertionError("refused")
+
+
+class Methods:
+    def send(self, method: str) -> None:
+        self.node.entity(Sender, 1).cast(Sender.send, quorate.Ref.of(self), method)
+
+    async def remind(self, method: str) -> None:
+        await self.set_reminder(getattr(self, method), after_s=0)
+
+    async def cancel(self) -> None:
+        await self.cancel_reminder("beside")
+
+    @quorate.raises(Declined)
+    async def in_turn(self) -> None:
+        self.runs.append(quorate.delivery_attempt())
+        await self._body()
+
+    @quorate.reentrant
+    @quorate.raises(Declined)
+    async def beside(self) -> None:
+        await self.in_turn()
+
+    @quorate.idempotent
+    @quorate.raises(Declined)
+    async def repeatable(self) -> None:
+        await self.in_turn()
+
+    def items(self) -> list[int]:
+        return self.state.items
+
+
+def class_with(body, base=quorate.Durable[Book], *, reentrant=True):
+    class Subject(Methods, base, name="subject"):
+        reentrant_reminders, runs, _body = reentrant, [], body
+
+    return Subject
+
+
+@contextmanager
+def begun(kind, way, method, for_s=10):
+    with quorate.Sandbox(kind, Sender) as box:
+        (ref := box.entity(kind, 1)).call(getattr(kind, way), method)
+        box.advance(for_s)
+        yield box, ref
+
+
+async def add(self, item=1, *, last=True):
+    async with quorate.transaction(last=last):
+        self.state.items.append(item)
+
+
+@ways
+@methods
+@pytest.mark.parametrize("then", ["Declined", "Retry", "change", "block", "retire"])
+def test_nothing_after_a_last_block_is_saved_or_repeats_its_delivery(way, method, then):
+    async def body(self):
+        with suppress(KeyError):
+            async with quorate.transaction(last=True):
+                self.state.items.append(0)
+                raise KeyError
+        await add(self)
+        if then == "change":
+            self.state.items.append(2)
+        elif then.islower():
+            await (add(self, 2, last=False) if then == "block" else self.retire())
+        else:
+            raise Declined if then == "Declined" else quorate.Retry
+
+    with begun(kind := class_with(body), way, method) as (box, ref):
+        assert ref.call(kind.items) == kind.runs == [1]
+        assert ("quorate.transaction(" if then.islower() else then) in str(box.problems())
+
+
+@methods
+def test_a_last_block_is_the_outermost(method):
+    async def body(self):
+        async with quorate.transaction():
+            await add(self)
+
+    with (
+        quorate.Sandbox(kind := class_with(body)) as box,
+        pytest.raises(quorate.RemoteError, match="outermost"),
+    ):
+        box.entity(kind, 1).call(getattr(kind, method))
+
+
+@ways
+def test_a_task_of_a_reentrant_method_completes_it(way):
+    async def body(self):
+        await asyncio.gather(add(self))
+
+    with begun(kind := class_with(body), way, "beside") as (_, ref):
+        assert ref.call(kind.items) == [1]
+
+
+@ways
+@methods
+@pytest.mark.parametrize("base", [quorate.Durable, quorate.Singleton])
+def test_a_retry_is_quiet_and_counted_and_undone_without_a_model(way, method, base):
+    async def body(self):
+        self.seen = [*getattr(self, "seen", []), quorate.delivery_attempt()]
+        if base is quorate.Durable:
+            assert "n" not in self.state
+            self.state["n"] = 1
+        if self.seen != [1, 2, 3]:
+            raise quorate.Retry("busy")
+
+    with begun(kind := class_with(body, base), way, method):
+        assert kind.runs == [1, 2, 3]
+
+
+@ways
+def test_the_count_survives_a_kill_and_a_failure_is_listed_once(way):
+    async def body(self):
+        raise quorate.Retry if quorate.delivery_attempt() > 4 else OSError
+
+    async def main():
+        async with Simulation(seed=1, nodes=1, store="sql", exports=[kind, Sender]) as sim:
+            await sim.node("n1").entity(kind, 1).call(getattr(kind, way), "in_turn")
+            await sim.run_for(10)
+            stored = sim.node("n1").store.peek_range(TROUBLES).value
+            kinds = [one.kind for item in stored for one in decode_troubles(item.value)]
+            assert kinds == ["outbox" if way == "send" else "reminder"]
+            sim.kill("n1")
+            sim.restart("n1")
+            await sim.run_for(60)
+
+    kind = class_with(body)
+    simulate(main)
+    assert kind.runs[:8] == [1, 2, 3, 4, 5, 6, 7, 8]
+
+
+@pytest.mark.parametrize("method", ["beside", "repeatable"])
+def test_a_method_that_has_committed_does_not_refuse_its_message(method):
+    async def body(self):
+        await add(self, last=False)
+        await quorate.commit()
+        raise Declined
+
+    with begun(kind := class_with(body), "send", method) as (box, _):
+        log = str(box.problems())
+        assert kind.runs == [1] and "PartlyDone: the method has raised Declined" in log
+        assert log.count("last=True") == (method == "beside")
+
+
+def test_a_declared_error_ends_a_reminder_with_a_warning():
+    async def body(self):
+        raise Declined
+
+    with begun(kind := class_with(body), "remind", "in_turn") as (box, _):
+        assert kind.runs == [1] and "Declined, and is not repeated" in str(box.problems())
+
+
+async def slowly(self):
+    await asyncio.sleep(45)
+    await add(self)
+
+
+def test_a_delivery_that_still_runs_has_not_failed():
+    with begun(kind := class_with(slowly), "send", "beside", 60) as (_, ref):
+        assert ref.call(kind.items) == kind.runs == [1]
+
+
+def test_a_reentrant_reminder_holds_up_only_its_successor():
+    with begun(kind := class_with(slowly), "remind", "beside") as (box, ref):
+        for _ in range(2):
+            ref.call(kind.remind, "beside")
+            box.advance(5)
+        assert kind.runs == [1]
+        box.advance(120)
+        assert ref.call(kind.items) == kind.runs == [1, 1]
+
+
+@pytest.mark.parametrize("base", [quorate.Durable[Book], quorate.Durable, quorate.Singleton])
+def test_a_reminder_that_is_cancelled_while_it_runs_is_not_repeated(base):
+    async def body(self):
+        await asyncio.sleep(20)
+        raise quorate.Retry
+
+    with begun(kind := class_with(body, base), "remind", "beside") as (box, ref):
+        ref.call(kind.cancel)
+        box.advance(20)
+        assert kind.runs == [1]
+
+
+@pytest.mark.parametrize("reentrant", [None, False])
+def test_a_reminder_is_one_transaction_unless_its_class_says_otherwise(reentrant):
+    async def body(self):
+        await asyncio.sleep(5)
+        self.state.items.append(1)
+
+    with begun(kind := class_with(body, reentrant=reentrant), "remind", "beside") as (box, ref):
+        assert ref.call(kind.items) == [1]
+        assert ("reentrant_reminders" in str(box.problems())) == (reentrant is None)
