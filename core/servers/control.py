@@ -112,12 +112,12 @@ class ProcessControl:
         "_ended",
         "_held",
         "_lasts_s",
+        "_redirect",
         "_suspended",
         "_without_room",
         "cell",
         "cut_off",
         "dependents",
-        "forwards_to",
         "kept",
         "observer",
         "on_exit",
@@ -147,7 +147,7 @@ class ProcessControl:
         self._held = False
         self._without_room = False
         self._lasts_s = always  # of the last gate
-        self.forwards_to: Pid | RemoteName | None = None
+        self._redirect: Pid | RemoteName | None = None
         self.queued: deque[SystemTask] | None = None  # system tasks; even an empty deque is large
         self._ended: CallError | None = None
 
@@ -276,7 +276,7 @@ class ProcessControl:
         Callers get their replies from the other process. This process stays alive to forward messages, until
         it gets an exit signal.
         """
-        self.forwards_to = to
+        self._redirect = to
         self._held = True
         for message in self.take_mailbox():
             self.cell.kernel.forward(to, message)
@@ -374,7 +374,7 @@ class ProcessControl:
         if self._held or self._suspended or self._without_room or self.queued or self.observer is not None:
             return False
         gate = self.cell.gate
-        if self.forwards_to is not None or (gate is not None and not gate.is_open()):
+        if self._redirect is not None or (gate is not None and not gate.is_open()):
             return False
         self.used = True
         return True
@@ -394,7 +394,7 @@ class ProcessControl:
             or self._suspended
             or self._without_room
             or self.cell.gate is not None
-            or self.forwards_to is not None
+            or self._redirect is not None
             or self.observer is not None
             or bool(self.queued)
         )
@@ -406,6 +406,13 @@ class ProcessControl:
             system_tasks.popleft()
         self.queued = system_tasks or None
         return self.queued
+
+    def redirected(self, message: object) -> bool:
+        """Forward a message that has just arrived, if the process is redirected. Returns whether it was."""
+        if self._redirect is None:
+            return False
+        self.cell.kernel.forward(self._redirect, message)
+        return True
 
     def close(self, error: CalleeExited) -> None:
         """The process has exited."""
@@ -421,7 +428,7 @@ class ProcessControl:
 
     def _let_go(self) -> None:
         """Leave no cycle of references behind, unless messages to the process still have to be forwarded."""
-        if self.forwards_to is None:
+        if self._redirect is None:
             self.cell.control = None
 
     def _wake(self) -> None:

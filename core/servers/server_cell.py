@@ -81,8 +81,7 @@ class ServerCell(Cell):
             if type(message) is Request:
                 message.fail(no_process(self.pid))
             return
-        if self.control is not None and self.control.forwards_to is not None:
-            self.kernel.forward(self.control.forwards_to, message)
+        if self.control is not None and self.control.redirected(message):
             return
         if self.mailbox is None:
             self.mailbox = deque((message,))
@@ -94,10 +93,7 @@ class ServerCell(Cell):
             self.kernel.scheduler.wake(self)
 
     def accept_first(self, message: object) -> None:
-        if self.state != ALIVE:
-            return
-        if self.control is not None and self.control.forwards_to is not None:
-            self.kernel.forward(self.control.forwards_to, message)
+        if self.state != ALIVE or (self.control is not None and self.control.redirected(message)):
             return
         if self.urgent is None:
             self.urgent = deque((message,))
