@@ -1,7 +1,8 @@
 """`Ref.after_save`: checks a message while its sender can still fail, and adds it to the outbox of the running code."""
 
 from collections.abc import Callable
-from inspect import isasyncgenfunction, isfunction, isgeneratorfunction, ismethod
+from inspect import isasyncgenfunction, isgeneratorfunction
+from types import FunctionType, MethodType
 from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -46,15 +47,15 @@ class Entrance:
     def after_save(self, to: Address, method: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> None:
         from quorate.registry.transactions.messages import detached_arguments
 
-        from .refusals import require_readable_errors
-
         journal = self._sender()
         runtime: Mailer = journal.host  # type: ignore[assignment]  # `transactions` knows no outbox
-        method = method.__func__ if ismethod(method) else method
+        method = method.__func__ if isinstance(method, MethodType) else method
         name = self._checked(method, args, kwargs)
         to, is_exported = self._receiver(to, name)
         has_hook = REFUSED in runtime.description.methods
         if has_hook and method not in self._readable:
+            from .refusals import require_readable_errors
+
             require_readable_errors(self._kernel.exports, method)
             self._readable.add(method)
         # In both cases, a node with these exports may have to read the arguments after a restart.
@@ -90,7 +91,7 @@ class Entrance:
 
     def _checked(self, method: object, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
         """Returns the name of the method."""
-        if not isfunction(method):
+        if not isinstance(method, FunctionType):
             raise TypeError(
                 f"the first argument must be a method, as in ref.after_save(Wallet.credit, 5), not {method!r:.100}"
             )

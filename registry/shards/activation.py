@@ -304,6 +304,7 @@ class Activation:
             self.returned(message)
         elif (
             DELIVER in message.request.method
+            and TOUCH in message.request.args
             and self.runtime
             and (mail := self.runtime.mail)
             and self._touches(message, mail)
@@ -311,7 +312,7 @@ class Activation:
             self.shard.site.task(self._touch(message, mail.receiver))
         else:
             size_bytes = message.origin.size_bytes if message.origin.size_bytes >= LARGE_BYTES else 0
-            self.shard.site.kernel.request(self.control.pid, message.give(self), size_bytes)
+            self.shard.site.kernel.request(self.control.cell.pid, message.give(self), size_bytes)
 
     def _touches(self, message: Message, mail: "Mail") -> bool:
         """Whether this attempt of an outbox only asks for a write, which can be made now."""
