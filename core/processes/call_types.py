@@ -6,7 +6,7 @@ A server that is not exported may be meant for this node alone, and can take any
 """
 
 from collections.abc import Callable, Mapping
-from inspect import isfunction
+from types import FunctionType
 from typing import Any
 
 from quorate.core.errors import EncodeError, TooLarge
@@ -41,7 +41,7 @@ class CallTypes:
     ) -> bool:
         """Export the types of a method. If `to` is the pid of an exported server here, check the arguments and return True."""
         method = getattr(method, "__func__", method)
-        if not isfunction(method) or method in self.settled:
+        if not isinstance(method, FunctionType) or method in self.settled:
             return False
         self._exports.infer(method)
         if len(self._calls) >= METHODS_LIMIT:

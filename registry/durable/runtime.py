@@ -320,7 +320,7 @@ class DurableRuntime(Runtime):
         return f"{self.cell.label} {self._name!r}"
 
     def alive(self) -> bool:
-        return not self.cell.kernel.has_ended(self.pid)
+        return self.cell.pid.serial in self.cell.kernel.cells
 
     @contextmanager
     def occupied_by(self, task: object) -> Generator[None, None, None]:

@@ -827,8 +827,9 @@ class ModelState:
 
     def _encode(self, name: str, field: _Field, value: object, plain: object) -> dict[bytes, bytes]:
         """A record that was stored as rows stays so, because a class without a model may still change it as a table."""
-        as_rows = isinstance(value, dict) or (field.name not in field.stored and bool(field.stored))
-        return self._layout.encode_field(field.name, plain, f"{STATE}.{name}", as_rows=as_rows)
+        if isinstance(value, dict) or (field.stored and field.name not in field.stored):
+            return self._layout.encode_field(field.name, plain, f"{STATE}.{name}", as_rows=True)
+        return {field.name: self._layout.encode(plain, f"{STATE}.{name}")}
 
     def _warn_of_size(self, name: str, size_bytes: int) -> None:
         self._large += (name,)

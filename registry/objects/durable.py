@@ -150,7 +150,7 @@ class Durable(Singleton[Any], Generic[Model]):
         if state is None:
             journal = runtime.journal or runtime.loaded()
             assert isinstance(journal.view, ModelView)
-            state = journal.view.instance(writes=journal.writer() is not None)
+            state = journal.view.instance()
         found: Model = state
         return found
 

@@ -23,6 +23,7 @@ from typing import Any, TypeVar, get_args, get_origin
 from quorate.core import CallerError, Timer, slices
 from quorate.core.scheduling.cleanup import PROGRAM
 from quorate.registry.models.copies import detached
+from quorate.registry.models.records import ATOMS
 from quorate.registry.models.schema import Schema
 from quorate.registry.models.state import ModelState
 from quorate.registry.models.upgrades import AT_ONCE, plain_state, upgraded_parts
@@ -167,13 +168,13 @@ class ModelView:
         journal.collect(one)  # a default such as uuid4() has to be the same for all readers
         one.edits = 0  # none is the program's, so `take_over` may make calls
 
-    def instance(self, *, writes: bool) -> Any:
+    def instance(self) -> Any:
         """Raises `RuntimeError` if the running task has changed what it may only read, and in a thread that may not write."""
         if self._upgrading:
             raise RuntimeError(
                 f"{self._host} has no self.state in upgrade yet; change the plain data in old.state"
             )
-        if writes:
+        if (holder := self._machine.holder) is not None and holder is RUNNING.get()[1]:
             return self._own.instance()
         if get_ident() != self._thread:
             raise RuntimeError(f"{self._host} {IN_THREAD}")
@@ -234,7 +235,7 @@ class ModelView:
         """Returns what to call after a step of a task that `origin` has started. Between transactions, `began` notices changes."""
         if not self._machine.turns or origin.task is current_task():
             return None
-        if self._has_turn(origin):
+        if origin is self._machine.holder:
             return self._watch_beside_blocks(origin) if self._blocks else None
         return self._watch_left_behind(origin) if origin.failed and self._refusal is None else None
 
@@ -243,7 +244,7 @@ class ModelView:
 
         def after_step() -> None:
             reader = self._readers.get(current_task()) if one in failed.serves else None
-            if self._has_turn(one) and (changed() or (reader is not None and reader.state.changed())):
+            if one is self._machine.holder and (changed() or (reader is not None and reader.state.changed())):
                 self._refusal = LEFT_BEHIND
                 self._host.warn(LEFT_BEHIND)
 
@@ -274,7 +275,7 @@ class ModelView:
             self._program.before_step = _before_step
 
     def _on_commit(self, one: Transaction) -> None:
-        if not self._has_turn(one):
+        if one is not self._machine.holder:
             return
         self._own.committed()
         for savepoint in self._blocks:
@@ -282,7 +283,8 @@ class ModelView:
         if not self._collected:
             return
         self._commits += 1
-        self._committed.thaw()
+        if self._schema.rows:  # see `_slices`
+            self._committed.thaw()
         readers, self._fresh, self._collected = self._fresh, {}, False
         for reader in readers:
             if reader.state.is_held():
@@ -316,9 +318,6 @@ class ModelView:
         if reader.timer is not None:
             reader.timer.cancel()
 
-    def _has_turn(self, one: Transaction | None) -> bool:
-        return bool(self._machine.turns) and self._machine.turns[0] is one
-
     # `View`
 
     def began(self) -> None:
@@ -330,7 +329,7 @@ class ModelView:
             self._host.warn(OUTSIDE)
 
     def changes(self, one: Transaction | None) -> Changes:
-        if self._has_turn(one):
+        if one is not None and one is self._machine.holder:
             if self._refusal is not None:
                 raise RuntimeError(f"{self._host} {self._refusal}")
             if changes := self._own.changes():
@@ -344,8 +343,8 @@ class ModelView:
         return {}
 
     def early_changes(self, one: Transaction) -> Iterator[Changes] | None:
-        large = self._refusal is None and self._own.has_many_rows()
-        return self._slices(one) if large and self._has_turn(one) else None
+        large = self._schema.rows and self._refusal is None and self._own.has_many_rows()
+        return self._slices(one) if large and one is self._machine.holder else None
 
     def _slices(self, one: Transaction) -> Iterator[Changes]:
         for changes in self._own.early_changes():
@@ -353,12 +352,12 @@ class ModelView:
                 self._committed.freeze()
                 self._collected = True
             yield changes
-            if not self._has_turn(one):
+            if one is not self._machine.holder:
                 return
 
     def early_undo(self, one: Transaction) -> Iterator[None] | None:
         large = self._own.has_many_rows() or len(self._machine.uncommitted()) > parts.AT_ONCE
-        return self._own.forget_early() if large and self._has_turn(one) else None
+        return self._own.forget_early() if large and one is self._machine.holder else None
 
     def changed(self) -> bool:
         return self._own.changed()
@@ -379,7 +378,7 @@ class ModelView:
                 _BLOCKS.set(blocks[:-1])
 
     def undoing(self, one: Transaction, since: Savepoint | None) -> None:
-        if self._has_turn(one):
+        if one is self._machine.holder:
             self._own.forget(since)
             if since is None:
                 self._refusal = None
@@ -390,13 +389,13 @@ class ModelView:
 
     def undone(self, one: Transaction) -> None:
         """The program may keep the instance, so that must not show undone parts until the next `self.state`."""
-        if self._collected and self._has_turn(one):
+        if self._collected and one is self._machine.holder:
             with suppress(Exception):  # of a validator; the next `self.state` raises it
                 self._own.instance()
 
     def ended(self, one: Transaction) -> None:
         """A later change through a kept reference is noticed by `began`."""
-        if self._has_turn(one):
+        if one is self._machine.holder:
             try:
                 for assigned, copied in self._own.end():
                     self._follow(assigned, copied)
@@ -412,6 +411,8 @@ class ModelView:
         """All changes were collected before."""
 
     def detached(self, value: Any) -> Any:
+        if type(value) in ATOMS:
+            return value
         if isinstance(value, CallerError):
             detached(value.error)
             return value

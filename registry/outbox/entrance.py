@@ -118,7 +118,7 @@ class Entrance:
         """
         if is_entity(to):
             name = partition_named(to[0]).kind
-            if (identity := self._identity(name)) != name:
+            if to[0] not in self._directory.owners and (identity := self._identity(name)) != name:
                 to = entities_partition(identity, to[1]), to[1]
         else:
             spec = self._directory.spec(to[1] or to[0])

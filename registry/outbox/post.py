@@ -5,6 +5,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Protocol
 
 from quorate.consensus import Store
@@ -24,6 +25,8 @@ if TYPE_CHECKING:
 TICKETS_LIMIT = 20_000  # a missing one costs a round trip
 CRASHES_LIMIT = 10_000
 SHOWN_BYTES = 1024  # larger arguments are not shown to the operator
+
+_variant = lru_cache(maxsize=1024)(Variant)
 
 
 class Failing(Protocol):
@@ -99,7 +102,7 @@ class Post:
     def call(
         self, to: Address, timeout_s: float, method: str, *args: object, **kwargs: object
     ) -> Coroutine[Any, Any, Any]:
-        variant: Any = Variant(method)
+        variant: Any = _variant(method)
         return self.ref(*to).within(timeout_s).call(variant, *args, **kwargs)
 
     async def confirm(self, sender: Address, stream: bytes, number: int) -> bool:

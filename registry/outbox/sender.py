@@ -211,7 +211,8 @@ class Sender:
             self._forced.discard(number)
             if not self.failed:
                 self._unlist()
-        self._send(self._machine.remove(number))
+        if (following := self._machine.remove(number)) is not None:
+            self._send(following)
         if not self.rows:
             self._emptied()
 

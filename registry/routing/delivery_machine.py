@@ -138,7 +138,7 @@ class Delivery:
         # This host's ownerships, by fence: the present one, and those that have moved.
         self._ownerships: OrderedDict[int, _Ownership] = OrderedDict()
         # Items addressed to ownerships that this host does not know yet.
-        self._waiting: list[Envelope | Flush] = []
+        self.waiting: list[Envelope | Flush] = []
         # By host: the last sequence that was forwarded for each (router, fence) ...
         self._forwarded: dict[Pid, dict[tuple[Pid, int], int]] = {}
         # ... and for each router that has sent a flush since. It repeats the flush until it has the reply.
@@ -147,11 +147,6 @@ class Delivery:
         self._routers: dict[str, Pid] = {}
         self._returned: dict[Pid, int] = {}  # by router: the last sequence that was answered or returned
         self._torn: dict[Pid, int] = {}  # by router: replies up to this sequence may be lost
-
-    @property
-    def waiting(self) -> bool:
-        """Whether messages or flushes wait until this host knows more."""
-        return bool(self._waiting)
 
     def senders(self) -> list[Pid]:
         """The routers that have sent something to the present ownership."""
@@ -174,7 +169,7 @@ class Delivery:
         if ownership is None:
             if item.fence > self._revision:
                 reachable("routing: a message waits until the host knows its ownership")
-                self._waiting.append(item)
+                self.waiting.append(item)
                 return []
             return [self._refuse(item)]
         return self._pass_on(item, ownership) if ownership.takes(item) else []
@@ -208,7 +203,7 @@ class Delivery:
     def caught_up_to(self, revision: int) -> list[Effect]:
         """This host knows all ownerships up to this revision of the store. (`gained` was called for its own.)"""
         self._revision = max(self._revision, revision)
-        waiting, self._waiting = self._waiting, []
+        waiting, self.waiting = self.waiting, []
         return [effect for item in waiting for effect in self.arrived(item)]
 
     def answered(self, router: Pid, sequence: int) -> None:
@@ -217,9 +212,9 @@ class Delivery:
 
     def host_down(self, host: Pid) -> list[Effect]:
         """The link to this host, which may be a router, is lost. What was sent there may be lost too."""
-        if self._waiting:
+        if self.waiting:
             # Replies of the direct way are not in `_returned`, so a flush that passed now could hide their loss. It is repeated.
-            self._waiting = [item for item in self._waiting if type(item) is not Flush or item.router != host]
+            self.waiting = [item for item in self.waiting if type(item) is not Flush or item.router != host]
         returned = self._returned.get(host)
         if returned is not None:
             self._tear(host, returned)
@@ -238,8 +233,8 @@ class Delivery:
 
         The store had not passed it when the last item arrived, so these ownerships do not exist.
         """
-        effects = [self._refuse(item) for item in self._waiting if item.fence > revision]
-        self._waiting = [item for item in self._waiting if item.fence <= revision]
+        effects = [self._refuse(item) for item in self.waiting if item.fence > revision]
+        self.waiting = [item for item in self.waiting if item.fence <= revision]
         return effects
 
     def known_routers(self) -> list[Pid]:
@@ -266,7 +261,7 @@ class Delivery:
             return [self._forward(item, item.fence, ownership.next)]
         if isinstance(item, Flush):
             if item.over >= item.fence:
-                self._waiting.append(item)  # until this host knows how the ownership ended
+                self.waiting.append(item)  # until this host knows how the ownership ended
                 return []
             return [self._flushed(item, alive=True)]
         return [Accept(item)]

@@ -235,10 +235,10 @@ class Singletons:
         if revision != exports.revision:
             self._check_entity(kind)
             name, _ = self._entity_classes[kind] = exports.known_as(kind), exports.revision
-        if identity_of(self._store, name) != name:
+        partition, encoded = (_recent_address if type(key) in (str, int, bytes) else _address)(name, key)
+        if partition not in self._directory.owners:  # none starts under a wrong name
             self._identity_of(kind)  # raises `SingletonConflict`; the router finds the partition
-        address = _recent_address if type(key) in (str, int, bytes) else _address
-        return self._router.entity(*address(name, key))
+        return self._router.entity(partition, encoded)
 
     def entities(
         self, kind: type[S], *, concurrency: int = CONCURRENCY, timeout_s: float = PATIENCE_S

@@ -130,7 +130,6 @@ class Journal:
         "_next_write",
         "_pause",
         "_timer",
-        "_token",
         "clock",
         "closed",
         "codec",
@@ -144,6 +143,7 @@ class Journal:
         "retired",
         "runs_ahead",
         "saved_at",
+        "token",
         "typed",
         "view",
     )
@@ -169,7 +169,7 @@ class Journal:
         self._pause: Transaction | None = (
             None  # keeps the turn from later writers while readers wait to begin
         )
-        self._token: Loaded
+        self.token: Loaded  # names the claim under which the state was loaded
         self._due: bytes | None = None  # the part `DUE` as of the last commit
         self._due_aside: bytes | None = None  # that of the rows aside. The store gets the earlier one
         self._timer: Timer | None = None
@@ -177,16 +177,11 @@ class Journal:
         self._awaited_turns: dict[Transaction, Future[Exception | None]] = {}
 
     async def load(self) -> None:
-        self._token, loaded = await self.owned.load(self.key).result()
+        self.token, loaded = await self.owned.load(self.key).result()
         self._due = loaded.get(DUE)
         async for some in slices(loaded.items(), AT_ONCE):
             for part, data in some:
                 self.parts.set(part, data)
-
-    @property
-    def token(self) -> Loaded:
-        """Names the claim under which the state was loaded."""
-        return self._token
 
     @property
     def committed(self) -> EarlierParts:
@@ -201,8 +196,7 @@ class Journal:
 
     def writer(self) -> Transaction | None:
         """The current transaction, if it has the turn of a class with a model."""
-        one, turns = RUNNING.get()[1], self.machine.turns
-        return one if turns and turns[0] is one else None
+        return one if (one := RUNNING.get()[1]) is self.machine.holder else None
 
     def require_writer(self, what: str) -> None:
         """Raise `RuntimeError` if the running code may only read."""
@@ -314,7 +308,7 @@ class Journal:
 
     def save_aside(self, rows: Changes, due: bytes | None, waiter: Waiter) -> None:
         """Write such rows, and the time at which they need the object. That works after a crash too, until the next start."""
-        token = self._token
+        token = self.token
         if (stored := earlier(self._due, due)) != earlier(self._due, self._due_aside):
             rows = rows | {DUE: stored}
         if token.refusal is not None:  # they do not depend on what was refused, but the time may
@@ -433,10 +427,10 @@ class Journal:
                     call.before_write()
             if each.phase is STALLED:
                 machine.abandon()
-        if self.host.alive():
-            self.view.writing()
-        else:  # the next process of an entity may have loaded the state
+        if not self.host.alive():  # the next process of an entity may have loaded the state
             machine.abandon()
+        elif not self.typed:
+            self.view.writing()
         write = machine.commit(one, saved)
         if self._timer is not None and not machine.unsaved:
             self._timer.cancel()
@@ -530,17 +524,17 @@ class Journal:
             ended: Callable[[Save, Exception | None], None] = self._write_ended
             if self.listener is not None:
                 ended = partial(self._told_write_ended, self.listener.saves(write.changes))
-            self.owned.save(Save(self.key, self._token, write.changes, ended))
+            self.owned.save(Save(self.key, self.token, write.changes, ended))
         else:
             for effect in write.effects:
                 Context().run(effect)
 
     def _told_write_ended(self, tell: Ended, save: Save, error: Exception | None) -> None:
-        tell(error or self._token.refusal)
+        tell(error or self.token.refusal)
         self._write_ended(save, error)
 
     def _write_ended(self, save: Save, error: Exception | None) -> None:
-        refusal, failed = self._token.refusal, self.machine.failure is not None
+        refusal, failed = self.token.refusal, self.machine.failure is not None
         write = self.machine.written(error or refusal)
         if error is None and refusal is None:
             self.saved_at = self.clock.monotonic()

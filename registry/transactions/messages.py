@@ -125,16 +125,14 @@ def handle_plainly(
     one, machine, answer = journal.begin(EXCLUSIVE), journal.machine, None
     try:
         result = call_method(method, server, args, kwargs)
-        if (
-            type(result) is CoroutineType
-            or one.retires
-            or (journal.typed and journal.view.early_changes(one))
-        ):
+        collects = journal.typed and method is not _first_step  # or `invoke` has done it
+        if type(result) is CoroutineType or one.retires or (collects and journal.view.early_changes(one)):
             one.phase, rest = STALLED, handle(journal, partial(_rest, journal, result), told, begun=one)
             one.unbegun += (result, rest) if type(result) is CoroutineType else (rest,)
             return rest
-        result = journal.view.detached(result)
-        if journal.typed:
+        if method is not _first_step:
+            result = journal.view.detached(result)
+        if collects:
             journal.collect(one)
     except BaseException as error:
         if one.retires and isinstance(error, Exit):
@@ -236,7 +234,7 @@ def detached_arguments(
 ) -> tuple[tuple[Any, ...], dict[str, Any]]:
     """Calls on one node pass references. Neither side may change the state of the other through them."""
     detached = journal.view.detached
-    return tuple(map(detached, args)), {name: detached(value) for name, value in kwargs.items()}
+    return tuple(map(detached, args)), dict(zip(kwargs, map(detached, kwargs.values()), strict=True))
 
 
 async def prepare(journal: Journal, one: Transaction) -> None:

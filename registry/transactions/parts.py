@@ -7,6 +7,7 @@
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import lru_cache
 from types import MappingProxyType
 from typing import Protocol
 
@@ -201,6 +202,7 @@ class _EarlierRows(Mapping[bytes, bytes]):
         return len(rows) + sum((data is not None) - (key in rows) for key, data in self._before.items())
 
 
+@lru_cache(maxsize=256)  # a change asks several times
 def table_and_key(row: bytes) -> tuple[bytes, bytes]:
     """Split the name of a part that is a row. The digest in that of a kept reply may contain any byte."""
     end = 0 if row.startswith(REPLY) else max(row.find(0, 1), 0)

@@ -124,6 +124,7 @@ class TransactionMachine:
         "background",
         "failure",
         "first",
+        "holder",
         "isolated",
         "life",
         "parts",
@@ -137,6 +138,7 @@ class TransactionMachine:
         self.isolated = isolated
         self.background = Transaction(Kind.ENDLESS)  # has the changes that no message is midway through
         self.turns: tuple[Transaction, ...] = ()  # the first has the turn, and the others wait for it
+        self.holder: Transaction | None = None  # that first one
         self.unsaved: dict[Transaction, Work] = {}
         self.writes: tuple[Write, ...] = ()  # under way
         self.failure: Exception | None = None  # why the store will never have what is in memory
@@ -152,6 +154,7 @@ class TransactionMachine:
     def ask_turn(self, one: Transaction) -> None:
         one.phase = Phase.WAITING if self.turns else Phase.OPEN
         self.turns += (one,)
+        self.holder = self.turns[0]
 
     def end(self, one: Transaction) -> Transaction | None:
         """A transaction is over, after its commit or its abort. Returns the one that gets the turn by this."""
@@ -159,6 +162,7 @@ class TransactionMachine:
         if one in self.turns:
             at = self.turns.index(one)
             self.turns = self.turns[:at] + self.turns[at + 1 :]
+            self.holder = self.turns[0] if self.turns else None
             if self.turns and not at:
                 self.turns[0].phase = Phase.OPEN
                 self._drops |= self.life is not Life.LIVING
@@ -167,8 +171,8 @@ class TransactionMachine:
 
     def pass_turn(self, one: Transaction, heir: Transaction) -> None:
         """If it has the turn, give that and its work to another transaction."""
-        if self.turns and self.turns[0] is one:
-            self.turns = (heir, *self.turns[1:])
+        if self.holder is one:
+            self.holder, self.turns = heir, (heir, *self.turns[1:])
             if one in self.unsaved:
                 self.unsaved[heir] = self.unsaved.pop(one)
 
