@@ -188,6 +188,7 @@ class Deliveries:
     def __init__(
         self,
         name: bytes,
+        kind: str,
         clock: Clock,
         budget: Budget,
         deliver: Callable[[Due], None],
@@ -197,7 +198,7 @@ class Deliveries:
     ) -> None:
         self.log = log  # for records about an entity
         self.budget = budget
-        self._name = name  # of the shard
+        self._name, self._kind = name, kind  # of the shard, and of its class
         self._clock = clock
         self._deliver = deliver
         self._moves = moves
@@ -278,8 +279,8 @@ class Deliveries:
         """Log a delivery without an end, and return what replaces its reminder."""
         reachable("reminders: a delivery was interrupted")
         later, log = reminder.interrupted(now), self.log(reminder.key)
-        text = "the reminder %r of %r was interrupted by the end of its object or its node (%d in a row)"
-        facts = reminder.title, self._term(reminder.key), later.interruptions
+        text = "the reminder %r of %r was interrupted by the end of its object or its node (%d in a row, in %s.%s)"
+        facts = reminder.title, self._term(reminder.key), later.interruptions, self._kind, reminder.method
         if later.given_up:
             log.error(f"{text}, so it is given up. Mend its method, and set it again", *facts)
         elif later.interruptions >= ATTEMPTS:

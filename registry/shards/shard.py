@@ -903,8 +903,9 @@ class Shard:
             from quorate.registry.due.shared_reminders import Reminders
 
             site, runs = self.site, self.active.__contains__ if self.description.durable else None
+            name, kind = self.lease.name, self.kind.__qualname__
             deliveries = Deliveries(
-                self.lease.name, site.clock, site.due, self._remind, self.log, self._moves, site.failures
+                name, kind, site.clock, site.due, self._remind, self.log, self._moves, site.failures
             )
             self._reminders = Reminders(self.stored(), site.reminders, deliveries, runs)
         return self._reminders

@@ -173,6 +173,10 @@ class ShardOwner:
             self._site.node, self.term, self.machine.fence, pid and pid.pid, kind=spec and spec.kind
         )
 
+    @property
+    def _noun(self) -> str:
+        return "partition" if is_partition(self.name) else "singleton"
+
     def _report(self, text: str, level: int = logging.WARNING) -> None:
         self._site.report(text, self.name, self.machine.fence, level)
 
@@ -316,7 +320,9 @@ class ShardOwner:
             )
         except StoreError as error:
             reachable("singletons: an acquisition has failed or is in doubt")
-            self.log.info("cannot become the owner of the singleton %r yet, will retry: %s", self.term, error)
+            self.log.info(
+                "cannot become the owner of the %s %r yet, will retry: %s", self._noun, self.term, error
+            )
             self._tell(self.machine.acquire_failed, effect.op)
         else:
             self._tell(self.machine.acquired, effect.op, own, revision)
@@ -326,7 +332,7 @@ class ShardOwner:
         self.gained = own.fence
         if kind is None:
             spec = site.directory.wants.get(self.name)
-            text = f"the class of the singleton {self.term!r} is not exported on {site.node.name}"
+            text = f"the class of the {self._noun} {self.term!r} is not exported on {site.node.name}"
             if spec is not None and site.runnable(spec.kind) is not None:
                 text = f"{self.term!r} is left over (use `quorate remove`), because its function now runs under another name"
             self.inbox.gained(own.fence, None)
@@ -363,7 +369,7 @@ class ShardOwner:
         if not self._is_current(tenure) or shard.over or not shard.begun:
             return
         self._prepared = self._found = None
-        self.log.debug("the singleton %r runs here with fence %d", self.term, tenure.lease.fence)
+        self.log.debug("the %s %r runs here with fence %d", self._noun, self.term, tenure.lease.fence)
         self._report(f"{site.node.name} runs %s", logging.INFO)
         if (
             (self._failed or self.name in site.directory.failures)
@@ -396,7 +402,7 @@ class ShardOwner:
         def kill(tenure: Tenure, limit_s: float) -> None:
             if self._is_current(tenure) and not self.machine.started and unwanted():
                 reachable("singletons: a start that hangs is killed")
-                text = "the singleton %r did not start within %g s, so its process is killed"
+                text = f"the {self._noun} %r did not start within %g s, so its process is killed"
                 self.log.warning(text, self.term, limit_s)
                 tenure.shard.end("kill")
 
@@ -413,7 +419,8 @@ class ShardOwner:
         if not of_run and (before != self._error or self._failed >= self._log_try):
             self._log_try = 2 * self._failed
             self.log.error(
-                "the singleton %r did not start (fence %d): %s (attempt %d; it will be retried)",
+                "the %s %r did not start (fence %d): %s (attempt %d; it will be retried)",
+                self._noun,
                 self.term,
                 self.machine.fence,
                 self._error,
@@ -503,7 +510,7 @@ class ShardOwner:
 
     def _stays(self, why: str, level: int) -> None:
         if why != self.cannot_move:
-            self.log.log(level, "the singleton %r stays on %s: %s", self.term, self._site.node.name, why)
+            self.log.log(level, "the %s %r stays on %s: %s", self._noun, self.term, self._site.node.name, why)
         self.cannot_move = why
 
     async def _collect(self, tenure: Tenure, phase: Phase, attempt: int) -> bytes | None:
@@ -519,7 +526,7 @@ class ShardOwner:
             async with timeout(self._site.clock, limit_s):
                 await shard.turn.acquire()
         except TimeoutError:
-            text = "the singleton %r did not take its state back within %g s, so its process is killed"
+            text = f"the {self._noun} %r did not take its state back within %g s, so its process is killed"
             self.log.warning(text, self.term, limit_s)
             shard.end("kill")  # the cargo is kept
             return None
@@ -542,14 +549,14 @@ class ShardOwner:
             await self._park_cargo(tenure, cargo)
             shard.end(cargo.outcome)
         else:
-            text = "the singleton %r was not handed over, because its state cannot be encoded: %s"
+            text = f"the {self._noun} %r was not handed over, because its state cannot be encoded: %s"
             self.log.error(text, self.term, cargo.outcome)
             self._tell(machine.prepare_failed, tenure.lease.fence, attempt)
         return None
 
     def _stayed(self, tenure: Tenure, attempt: int) -> None:
         reachable("singletons: a message or a job outlasts a hand-over")
-        text = "the singleton %r did not finish a message or a job within %g s, so it was not handed over"
+        text = f"the {self._noun} %r did not finish a message or a job within %g s, so it was not handed over"
         self.log.warning(text, self.term, tenure.lease.patience_s())
         if self.machine.phase is Phase.LEAVING:
             tenure.shard.open()
@@ -604,7 +611,7 @@ class ShardOwner:
                 self._prepared = transfer, state
         except DecodeError as error:
             reachable("singletons: the target of a move cannot read the state")
-            text = "the singleton %r stays on %s, because its state cannot be decoded here: %s"
+            text = f"the {self._noun} %r stays on %s, because its state cannot be decoded here: %s"
             self.log.error(text, self.term, transfer.host.node, error)
             session = 0
         site.send(transfer.host, self.name, StateReceived(transfer.fence, transfer.attempt, session))
@@ -622,7 +629,7 @@ class ShardOwner:
                 tenure, data, effect.target, effect.target_session, effect.attempt if data is sent else 0
             )
         except StoreError as error:
-            text = "the move of the singleton %r to %s failed, or is not confirmed: %s"
+            text = f"the move of the {self._noun} %r to %s failed, or is not confirmed: %s"
             self.log.info(text, self.term, effect.target.node, error)
             if isinstance(error, OutcomeUnknown):
                 reachable("singletons: the commit of a move has an unknown outcome")
@@ -653,14 +660,16 @@ class ShardOwner:
             async with timeout(self._site.clock, limit_s := self._site.config.drain_s):
                 await self._host.keeper.parking.written()
         except TimeoutError:
-            text = "the singleton %r moves before its state is on this node's disk, which did not take it within %g s"
+            text = f"the {self._noun} %r moves before its state is on this node's disk, which did not take it within %g s"
             self.log.warning(text, self.term, limit_s)
 
     # -- 6: the messages follow --------------------------------------------------------------------------------
 
     def _depart(self, effect: o.Depart, tenure: Tenure) -> None:
         target = self.moved_to = effect.to.host.node
-        self.log.debug("the singleton %r has moved to %s with fence %d", self.term, target, effect.to.fence)
+        self.log.debug(
+            "the %s %r has moved to %s with fence %d", self._noun, self.term, target, effect.to.fence
+        )
         self._report(f"{self._site.node.name} has moved %s to {target}", logging.INFO)
         self.inbox.left(None if self._goes_by_store(effect.to.host) else effect.to, MOVED)
         self._unreached = None
@@ -681,7 +690,10 @@ class ShardOwner:
             own, revision = await self._host.transactions.reclaim(tenure, effect.session)
         except StoreError as error:
             self.log.info(
-                "it is not known yet whether the singleton %r has moved, will retry: %s", self.term, error
+                "it is not known yet whether the %s %r has moved, will retry: %s",
+                self._noun,
+                self.term,
+                error,
             )
             reachable("singletons: a reclaim has failed or is in doubt")
             self._tell(self.machine.reclaim_failed, effect.fence)
@@ -827,7 +839,8 @@ class ShardOwner:
             EncodeError
         ) as error:  # the last resort: log the state itself. So this record is never summarised
             logging.getLogger(LOGGER).error(
-                "the state of the singleton %r (fence %d) since its last checkpoint is lost: %s. The state was %.10000r",
+                "the state of the %s %r (fence %d) since its last checkpoint is lost: %s. The state was %.10000r",
+                self._noun,
                 self.term,
                 tenure.lease.fence,
                 failure_text(error),
@@ -884,7 +897,7 @@ class ShardOwner:
             )
         except StoreError as error:
             reachable("singletons: a release has failed or is in doubt")
-            self.log.info("cannot release the singleton %r yet, will retry: %s", self.term, error)
+            self.log.info("cannot release the %s %r yet, will retry: %s", self._noun, self.term, error)
             self._tell(self.machine.release_failed, effect.op)
         else:
             self._tell(self.machine.released, effect.op, own, revision)
