@@ -5,13 +5,15 @@ from functools import partial
 from typing import Any
 
 from quorate.core import CallRejected, NotCallable, QuorateError, reentrant, slices
+from quorate.core.processes.calls import Request
 from quorate.registry.due.waker import WAKE
 from quorate.registry.outbox.mail import Mail
 from quorate.registry.outbox.protocol import CONFIRM, DELIVER, DROP, LIST, REFUSED, RETRY
 from quorate.registry.outbox.refusals import Refused
-from quorate.registry.outbox.rows import Row, encode
+from quorate.registry.outbox.rows import Row, encode, is_of_deleted
 from quorate.registry.outbox.sender import AT_ONCE
 from quorate.registry.routing.messages import decode_answer
+from quorate.registry.transactions.journal import Journal
 from quorate.registry.transactions.messages import Method, handle, invoke
 
 PAGE_BYTES = 128 * 1024
@@ -23,8 +25,10 @@ def methods_for(hook: Method | None) -> dict[str, Method]:
     return own | ({} if hook is None else {REFUSED: _telling(hook)})
 
 
-def suits_dormant(method: str) -> bool:
-    """Whether a dormant object handles this method. A repeated message must not begin a new life."""
+def suits_dormant(request: Request, journal: Journal | None) -> bool:
+    """Whether a dormant object handles this message. A repeated message must not begin a new life."""
+    if (method := request.method) == REFUSED:
+        return journal is not None and is_of_deleted(journal.parts.get, request.args[0])
     return method in (WAKE, CONFIRM, LIST, RETRY, DROP) or method.endswith(DELIVER)
 
 
@@ -33,7 +37,7 @@ def _telling(hook: Method) -> Method:
         mail = server._quorate_runtime.need_mail()
 
         async def work() -> None:
-            for row in mail.sender.find(key):
+            for row in (one for one in mail.sender.find(key) if not one.orphan):
                 refused = _refused(mail, row, kind, body)
                 mail.sender.take(row)
                 await invoke(mail.journal, hook, server, (refused,), {})

@@ -30,12 +30,11 @@ from .rows import (
     Address,
     Mark,
     decode_mark,
-    decode_row,
     encode,
     is_entity,
+    is_of_deleted,
     key_of,
     mark_part,
-    row_part,
 )
 
 if TYPE_CHECKING:
@@ -170,7 +169,9 @@ class Receiver:
             if not (attempt.again or (hasattr(delivery.method, "_quorate_idempotent") and not mark.body)):
                 return mark.kind, mark.body
             delivery.begun = True
-        if attempt.entity == journal.key and self._is_orphan(attempt):
+        if attempt.entity == journal.key and is_of_deleted(
+            journal.parts.get, key_of(attempt.stream, attempt.number)
+        ):
             return encode_failure(journal.codec, NotCallable("the entity was deleted after it had sent this"))
         if delivery.dormant:
             if not is_entity((journal.owned.name, journal.key)):
@@ -183,11 +184,6 @@ class Receiver:
         """Answer a `TOUCH` outside of the object's process. None if it can no longer save."""
         ticket = self._journal.token.claim_id + self._machine.ticket
         return (TICKET, ticket) if await touch(self._journal) else None
-
-    def _is_orphan(self, attempt: Attempt) -> bool:
-        """Whether this object has sent the message to itself, and was deleted since. The attempt may be older than the deletion."""
-        data = self._journal.parts.get(row_part(attempt.number))
-        return data is not None and (row := decode_row(data)).orphan and row.stream == attempt.stream
 
     def _repeat(self, answer: Answer) -> Answer:
         if self._journal.listener is not None:

@@ -6,6 +6,7 @@
 Each is a msgpack list of `VERSION` and the fields. A later release may append fields under the same version.
 """
 
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -106,6 +107,12 @@ def orphaned(part: bytes, data: bytes) -> bytes:
         with suppress(DecodeError):  # a deletion is the cure for an unreadable state
             return encode(decode_row(data)._replace(orphan=True))
     return data
+
+
+def is_of_deleted(get: Callable[[bytes], bytes | None], key: str) -> bool:
+    """Whether the object whose parts `get` reads has sent this message, and was deleted since. An attempt or a refusal may be older."""
+    data = get(row_part(int(key.rpartition("-")[2])))
+    return data is not None and (row := decode_row(data)).orphan and row.key == key
 
 
 def row_part(number: int) -> bytes:

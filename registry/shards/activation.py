@@ -361,18 +361,14 @@ class Activation:
         return wanted
 
     def _suits(self, message: Message) -> bool:
-        if not self.dormant:
-            return True
+        """Whether it can handle this while it is dormant."""
         from quorate.registry.durable.outbox_methods import suits_dormant
 
-        return suits_dormant(message.request.method)
+        return suits_dormant(message.request, None if self.runtime is None else self.runtime.journal)
 
     def _begins_life(self, message: Message) -> bool:
-        from quorate.registry.durable.outbox_methods import suits_dormant
-
-        method = message.request.method
         creates = self.is_entity and message.origin.creates and getattr(message.caller, "current", True)
-        return creates and method != DELETE and not suits_dormant(method)
+        return creates and message.request.method != DELETE and not self._suits(message)
 
     def returned(self, message: Message) -> None:
         """There is no process to handle this message."""

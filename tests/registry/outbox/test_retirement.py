@@ -208,7 +208,7 @@ async def send_and_linger(self, to, *items):
     await asyncio.sleep(1)  # the message or its refusal queues behind it
 
 
-@pytest.mark.parametrize("own", [True])
+@pytest.mark.parametrize("own", [True, False])
 @with_pair(refund=refund, send_and_linger=send_and_linger)
 async def test_what_waits_behind_a_deletion_does_not_start_the_entity(pair, own):
     to = pair.back if own else pair.to
