@@ -12,6 +12,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from enum import Enum
 from importlib import import_module
+from os import PathLike
+from pathlib import Path, PurePath
 from typing import Annotated, Any, ForwardRef, Literal, NewType, TypeVar, get_args, get_origin
 
 from quorate.core.errors import CallError
@@ -19,7 +21,7 @@ from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.runtime.signatures import annotations_of
 
 from .annotation_scope import Scope
-from .message_types import field_names_of, is_model, why_not_whole
+from .message_types import IP_TYPES, field_names_of, has_schema, is_converted, is_model, why_not_whole
 from .text import exception_summary
 
 log = SafeLogger("quorate.process")
@@ -34,6 +36,7 @@ class TypeSearch:
 
     def __init__(self) -> None:
         self.places: dict[type, set[str]] = {}  # see `Exports.places_of`
+        self.converted: dict[type, list[Any]] = {}  # with the annotations that say how
         self._place = ""  # of the annotation that is being visited
         self._waiting: deque[tuple[Any, Scope, str]] = deque()
         self._seen: dict[int, object] = {}  # classes, aliases and type variables, by `id`
@@ -122,7 +125,7 @@ class TypeSearch:
         if is_model(kind):
             self._add_named(
                 f"{kind.__name__}:",
-                {name: field.annotation for name, field in kind.model_fields.items()},
+                {name: field.rebuild_annotation() for name, field in kind.model_fields.items()},
                 Scope.of(kind),
             )
         for base in _written(kind):
@@ -143,8 +146,14 @@ class TypeSearch:
             self._add([hint.__forward_arg__], scope)
         elif origin is Literal:
             self._add(map(type, arguments))
+        elif origin is Annotated:
+            self._add(arguments[:1], scope)
+            kind, parts = arguments[0], [*filter(has_schema, arguments[1:])]
+            if parts and _is_opaque(kind) and not is_given(kind) and not is_converted(kind):
+                self.converted.setdefault(kind, []).append(Annotated[kind, *parts])
+                yield kind
         elif origin is not None:
-            self._add(arguments[:1] if origin is Annotated else (origin, *arguments), scope)
+            self._add((origin, *arguments), scope)
         elif isinstance(hint, type):
             yield from self._class(hint)
         elif isinstance(hint, NewType):
@@ -157,6 +166,14 @@ class TypeSearch:
             self._add([hint.__value__], Scope.of(hint))
 
     def _class(self, kind: type) -> Iterator[type]:
+        if kind in (Path, PurePath, PathLike):
+            self._add(one for base in (PurePath, Path) for one in _subclasses(base) if is_given(one))
+        elif is_given(kind) and kind.__name__.startswith("IPvAny"):
+            self._add(one for one in IP_TYPES if one.__name__.endswith(kind.__name__.removeprefix("IPvAny")))
+        elif is_converted(kind) and _is_opaque(kind):
+            self.converted[kind] = [kind]
+            self._add(_subclasses(kind) if has_schema(kind) else ())
+            yield kind
         if is_given(kind) and issubclass(kind, Exception) and not kind.__module__.startswith(_OWN):
             yield kind  # without its subclasses, which any library may have
         if is_given(kind) or hasattr(kind, "_quorate_runs_as") or issubclass(kind, CallError):
@@ -203,6 +220,13 @@ def is_given(kind: type) -> bool:
     is_general = kind.__module__.partition(".")[0] in _FRAMEWORKS
     has_members = is_general and (getattr(kind, "__members__", None) or field_names_of(kind))
     return kind.__module__.startswith(_OWN) or (is_general and not has_members)
+
+
+def _is_opaque(kind: Any) -> bool:
+    """Whether this is a class for which the codec has no form but a conversion."""
+    if not isinstance(kind, type) or issubclass(kind, Enum | Exception) or hasattr(kind, "__required_keys__"):
+        return False
+    return field_names_of(kind) is None and not kind.__module__.startswith(_OWN)
 
 
 def _written(kind: type) -> list[type]:

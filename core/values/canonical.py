@@ -1,6 +1,7 @@
 """Encodes equal values to equal bytes, regardless of the order of a dict or of PYTHONHASHSEED, for use as keys."""
 
 import math
+from collections import deque
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import MISSING
@@ -85,7 +86,7 @@ def _outline(codec: Codec, value: Any) -> Any:
         ]
     elif isinstance(value, dict):
         pairs = [[_outline(codec, key), _outline(codec, part)] for key, part in value.items()]
-    elif kind is list or kind is tuple:
+    elif kind is list or kind is tuple or (kind is deque and codec.is_inferred(kind)):
         return ["list", blake2b(codec.encode([_outline(codec, part) for part in value])).digest()]
     else:
         return kind(map(without_zone_name, value)) if kind in (set, frozenset) else without_zone_name(value)

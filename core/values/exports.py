@@ -21,7 +21,7 @@ from .codec.extensions import OWN_TYPES
 from .declared_errors import also_remote
 from .default_names import LIBRARY, class_part, default_name, name_of_main, name_of_module, python_path
 from .inferred_types import InferredTypes
-from .message_types import RegisteredType, field_names_of, why_not_whole
+from .message_types import Conversion, RegisteredType, field_names_of, why_not_whole
 
 T = TypeVar("T")
 Code = Literal["server", "event handler"]
@@ -331,6 +331,10 @@ class Exports:
     def registration(self, kind: type) -> RegisteredType[Any] | None:
         """See `MessageTypes`."""
         return self._registered.get(kind)
+
+    def conversion(self, kind: type) -> Conversion | None:
+        """How a declared type without fields is sent, unless it has a `registration`."""
+        return self._inferred.conversions.get(kind)
 
     def _problem(self, thing: object) -> str | None:
         if inspect.iscoroutinefunction(thing) or (self._has_pool and inspect.isfunction(thing)):

@@ -18,7 +18,7 @@ from typing import Any
 
 from quorate.core.errors import DecodeError
 
-from .message_types import field_names_of
+from .message_types import field_names_of, is_converted, is_secret
 
 UNGUARDED = 32  # keys of a dict for which n² steps do no harm, if they are small
 _BATCH = 64
@@ -94,6 +94,8 @@ def _steps(key: Any) -> int:
         return 1 + sum(map(_steps, key)) * (1 + len(key) - len(set(map(hash, key))))
     if isinstance(key, tuple):
         return 1 + sum(map(_steps, key))
+    if is_secret(kind) and is_converted(kind):
+        return 8 + _steps(key.get_secret_value())
     return 8 + sum(_steps(getattr(key, name)) for name in field_names_of(kind) or ())
 
 

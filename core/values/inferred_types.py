@@ -8,6 +8,7 @@ from typing import NamedTuple
 
 from .annotations import TypeSearch, is_given
 from .default_names import default_name
+from .message_types import Conversion, conversion_of
 
 
 class _Source(NamedTuple):
@@ -26,6 +27,7 @@ class InferredTypes:
         self.of_exports: dict[str, type] = {}  # the program's own among the `lasting`
         self.lasting: set[type] = set()  # those that do not depend on what the node happens to call
         self.exact: set[type] = set()  # declared by a class with a model: see `declared_errors.py`
+        self.conversions: dict[type, Conversion | None] = {}  # None: its annotations differ
         self._searches: dict[_Source, TypeSearch] = {}
 
     def add(self, code: object, *, exported: bool) -> None:
@@ -54,9 +56,13 @@ class InferredTypes:
 
     def _take(self, found: list[type], source: _Source) -> None:
         for kind in found:
-            if self.types.setdefault(name := default_name(kind), kind) is kind:
+            name = default_name(kind).replace("pathlib._local.", "pathlib.")  # of Python 3.13
+            if hints := [hint for one in self._searches.values() for hint in one.converted.get(kind, ())]:
+                agree = hints.count(hints[0]) == len(hints)
+                self.conversions[kind] = conversion_of(kind, hints[0]) if agree else None
+            if self.types.setdefault(name, kind) is kind:
                 self.names[kind] = name
-                if source.is_exported and not is_given(kind):
+                if source.is_exported and not is_given(kind) and not hints:
                     self.of_exports[name] = kind
         if source.is_exported:
             self.lasting.update(found)

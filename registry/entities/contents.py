@@ -89,7 +89,7 @@ def _extension(code: int, data: bytes) -> object:
             return {"$type": name, **fields} if name else fields
         case Code.ENUM, [str(name), member, *_]:
             return f"{name}.{member}"
-        case Code.REGISTERED, [str(name), value, *_]:
+        case Code.REGISTERED | Code.CONVERTED, [str(name), value, *_]:
             return {"$type": name, "value": value}
         case _, body:
             try:

@@ -4,9 +4,9 @@ from dataclasses import dataclass
 from functools import reduce
 from typing import Any
 
-from quorate.core.values.message_types import MessageTypes
+from quorate.core.values.message_types import MessageTypes, is_secret
 from quorate.registry.models.declared import Node, Types
-from quorate.registry.models.mentions import is_secret, without_repr
+from quorate.registry.models.mentions import without_repr
 
 STARS = "**********"
 

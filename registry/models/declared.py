@@ -10,6 +10,7 @@ from typing import Annotated, Any, get_args, get_origin, get_type_hints
 
 from quorate.core import Ref
 from quorate.core.runtime.signatures import annotations_of
+from quorate.core.values.message_types import Conversion, adapter_of_list, conversion_of, is_secret
 
 from .records import ATOMS
 from .table import MARK, Table
@@ -72,8 +73,9 @@ class Types:
         self.nodes: dict[type, Node] = {}  # of the records
         self.entangled: set[type] = set()  # records whose fields cannot be validated one by one
         self._annotated: dict[Any, list[Any]] = {}
-        self._adapters: dict[type, list[Any]] = {}
-        node = _adapter_of_list(model).core_schema
+        self._conversions: dict[type, list[Conversion]] = {}
+        self.has_iterables = False  # in typed dicts, where they are loaded as lists
+        node = _checked_adapter(model).core_schema
         self.definitions: list[Node] = node.get("definitions", [])
         self._by_ref = {one["ref"]: one for one in self.definitions}
         self._visited: set[tuple[str, bool]] = set()
@@ -90,14 +92,13 @@ class Types:
     def serialized(self, value: object) -> Any:
         """The plain form of another library's type, by its own schema or by its annotation. Raises `TypeError`."""
         kind = type(value)
-        if kind not in self._adapters:
-            hints = [kind, *(hint for base in kind.__mro__ for hint in self._annotated.get(base, ()))]
-            self._adapters[kind] = [
-                _adapter_of_list(hint) for hint in hints if hint is not kind or _is_known(kind)
-            ]
-        for adapter in self._adapters[kind]:
+        if kind not in self._conversions:
+            hints = [hint for base in kind.__mro__ for hint in self._annotated.get(base, ())]
+            own = [kind] if is_secret(kind) or _is_known(kind) else []
+            self._conversions[kind] = [conversion_of(kind, hint) for hint in own + hints]
+        for conversion in self._conversions[kind]:
             with suppress(ValueError):
-                return adapter.dump_python([value], mode="json", warnings="error")[0]
+                return conversion.pack(value)
         raise TypeError(f"no serializer for {kind}")
 
     def members(self, nodes: list[Node], key: str) -> list[Node]:
@@ -181,30 +182,42 @@ class Types:
                     raise _refusal(where, f"a Table cannot have keys of this type. {_KEYS}")
             self._visit(inner, where, entangled)
 
-    def _visit(self, node: Node, path: str, entangled: bool, *, converted: bool = False) -> None:
-        """If the value is `converted`, a validator or a serializer may give any class a plain form."""
+    def _visit(
+        self, node: Node, path: str, entangled: bool, *, converted: bool = False, in_dict: bool = False
+    ) -> None:
+        """If the value is `converted`, a validator or a serializer may give any class a plain form.
+
+        A part that is `in_dict` belongs to a typed dict. Libraries declare in those all that they accept, such as files.
+        """
         kind, cls = node.get("type", ""), node.get("cls")
         self.reads_other_fields |= kind.startswith("function-") and node["function"]["type"] == "with-info"
         if kind == "definition-ref":
             if (visit := (node["schema_ref"], entangled)) not in self._visited:
                 self._visited.add(visit)
-                self._visit(self._resolved(node), path, entangled)
+                self._visit(self._resolved(node), path, entangled, in_dict=in_dict)
         elif cls in ATOMS:
             return
         elif kind in ("model", "dataclass"):
             self._visit_record(node, path, entangled=entangled)
         elif kind == "enum":
             self.enums.append(node["cls"])
+        elif kind == "generator" and in_dict:
+            self.has_iterables = True
+            self._visit(node | {"type": "list"}, path, entangled, in_dict=True)
         elif (why := self._why_not(node, converted)) is not None:
             raise _refusal(path, why)
         else:
             if kind == "typed-dict":
                 self.typed_keys.update(node["fields"])
+                in_dict = True
+            converted |= in_dict and kind == "union"
             converted |= (
                 kind in ("function-before", "function-wrap", "json-or-python") or "serialization" in node
             )
             for inner in _inner(node):
-                self._visit(inner, path, entangled or kind not in _TRANSPARENT, converted=converted)
+                self._visit(
+                    inner, path, entangled or kind not in _TRANSPARENT, converted=converted, in_dict=in_dict
+                )
 
     def _why_not(self, node: Node, converted: bool) -> str | None:
         if _is_table(node):
@@ -239,8 +252,7 @@ class Types:
             self._note_annotations(argument)
 
 
-def _adapter_of_list(hint: Any) -> Any:
-    """Pydantic takes no configuration for a dataclass, but passes that of a list on to it."""
+def _checked_adapter(hint: Any) -> Any:
     import pydantic  # only programs with a model load it
 
     if tuple(map(int, re.findall(r"\d+", pydantic.VERSION))) < (2, 12):
@@ -249,14 +261,12 @@ def _adapter_of_list(hint: Any) -> Any:
             "`pip install 'pydantic>=2.12'`, or use a Durable without a model"
         )
     try:
-        adapter = pydantic.TypeAdapter(list[hint], config={"arbitrary_types_allowed": True})
-        adapter.rebuild()
+        return adapter_of_list(hint)
     except pydantic.PydanticUserError as error:
         raise _refusal(hint.__qualname__, error.message) from error
     except pydantic.PydanticUndefinedAnnotation as error:
         why = f"its annotations use {error.name}, which is not defined. Define or import that in the model's module, before the Durable class"
         raise _refusal(hint.__qualname__, why) from None
-    return adapter
 
 
 def _require_only_fields(kind: Any, path: str) -> None:
@@ -284,7 +294,7 @@ def _require_only_fields(kind: Any, path: str) -> None:
 
 def _is_known(kind: type) -> bool:
     return bool(
-        _adapter_of_list(kind).core_schema.get("items_schema", {}).get("type") not in ("is-instance", "any")
+        adapter_of_list(kind).core_schema.get("items_schema", {}).get("type") not in ("is-instance", "any")
     )
 
 

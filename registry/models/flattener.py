@@ -10,9 +10,10 @@ from enum import Enum
 from typing import Any
 
 from quorate.core import Ref
+from quorate.core.values.message_types import is_secret
 from quorate.core.values.partly_set import PartlySet, unset_in
 
-from .records import ATOMS, Shape, attributes, given_in, shape_of
+from .records import ATOMS, Shape, attributes, given_in, is_of_sdk, no_field, shape_of
 from .snapshot import Snapshot
 from .table import Table
 from .unknown import UnknownFields
@@ -22,20 +23,20 @@ DEPTH_LIMIT = 100
 _are_atoms = ATOMS.issuperset
 
 
-def checked_fields(record: Any, shape: Shape) -> dict[str, Any]:
-    """A new dict of a record's data. Raises `Unstorable` if a field is missing, or if an attribute is not a field."""
+def checked_fields(record: Any, shape: Shape, derives: bool = False) -> dict[str, Any]:
+    """A new dict of a record's data. Raises `Unstorable` if a field is missing, or if an attribute is not a field.
+
+    If the record `derives` attributes at each load, `RoundTrip` compares those instead.
+    """
     if shape.in_dict and tuple(own := vars(record)) == shape.names:
         return {**own}
     found = attributes(record, shape)
     for name in shape.names:
         if name not in found:
             raise Unstorable("it has no value. Assign one, instead of deleting it", f".{name}")
-    for name in found:
+    for name in () if derives else found:
         if name not in shape.names and not (shape.is_open and name not in vars(record)):
-            raise Unstorable(
-                f"{type(record).__qualname__} has no such field. Declare it, or use one of: {', '.join(shape.names)}",
-                f".{name}",
-            )
+            raise no_field(record, shape, name)
     return found
 
 
@@ -86,7 +87,7 @@ class Flattener:
         self._mutables += 1
 
     def _record(self, record: Any, shape: Shape, depth: int) -> Any:
-        fields, before = checked_fields(record, shape), self._mutables
+        fields, before = checked_fields(record, shape, shape.derives), self._mutables
         for name, value in fields.items():
             if type(value) not in ATOMS:
                 try:
@@ -94,6 +95,8 @@ class Flattener:
                 except Unstorable as error:
                     error.within(f".{name}")
                     raise
+        if shape.derives and len(fields) > len(shape.names) and not is_of_sdk(type(record)):
+            fields = {name: fields[name] for name in shape.names}
         if shape.is_model and not shape.is_wrapper and (unset := fields.keys() - given_in(record)):
             fields = PartlySet.of(fields, unset)
         if not shape.frozen or self._mutables > before:
@@ -164,11 +167,11 @@ class Flattener:
                 "only a field that is declared as a Table can hold one. Copy its rows with dict(...)"
             )
         try:
-            if hasattr(kind, "get_secret_value"):
-                plain, inner = flatten(value.get_secret_value(), self._unknown)
+            plain = self._unknown.types.serialized(value)
+            if is_secret(kind):
+                plain, inner = flatten(plain, self._unknown)
                 mutable = bool(inner.objects())
             else:
-                plain = self._unknown.types.serialized(value)
                 hashes: object = kind.__hash__
                 mutable = hashes in (None, object.__hash__)
         except Exception:  # noqa: BLE001 -- a serializer may raise anything

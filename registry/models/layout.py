@@ -174,6 +174,9 @@ class Layout:
                 return members
         if code == Code.MESSAGE:
             return PartlySet.from_body(self.decode(data))
+        if code == Code.CONVERTED:  # the model declares a deque's length, and a defaultdict's function
+            name, plain = self.decode(data)[:2]
+            return plain[0] if name in ("collections.deque", "collections.defaultdict") else plain
         try:
             value = self._codec.decode(packb(ExtType(code, data)), limited=False)
         except DecodeError:

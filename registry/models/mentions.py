@@ -5,14 +5,9 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any, get_args, get_type_hints
 
-from quorate.core.values.message_types import is_model
+from quorate.core.values.message_types import is_model, is_secret
 
 from .declared import Types
-
-
-def is_secret(kind: object) -> bool:
-    """Whether this is a class like `SecretStr`."""
-    return hasattr(kind, "get_secret_value")
 
 
 def without_repr(kind: Any) -> set[str]:

@@ -10,12 +10,17 @@ from typing import Any
 from quorate.core.values.codec.extensions import LAYOUTS
 from quorate.core.values.message_types import field_names_of, is_model
 
+from .unstorable import Unstorable
+
 ATOMS = frozenset({type(None), bool, int, float, str, bytes, *LAYOUTS})
 """The immutable types that the codec stores as they are."""
 
 given_in = attrgetter("__pydantic_fields_set__")
 
 UNKNOWN = "_quorate_unknown"  # see `UnknownFields`
+
+_SDKS = ("openai.", "anthropic.", "pydantic_ai.")
+_SDK_NOTES = ("_request_id", "_workspace_id", "otel_metadata")  # their own transcripts leave these out too
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +34,7 @@ class Shape:
     is_open: bool  # `extra="allow"`
     is_wrapper: bool  # a `RootModel`
     in_dict: bool  # `vars` has all of its data
+    derives: bool  # a load may set attributes that are not fields
 
 
 # mypy takes a class for unhashable if its instances are.
@@ -44,17 +50,29 @@ def shape_of(kind: Any) -> Shape | None:
     names = field_names_of(kind) or ()
     members = [pair for base in kind.__mro__ for pair in vars(base).items()]
     cached = [name for name, member in members if isinstance(member, cached_property)]
+    notes = _SDK_NOTES if any(map(is_of_sdk, kind.__mro__)) else ()
     is_open = model and kind.model_config.get("extra") == "allow"
     has_slots = not kind.__dictoffset__ or any(name == "__slots__" and member for name, member in members)
     return Shape(
         names=names,
-        ignored=frozenset({UNKNOWN, "__orig_class__", *cached}),
+        ignored=frozenset({UNKNOWN, "__orig_class__", *cached, *notes}),
         frozen=bool(kind.model_config.get("frozen") if model else kind.__dataclass_params__.frozen),
         is_model=model,
         is_open=is_open,
         is_wrapper=model and kind.__pydantic_root_model__,
         in_dict=not is_open if model else not has_slots,
+        derives=not model and (hasattr(kind, "__post_init__") or is_of_sdk(kind)),
     )
+
+
+def is_of_sdk(kind: type) -> bool:
+    """Whether a class belongs to the transcripts of agents. Those hold more than they declare, and users cannot change them."""
+    return kind.__module__.startswith(_SDKS)
+
+
+def no_field(record: object, shape: Shape, name: str) -> Unstorable:
+    cure = f"Declare it, or use one of: {', '.join(shape.names)}"
+    return Unstorable(f"{type(record).__qualname__} has no such field. {cure}", f".{name}")
 
 
 def attributes(record: Any, shape: Shape) -> dict[str, Any]:

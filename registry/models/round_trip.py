@@ -14,7 +14,7 @@ from typing import Any
 
 from quorate.core.values.partly_set import PartlySet
 
-from .records import ATOMS, Shape, assign, attributes, given_in, set_given, shape_of
+from .records import ATOMS, Shape, assign, attributes, given_in, is_of_sdk, no_field, set_given, shape_of
 from .snapshot import Snapshot
 from .unstorable import Unstorable
 
@@ -43,6 +43,9 @@ class RoundTrip:
         if shape is None and (not isinstance(value, _CONTAINERS) or isinstance(value, Enum)):
             return self._leaf(value, loaded)
         if kind is not type(loaded) and _origin(kind) is not _origin(type(loaded)):
+            if is_of_sdk(kind) and isinstance(loaded, kind) and self._plain(value) == self._plain(loaded):
+                self.replacements += 1  # as from `BinaryContent` to `BinaryImage`
+                return loaded
             raise _other_type(value, loaded)
         while self._unchanged:
             self._seen.update(map(id, self._unchanged.pop().objects()))
@@ -77,6 +80,8 @@ class RoundTrip:
                 return []
         else:
             mine, theirs = attributes(value, shape), attributes(loaded, shape)
+            if shape.derives and (lost := mine.keys() - theirs.keys()):
+                raise no_field(value, shape, min(lost))
         return self._entries(mine, theirs, ".{}")
 
     def _members(self, value: Any, loaded: Any) -> list[tuple[Any, Any]]:
@@ -184,6 +189,8 @@ def _other_type(value: object, loaded: object) -> Unstorable:
     cure = f"Assign a value of the declared type, or declare {mine} in the annotation"
     if shape_of(type(value)) and shape_of(type(loaded)):
         cure = 'Declare a union of the classes, and give each a field that tells them apart, such as kind: Literal["a"] = "a"'
+    elif hasattr(value, "model_dump") and isinstance(loaded, dict):
+        cure += ". For a dict, assign its model_dump(exclude_unset=True)"
     return Unstorable(f"its type is {mine}, but it would be loaded as {theirs}. {cure}")
 
 

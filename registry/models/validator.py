@@ -6,7 +6,7 @@ from typing import Any
 from quorate.core import DecodeError
 
 from .declared import Node, Types
-from .lenient import OVERRULE, Overrule, lenient
+from .lenient import OVERRULE, Overrule, lenient, with_lists
 from .unstorable import Unstorable
 
 
@@ -20,12 +20,13 @@ def unreadable(path: str, why: object) -> DecodeError:
 class Validator:
     """Fields are found by name or by alias. Strictness and `extra="forbid"` are meant for input, so they do not apply."""
 
-    __slots__ = ("_config", "_definitions", "_lenient", "_node", "_validate", "finish")
+    __slots__ = ("_config", "_definitions", "_has_iterables", "_lenient", "_node", "_validate", "finish")
 
     def __init__(self, types: Types, node: Node, record: Node | None = None) -> None:
         """The configuration is that of `record`, or else of the model."""
         self._node, self._definitions = node, types.definitions
         self._config = (record or types.record).get("config")
+        self._has_iterables = types.has_iterables
         self._validate = self._compiled(node, types.definitions)
         self._lenient: Any = None  # built at the first failure
         self.finish: Callable[[Any], None] | None = None  # may change each result in place
@@ -69,6 +70,8 @@ class Validator:
     def _compiled(self, node: Node, definitions: list[Node]) -> Any:
         from pydantic_core import SchemaValidator  # only programs with a model load pydantic
 
+        if self._has_iterables:
+            node, definitions = with_lists(node), list(map(with_lists, definitions))
         whole: Any = {"type": "definitions", "schema": node, "definitions": definitions}
         return SchemaValidator(whole, self._config).validate_python
 

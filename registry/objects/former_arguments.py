@@ -11,7 +11,7 @@ from typing import Any
 
 from quorate.core import Codec, EncodeError, Exports
 from quorate.core.values.canonical import fingerprint
-from quorate.core.values.message_types import NoMessages, RegisteredType
+from quorate.core.values.message_types import Conversion, NoMessages, RegisteredType
 from quorate.registry.routing.once import DIGEST_BYTES, by_position
 
 TRIES = 32  # combinations of names
@@ -34,6 +34,9 @@ class _Renamed(NoMessages):
 
     def registration(self, kind: type) -> RegisteredType[Any] | None:
         return self._exports.registration(kind)
+
+    def conversion(self, kind: type) -> Conversion | None:
+        return self._exports.conversion(kind)
 
 
 def former_digests(

@@ -12,6 +12,7 @@ import sys
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from enum import Enum, Flag
+from functools import partial
 from itertools import islice
 from typing import Any
 
@@ -22,7 +23,14 @@ from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.values.changed_fields import ENUM_VALUES, ChangedFields
 from quorate.core.values.declared_errors import rebuilt
 from quorate.core.values.hash_guard import UNGUARDED, HashGuard
-from quorate.core.values.message_types import MessageTypes, create_model, field_names_of, is_model
+from quorate.core.values.message_types import (
+    MessageTypes,
+    create_dataclass,
+    create_model,
+    field_names_of,
+    is_model,
+    skips_init,
+)
 from quorate.core.values.packing import AS_DATETIME, UNCHECKED_BYTES, check_complete, explain
 
 from .extensions import FIELD_COUNTS, KEPT_CODES, KEPT_VALUES, LAYOUTS, Code, checked, datetime_from_text
@@ -33,7 +41,7 @@ log = SafeLogger("quorate.links")
 _KEPT_BODY_BYTES = 300
 _SMALL_INT_BYTES = 256
 _ANY_LENGTH = -1
-_PID, _TUPLE, _BIG_INT = int(Code.PID), int(Code.TUPLE), int(Code.BIG_INT)
+_PID, _ENUM, _TUPLE, _BIG_INT = int(Code.PID), int(Code.ENUM), int(Code.TUPLE), int(Code.BIG_INT)
 
 
 @dataclass(slots=True, eq=False)
@@ -50,6 +58,7 @@ class _Message:
     """An exported type with named fields."""
 
     kind: type
+    create: Callable[..., object]
     names: frozenset[str] | None  # None: it takes any field
     is_model: bool
     changed: ChangedFields
@@ -83,6 +92,7 @@ class Decoder:
             Code.ERROR: self._error,
             Code.EXCEPTION: self._exception,
             Code.REGISTERED: self._registered,
+            Code.CONVERTED: partial(self._registered, is_converted=True),
             Code.ATTACHMENT: self._attachment,
         }
         self._decoders = {int(code): decoder for code, decoder in decoders.items()}
@@ -188,6 +198,8 @@ class Decoder:
         parts = self._parts
         kept = self._decoded.get(code)
         if parts is not None:
+            if code == _ENUM and data in parts.enums:
+                return parts.repeated(data)
             parts.extension(code, len(data))
         elif kept is not None and (value := kept.get(data)) is not None:
             return value
@@ -223,6 +235,8 @@ class Decoder:
                 if len(kept) >= KEPT_VALUES:
                     kept.clear()
                 kept[data] = value
+        if parts is not None and code == _ENUM:
+            parts.enums[data] = value
         self._depth = depth
         return value
 
@@ -311,8 +325,9 @@ class Decoder:
             if kind is None or (names := field_names_of(kind)) is None:
                 return None
             is_open = is_model(kind) and kind.model_config.get("extra") == "allow"
+            create = partial(create_dataclass, kind) if skips_init(kind, names) else kind
             self._layouts[kind] = _Message(
-                kind, None if is_open else frozenset(names), is_model(kind), ChangedFields(kind)
+                kind, create, None if is_open else frozenset(names), is_model(kind), ChangedFields(kind)
             )
         # An inferred type may lose its name, and a peer could send any number of names for a moved one.
         if not self._messages.is_inferred(kind) and self._messages.class_named(name) is not None:
@@ -342,16 +357,21 @@ class Decoder:
         try:
             if message.is_model:
                 return create_model(message.kind, fields, unset=body[2] if len(body) > 2 else [])
-            return message.kind(**fields)
+            return message.create(**fields)
         except Exception as error:  # the user's __post_init__ may raise anything
             if self._messages.class_named(name) is None:
                 return self._not_exported("message type", name)
             raise DecodeError(f"cannot create {name!r} from the received fields: {explain(error)}") from error
 
-    def _registered(self, body: Any) -> object:
+    def _registered(self, body: Any, *, is_converted: bool = False) -> object:
         name, plain = checked(body, str, object)
         kind = self._messages.message_type(name)
-        registered = None if kind is None else self._messages.registration(kind)
+        find = self._messages.conversion if is_converted else self._messages.registration
+        registered = None if kind is None else find(kind)
+        if registered is None and is_converted:
+            return self._unknown(
+                f"no annotation on this node declares {name[:200]!r}, or several do so in different ways"
+            )
         if registered is None:
             return self._not_exported("registered type", name)
         try:

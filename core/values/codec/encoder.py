@@ -3,9 +3,11 @@
 `encode`, `encode_attached` and `_extension` run for every message, so they repeat the few lines of `_pack` to save calls.
 """
 
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from enum import Enum, Flag
+from functools import partial
 from typing import Any
 
 from msgpack import ExtType, Packer
@@ -15,7 +17,13 @@ from quorate.core.values.attachments import ATTACHED_BYTES, OF_INTEREST, detache
 from quorate.core.values.changed_fields import Convert, enum_checks, former_names, stands_for_value
 from quorate.core.values.declared_errors import own_type
 from quorate.core.values.default_names import default_name
-from quorate.core.values.message_types import MessageTypes, field_names_of, is_model, why_not_whole
+from quorate.core.values.message_types import (
+    MessageTypes,
+    field_names_of,
+    is_converted,
+    is_model,
+    why_not_whole,
+)
 from quorate.core.values.partly_set import PartlySet
 from quorate.core.values.text import exception_parts, safe_repr, text_of
 
@@ -33,6 +41,9 @@ _NOT_DECLARED = f"{_NOT_EXPORTED}, or name it in an annotation of the method"
 _NOT_LASTING = (
     "not exported, and no exported class declares it, so a node that starts later could not read it; "
     "export it on all nodes with node.export()"
+)
+_AMBIGUOUS = (
+    "annotated in different ways; use one alias everywhere, or export quorate.register_type(...) for it"
 )
 _NOT_SUPPORTED = (
     "not supported; use plain values, or a dataclass, msgspec struct or pydantic model, "
@@ -59,6 +70,7 @@ class Encoder:
         self._packers: list[Pack] = []  # those that no call is using; one that raised is discarded
         self._encoded: dict[int, tuple[object, object]] = {}  # by `id`, since the hashes are slow
         self._nesting = 0
+        self._conversions = 0  # so far
         self._attached: list[bytes] | None = None  # of the present value, if it may have attachments
         self._thorough = False  # they are looked for in all of it
 
@@ -178,7 +190,8 @@ class Encoder:
             Parts(self._elements_limit).check(data)
         except DecodeError as error:
             raise TooLarge(
-                f"{what} {have} {error}, which is the limit: send {them} in several messages, or packed as bytes",
+                f"{what} {have} {error}, which is the limit: send {them} in several messages, or packed as bytes, "
+                "or raise ProcessConfig.message_elements on all nodes",
                 size_bytes=len(data),
                 limit_bytes=self.limit_bytes,
             ) from error
@@ -263,10 +276,26 @@ class Encoder:
                 to_plain = _with_former_names(to_plain, former)
             if checks := enum_checks(kind):
                 to_plain = _with_checks(to_plain, checks)
+        elif self._messages.conversion(kind) is not None:
+            code, to_plain = Code.CONVERTED, partial(self._converted, name)
         else:
             return None
         known = encoders[kind] = (int(code), to_plain)
         return known
+
+    def _converted(self, name: str, value: Any) -> list[Any]:
+        kind: Any = type(value)
+        if (conversion := self._messages.conversion(kind)) is None:
+            raise EncodeError(f"its type is {self._problem(kind)}")
+        self._conversions += 1
+        plain = conversion.pack(value)
+        if not conversion.is_exact:
+            is_equal = conversion.unpack(plain) == value
+            if is_equal is False and kind.__eq__ is not object.__eq__:
+                raise EncodeError(
+                    "it would arrive as another value; export quorate.register_type(...) for it"
+                )
+        return [name, plain]
 
     def _name(self, kind: type) -> str | None:
         name = self._messages.message_name(kind)
@@ -293,7 +322,10 @@ class Encoder:
     def _problem(self, kind: type) -> str:
         if not issubclass(kind, Enum):
             if (names := field_names_of(kind)) is None:
-                return _NOT_SUPPORTED
+                if is_converted(kind) or self._messages.conversion(kind):
+                    where = "an exported class" if self._stored else "the method"
+                    return f"not declared; name it in an annotation of {where}, or export quorate.register_type(...) for it"
+                return _AMBIGUOUS if self.is_inferred(kind) else _NOT_SUPPORTED
             if (why := why_not_whole(kind, names)) is not None:
                 return f"not exported, because {why}"
         if self._messages.class_named(default_name(kind)) not in (None, kind):
@@ -313,14 +345,18 @@ class Encoder:
         """Encode an exception. If its type is not exported, or its attributes cannot be encoded, it becomes a `RemoteError`.
 
         One of an inferred type is a `RemoteError` with more fields, which a receiver ignores if it lacks any of their types.
+        So is one that has a converted value.
         """
         kind, plain = own_type(error), list(map(str, exception_parts(error)))
         if (name := self._name(kind)) is not None:
             with suppress(Exception):  # as in `encode`
-                own = [name, list(error.args), dict(vars(error))]
-                is_inferred = self._messages.is_inferred(kind)
-                code, body = (Code.ERROR, [*plain, *own]) if is_inferred else (Code.EXCEPTION, [*own, *plain])
-                return code, self._pack(body if self._attached is None else detached(body, self._attach))
+                own: list[Any] = [name, list(error.args), dict(vars(error))]
+                own = own if self._attached is None else detached(own, self._attach)
+                if not self._messages.is_inferred(kind):
+                    before, data = self._conversions, self._pack([*own, *plain])
+                    if self._conversions == before:
+                        return Code.EXCEPTION, data
+                return Code.ERROR, self._pack([*plain, *own])
         return Code.ERROR, self._pack(plain)
 
     # -- errors
@@ -361,7 +397,7 @@ class Encoder:
         if isinstance(value, dict):
             keys: list[tuple[str, object]] = [(f"key {safe_repr(key, 100)} of {path}", key) for key in value]
             return keys + [(f"{path}[{safe_repr(key, 100)}]", part) for key, part in value.items()]
-        if isinstance(value, list | tuple):
+        if isinstance(value, list | tuple | deque):
             return [(f"{path}[{index}]", part) for index, part in enumerate(value)]
         if isinstance(value, set | frozenset):
             return [(f"{path}{{}}", part) for part in value]

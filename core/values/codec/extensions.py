@@ -69,6 +69,7 @@ class Code(IntEnum):
     LOCAL_DATETIME = 31  # in a `ZoneInfo`, with `fold`, or with a named offset
     REGISTERED = 32
     NAME_REF = 33
+    CONVERTED = 34  # see `conversion_of`
 
 
 def checked(body: Any, *kinds: type) -> list[Any]:
@@ -227,6 +228,7 @@ FIELD_COUNTS: dict[int, int] = {
     Code.ENUM: 2,
     Code.EXCEPTION: 6,
     Code.REGISTERED: 2,
+    Code.CONVERTED: 2,
     Code.ENTITY_REF: 2,
 }
 """How many fields of a body this version reads."""

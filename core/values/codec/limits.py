@@ -27,6 +27,8 @@ _FLAT = frozenset({int, float, str, bytes, bool, type(None)})
 _NUMBER_BYTES = 16  # of a big int or a Decimal, that count as one part
 _EXTENSION_PARTS = 20
 _TUPLE, _BIG_INT, _DECIMAL = int(Code.TUPLE), int(Code.BIG_INT), int(Code.DECIMAL)
+_ENUM, _CONVERTED = int(Code.ENUM), int(Code.CONVERTED)
+_PARSED_PER_PART = 8  # characters of a path or a URL
 _NESTED = object()  # stands for a dict or an extension in `Parts.check`
 _HASHED = frozenset({_TUPLE, int(Code.SET), int(Code.FROZENSET)})
 
@@ -47,13 +49,22 @@ class Parts:
 
     The numbers follow the time that decoding takes. A member of a list or a tuple is one part, and each of these has
     at least three. An entry of a dict is two, or four in a large dict. A dataclass, a set or a pid adds twenty.
-    In a long list of nothing but numbers and texts, two members are one part.
+    In a long list of nothing but numbers and texts, two members are one part. Each member of an enum adds its parts only once.
     """
 
-    __slots__ = ("_left", "_nested_bytes", "entries_limit", "limit", "members_limit")
+    __slots__ = (
+        "_left",
+        "_nested_bytes",
+        "_repeats_left",
+        "entries_limit",
+        "enums",
+        "limit",
+        "members_limit",
+    )
 
     def __init__(self, limit: int) -> None:
-        self.limit = self._left = limit
+        self.limit = self._left = self._repeats_left = limit
+        self.enums: dict[bytes, object] = {}  # the members so far, by their bytes
         self.entries_limit = max(_LARGE_DICT, limit // 4)  # so that msgpack does not even read a larger dict
         self.members_limit = limit * _FLAT_PER_PART
         self._nested_bytes = 0
@@ -66,11 +77,20 @@ class Parts:
         return members
 
     def body(self, code: int, body: object) -> None:
-        """Count the members of a tuple or a set in full, after `members`: hashing and examining them is slow."""
+        """Count the members of a tuple or a set in full, after `members`: hashing and examining them is slow, as is parsing."""
         if code in _HASHED and type(body) is list and len(body) > _LONG_LIST:
             self._left -= _discount(body)
-            if self._left < 0:
-                raise self._too_many()
+        elif code == _CONVERTED and type(body) is list and len(body) > 1 and type(body[1]) is str:
+            self._left -= len(body[1]) // _PARSED_PER_PART
+        if self._left < 0:
+            raise self._too_many()
+
+    def repeated(self, data: bytes) -> object:
+        """One of the `enums`. The list around it is counted only at its end, which may be too late."""
+        self._repeats_left -= 1
+        if self._repeats_left < 0:
+            raise self._too_many()
+        return self.enums[data]
 
     def entries(self, pairs: list[tuple[Any, Any]]) -> object:
         self._left -= 4 + len(pairs) * (4 if len(pairs) > _LARGE_DICT else 2)
@@ -112,6 +132,10 @@ class Parts:
             raise self._too_many() from error
 
     def _check_extension(self, code: int, data: bytes) -> object:
+        if code == _ENUM:
+            if data in self.enums:
+                return self.repeated(data)
+            self.enums[data] = _NESTED
         self.extension(code, len(data))
         if code == _BIG_INT:
             return 0

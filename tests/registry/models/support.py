@@ -4,7 +4,7 @@ from contextlib import contextmanager
 from copy import deepcopy
 from dataclasses import field, make_dataclass
 
-from quorate.core import Codec
+from quorate.core import Codec, Exports
 from quorate.registry.models.schema import Schema
 from quorate.registry.models.state import ModelState
 from quorate.registry.transactions.parts import Parts
@@ -14,6 +14,20 @@ def holding(hint, default=None):
     """A model with the one field `x`."""
     hint = hint | None if default is None else hint
     return make_dataclass("Holder", [("x", hint, field(default_factory=lambda: deepcopy(default)))])
+
+
+def codec_for(*hints):
+    """That of a node which exports a function with these annotations."""
+
+    async def take(): ...
+
+    take.__annotations__ = {f"x{at}": hint for at, hint in enumerate(hints)}
+    (exports := Exports()).export(take)
+    return Codec(exports)
+
+
+def sent(hint, value):
+    return codec_for(hint).decode(codec_for(hint).encode(value, stored=True))
 
 
 class Stored:

@@ -1,11 +1,14 @@
-"""Generated models come back equal from the store, and changes in place are saved or undone whole."""
+"""Generated models come back equal from the store and from a message, and changes in place are saved or undone whole."""
 
 import enum
-from collections import deque
+from collections import OrderedDict, deque
 from copy import deepcopy
 from dataclasses import fields, is_dataclass, make_dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
+from fractions import Fraction
+from ipaddress import IPv6Address
+from itertools import count
 from uuid import UUID
 
 import pytest
@@ -15,9 +18,10 @@ from pydantic import BaseModel, SecretStr, create_model
 
 from quorate.registry.models.table import Table
 
-from .support import Stored, holding
+from .support import Stored, holding, sent
 
 Colour = enum.Enum("Colour", {"RED": 1, "BLUE": "blue"})
+NUMBERS = count()  # a message names its class
 
 # A generated type is a pair of an annotation and a strategy for its values.
 KEYS = st.sampled_from([(kind, st.from_type(kind)) for kind in (int, str, bytes, bool, UUID, date, Colour)])
@@ -26,6 +30,8 @@ LEAVES = KEYS | st.sampled_from(
         (float, st.floats()),
         (Decimal, st.decimals(-1000, 1000, places=3)),
         (datetime, st.datetimes(timezones=st.sampled_from([None, UTC]))),
+        (Fraction, st.fractions()),
+        (IPv6Address, st.ip_addresses(v=6)),
         (time, st.times()),
         (timedelta, st.timedeltas()),
         (SecretStr, st.text().map(SecretStr)),
@@ -37,9 +43,11 @@ LEAVES = KEYS | st.sampled_from(
 def record(members, style):
     hints = {f"f{index}": hint for index, (hint, _) in enumerate(members)}
     if style == "model":
-        kind = create_model("Model", **hints)
+        kind = create_model(f"Model{next(NUMBERS)}", **hints)
     else:
-        kind = make_dataclass("Record", hints.items(), slots=style == "slots", frozen=style == "frozen")
+        kind = make_dataclass(
+            f"Record{next(NUMBERS)}", hints.items(), slots=style == "slots", frozen=style == "frozen"
+        )
     return kind, st.builds(kind, **{f"f{index}": values for index, (_, values) in enumerate(members)})
 
 
@@ -54,7 +62,7 @@ def around(inner):
             st.lists(inner, min_size=1, max_size=3),
             st.sampled_from(["model", "plain", "slots", "frozen"]),
         ),
-        st.builds(mapping, KEYS, inner),
+        st.builds(mapping, KEYS, inner, st.sampled_from([dict, OrderedDict])),
         inner.map(lambda one: (list[one[0]], st.lists(one[1], max_size=3))),
         inner.map(lambda one: (deque[one[0]], st.lists(one[1], max_size=3).map(deque))),
         inner.map(lambda one: (tuple[one[0], ...], st.lists(one[1], max_size=2).map(tuple))),
@@ -112,6 +120,8 @@ def changed_into(value, target):
 @given(st.data())
 def test_generated_models_come_back_equal(data):
     hint, values = data.draw(TYPES)
+    value = data.draw(values)
+    assert exactly(sent(hint, value)) == exactly(value)
     if data.draw(st.booleans()):
         (hint, values), saved = mapping(data.draw(KEYS), (hint, values), Table), Table()
     else:

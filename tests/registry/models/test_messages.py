@@ -1,12 +1,12 @@
 """A deploy that suits the model of a state also suits that model in a message, in both directions."""
 
+import re
+from collections import defaultdict
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
 from enum import Enum
-from pathlib import Path
 
 import pytest
-from pydantic import AliasChoices, BaseModel, Field, HttpUrl, create_model
+from pydantic import AliasChoices, BaseModel, Field, create_model
 
 import quorate
 from quorate.jepsen_like import Simulation, simulate
@@ -115,25 +115,15 @@ def test_stored_messages_and_callers_of_another_version_keep_their_values(change
     simulate(main)
 
 
-class File(BaseModel):
-    path: Path = Path("a")
+class Filter(BaseModel):
+    pattern: re.Pattern = re.compile("a")
 
 
-class Link(BaseModel):
-    url: HttpUrl = HttpUrl("https://example.com")
+class Quotas(BaseModel):
+    left: defaultdict[str, int] = defaultdict(lambda: 100)
 
 
-@dataclass
-class Derived:
-    total: int = field(init=False)
-
-    def __post_init__(self):
-        self.total = 1
-
-
-@pytest.mark.parametrize(
-    ("model", "cure"), [(File, "path.*register_type"), (Link, "url.*register_type"), (Derived, "init=False")]
-)
+@pytest.mark.parametrize(("model", "cure"), [(Filter, "pattern.*register_type"), (Quotas, "left.*Send dict")])
 def test_a_state_that_cannot_be_sent_says_so_on_its_own_node_too(model, cure):
     class Keeper(quorate.Durable[model], name="keeper"):
         def get(self) -> model:
