@@ -68,7 +68,7 @@ class EntityOperations:
     async def _kinds(self) -> list[str]:
         """The identities of the classes that have partitions, or are exported."""
         site = self._singletons().catalog.site
-        used = await partitions_by_class(site)
+        used = await partitions_by_class(site.store)
         exported = {kind for member in site.directory.members.values() for kind in member.exports}
         return sorted({*used, *(identity_of(site.store, kind) for kind in exported | site.kinds())})
 

@@ -12,13 +12,19 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any, TypeVar
 
-from quorate.core import NotCallable, ProcessNode, QuorateError, Ref, Request, node_itself
+from quorate.core import (
+    NotCallable,
+    ProcessNode,
+    QuorateError,
+    Ref,
+    Request,
+    node_itself,
+)
 from quorate.registry import NotASingleton, SingletonError, Singletons
 from quorate.registry.entities.coverage import ATTEMPT_S, why_no_answer
-from quorate.registry.outbox.post import SHOWN_BYTES
+from quorate.registry.outbox.post import SHOWN_BYTES, Post
 from quorate.registry.outbox.rows import Address, Unsent, describe, is_entity
 from quorate.registry.records.keys import decode_name, partition_named
-from quorate.registry.shards.site import Site
 
 from .pools import is_runner
 
@@ -40,7 +46,7 @@ class OutboxOperations:
     ) -> None:
         self._node = node
         self._singletons = singletons
-        self._site = singletons.catalog.site
+        self._post, self._directory = singletons.catalog.site.post, singletons.catalog.site.directory
         self._identity = identity
         node.kernel.services[SERVICE] = self._serve
         node.kernel.services[ARGUMENTS] = self._serve_arguments
@@ -55,7 +61,7 @@ class OutboxOperations:
     async def _failing(self, args: Any) -> object:
         """The messages that fail or were refused, of all objects or of one entity. This starts nothing."""
         kind, key, values = args
-        directory, missing = self._site.directory, list[str]()
+        directory, missing = self._directory, list[str]()
         if kind is None:
             address = None
             nodes = {one.node for one in directory.members.values() if one.exports and not is_runner(one)}
@@ -77,7 +83,7 @@ class OutboxOperations:
 
         async def ask(node: str) -> Any:
             if node == self._node.name:
-                return failing_here(self._site, address, values)
+                return failing_here(self._node, self._post, address, values)
             try:
                 return await self._node.kernel.call(
                     node_itself(node), SERVICE, (address, values), {}, ATTEMPT_S
@@ -98,20 +104,20 @@ class OutboxOperations:
         }
 
     def _serve(self, request: Request) -> None:
-        request.reply(failing_here(self._site, *request.args[:2]))
+        request.reply(failing_here(self._node, self._post, *request.args[:2]))
 
     def _serve_arguments(self, request: Request) -> None:
-        request.reply([_shown(self._site, one) for one in request.args[:LIMIT]])
+        request.reply([_shown(self._node, one) for one in request.args[:LIMIT]])
 
     async def _arguments(self, address: Address, encoded: tuple[bytes, ...]) -> Any:
         """The sender's node knows their types, and so has to hide only the secrets."""
-        owner = self._site.directory.owners.get(address[0])
+        owner = self._directory.owners.get(address[0])
         if encoded and owner is not None and owner.node != self._node.name:
             with suppress(QuorateError):
                 return await self._node.kernel.call(
                     node_itself(owner.node), ARGUMENTS, encoded, {}, ATTEMPT_S
                 )
-        return [_shown(self._site, one) for one in encoded]
+        return [_shown(self._node, one) for one in encoded]
 
     async def _unsent(self, args: Any) -> object:
         """All messages of one object, those that have failed first."""
@@ -138,7 +144,7 @@ class OutboxOperations:
 
     async def _call(self, address: Address, call: Callable[[Ref[Any]], Awaitable[T]]) -> T:
         try:
-            return await call(self._site.post.ref(*address).within(CALL_S))
+            return await call(self._post.ref(*address).within(CALL_S))
         except NotCallable as error:
             if error.reason != "no method":
                 raise
@@ -149,14 +155,14 @@ class OutboxOperations:
         from .objects import address_of, target_meant
 
         kind, name = await target_meant(self._singletons, self._identity, kind, text)
-        if kind is not None and not self._site.directory.is_exported(kind):
+        if kind is not None and not self._directory.is_exported(kind):
             raise NotASingleton(f"no running node exports {kind}, so its outboxes cannot be reached")
-        return address_of(self._site.directory, (kind, name))
+        return address_of(self._directory, (kind, name))
 
 
-def failing_here(site: Site, address: Address | None, values: bool) -> Plain:
+def failing_here(node: ProcessNode, post: Post, address: Address | None, values: bool) -> Plain:
     """The first failed messages of one sender of this node, or of all."""
-    senders = site.post.failing
+    senders = post.failing
     if address is not None:
         senders = {address: senders[address]} if address in senders else {}
     messages: list[Plain] = []
@@ -167,15 +173,15 @@ def failing_here(site: Site, address: Address | None, values: bool) -> Plain:
         for number in heapq.nsmallest(room, sender.failed):
             one = sender.rows[number].described()
             messages.append(
-                _described(of, one, _shown(site, one.arguments) if values else None, values=values)
+                _described(of, one, _shown(node, one.arguments) if values else None, values=values)
             )
     return {"senders": len(senders), "messages": messages, "more": count > len(messages)}
 
 
-def _shown(site: Site, arguments: bytes) -> Any:
+def _shown(node: ProcessNode, arguments: bytes) -> Any:
     from quorate.registry.entities.mask import Mask
 
-    return Mask(site.node.exports).decode(arguments) if 0 < len(arguments) <= SHOWN_BYTES else None
+    return Mask(node.exports).decode(arguments) if 0 < len(arguments) <= SHOWN_BYTES else None
 
 
 def _described(address: Address, one: Unsent, shown: Any, *, values: bool) -> Plain:

@@ -1,6 +1,6 @@
 """Begins things at their times, a limited number at a time. Durations follow the monotonic clock, and times of day the wall clock."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from heapq import heapify, heappop, heappush
 from itertools import count
 from math import inf
@@ -62,7 +62,7 @@ class Budget:
     def _grant(self) -> None:
         now = self._clock.monotonic()
         self._window.expire(now)
-        granted: list[tuple[Timetable[Any], Sequence[object]]] = []
+        granted: list[tuple[Timetable[Any], list[Any]]] = []
         while self._askers and (free := self._window.room()):
             asker = next(iter(self._askers))
             del self._askers[asker]

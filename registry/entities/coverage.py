@@ -14,6 +14,7 @@ from contextlib import aclosing, suppress
 from itertools import islice
 from typing import Any
 
+from quorate.consensus import Store
 from quorate.core import CallTimeout, DecodeError, NoProcess, RemoteError, node_itself, sleep, timeout
 from quorate.registry.errors import IncompleteListing
 from quorate.registry.records.keys import (
@@ -28,7 +29,6 @@ from quorate.registry.records.keys import (
     partition_of,
 )
 from quorate.registry.records.members import Member, decode_member
-from quorate.registry.shards.site import Site
 
 from .catalog import SERVICE, Catalog, KeyPage, Look
 
@@ -41,11 +41,11 @@ AHEAD = 12  # partitions that are asked concurrently
 NOTHING = KeyPage([], 0, 0, b"", "")
 
 
-async def partitions_by_class(site: Site) -> dict[str, list[int]]:
+async def partitions_by_class(store: Store) -> dict[str, list[int]]:
     """The partitions of entities that the cluster has, by the identity of their class. Raises `NoQuorum`."""
     found: dict[str, list[int]] = {}
     after = b""
-    while items := await site.store.page(WANTS + PARTITION, after, PARTITIONS):
+    while items := await store.page(WANTS + PARTITION, after, PARTITIONS):
         for item in items:
             if not holds_singletons(name := item.key.removeprefix(WANTS)):
                 part = partition_named(name)
@@ -74,7 +74,7 @@ class Coverage:
 
     async def partitions(self) -> list[int]:
         """The numbers of those that may have entities, in order. Raises `NoQuorum`."""
-        known = (await partitions_by_class(self._site)).get(self.kind, [])
+        known = (await partitions_by_class(self._site.store)).get(self.kind, [])
         if len(known) == PARTITIONS:
             return known
         others = await self._ask(None, "partitions", self.kind, known)

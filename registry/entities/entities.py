@@ -125,7 +125,8 @@ class Entities(Generic[S]):
         if not isinstance(timeout_s, int | float) or not 0 < timeout_s < float("inf"):
             raise ConfigError(f"timeout_s must be a number of seconds above 0, not {timeout_s!r:.100}")
         self._catalog = catalog
-        self._site = catalog.site
+        self._kernel, self._directory = catalog.site.kernel, catalog.site.directory
+        self._runnable = catalog.site.runnable
         self._router = router
         self._identity = identity
         self._confirm = confirm
@@ -169,11 +170,11 @@ class Entities(Generic[S]):
         if look is None:
             return None
         coverage.require_complete(1)
-        if look.owner is None and self._site.directory.is_released(partition):
+        if look.owner is None and self._directory.is_released(partition):
             self._catalog.warn_of_idle_partitions()
-        self._site.runnable(coverage.kind)  # exports the types of its state
+        self._runnable(coverage.kind)  # exports the types of its state
         try:
-            (state, version), why = await typed_state(look, self._site.codec), None
+            (state, version), why = await typed_state(look, self._kernel.codec), None
         except (DecodeError, TypeError) as error:
             (state, version), why = await plain_state(look), str(error)
         reminders = {name: datetime.fromtimestamp(due, UTC) for name, _, due, *_ in look.reminders}
@@ -192,15 +193,15 @@ class Entities(Generic[S]):
         Raises `NotASingleton` if no running node exports the class, and the errors of a call. If their outcome is unknown, a part may
         be left: delete it again.
         """
-        site, kind, encoded = self._site, self._identity(), encode_name(key)
+        kind, encoded = self._identity(), encode_name(key)
         entity_key(name := entities_partition(kind, encoded), encoded)  # raises `TooLarge`
-        if site.directory.up_to_date and not site.directory.is_exported(kind):
+        if self._directory.up_to_date and not self._directory.is_exported(kind):
             raise NotASingleton(f"no running node exports {kind}, so nothing was deleted")
         ref = self._router.entity(name, encoded)
         if (gate := OUTPUT_GATE.get()) is not None:
             gate.calling(ref, self.delete, (), {})
         # Not `Ref.call`, whose direct way would start the entity.
-        return bool(await site.kernel.ask(ref.pid, ENTITY, (encoded, DELETE, (), {}), {}, self._timeout_s))
+        return bool(await self._kernel.ask(ref.pid, ENTITY, (encoded, DELETE, (), {}), {}, self._timeout_s))
 
     @overload
     def each(
@@ -228,7 +229,7 @@ class Entities(Generic[S]):
         method_name(method)  # raises `TypeError`
         if (gate := OUTPUT_GATE.get()) is not None:
             gate.calling(self, method, (), {})
-        coverage, loop, found = await self._coverage(), self._site.kernel.loop, 0
+        coverage, loop, found = await self._coverage(), self._kernel.loop, 0
         calls: dict[asyncio.Task[EntityResult[Any] | None], None] = {}
         ended: asyncio.Queue[asyncio.Task[EntityResult[Any] | None]] = asyncio.Queue()
 

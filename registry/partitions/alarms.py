@@ -121,10 +121,8 @@ class Released:
                 again = _Start(name, Hint(IMMEDIATELY), False)
                 self._starts[name] = [again]
                 self._timetable.add(again, START_AGAIN_S)
-            until = self._clock.monotonic() + UNDER_WAY_S
-            while (
-                name not in self._directory.owners and self._clock.monotonic() < until
-            ):  # most of the work is its host's
+            until = self._clock.monotonic() + UNDER_WAY_S  # most of the work is its host's
+            while name not in self._directory.owners and self._clock.monotonic() < until:
                 await sleep(self._clock, LOOK_S)
         self._timetable.done(one)
 

@@ -150,7 +150,7 @@ def _works(shard: Shard) -> bool:
 
 
 def _way_out(shard: Shard, *, busy: bool) -> WayOut:
-    has_hooks = shard.kind._quorate_hands_over or shard.kind._quorate_terminates
+    has_hooks = shard.description.hands_over or shard.description.terminates
     return way_out(busy=busy, has_entities=bool(shard.active), has_hooks=has_hooks)
 
 

@@ -7,15 +7,15 @@ import asyncio
 from itertools import islice
 from typing import NamedTuple
 
-from quorate.core import Request
+from quorate.core import ProcessNode, Request
 from quorate.core.scheduling.task_driver import TaskDriver, suspended_frames
 from quorate.core.servers.server_cell import ServerCell
 from quorate.registry.due.waker import WAKE
 from quorate.registry.objects.runtime import Runtime, runtime_of
+from quorate.registry.records.failures import Failures
 from quorate.registry.records.troubles import HANG, Failure, place_in
 
 from .activation import Activation
-from .site import Site
 
 HANGS_S = 300.0  # after which a message is a trouble
 WAITED_S = 60.0  # the same, if other messages wait for it
@@ -30,17 +30,17 @@ class _Seen(NamedTuple):
     since: float
 
 
-def look_for_hangs(site: Site, look_s: float) -> None:
+def look_for_hangs(node: ProcessNode, failures: Failures, look_s: float) -> None:
     """Call this every `look_s` seconds."""
-    lingering, now = site.kernel.task_cache.lingering, site.now()
+    lingering, now = node.kernel.task_cache.lingering, node.runtime.clock.monotonic()
     until = now + look_s * (UNHEARD_LOOKS + len(lingering) // AT_A_LOOK)
     for task in list(islice(lingering, AT_A_LOOK)):
-        if seen := _look_at(site, task, lingering.pop(task), now, until):
+        if seen := _look_at(failures, task, lingering.pop(task), now, until):
             lingering[task] = seen
 
 
 def _look_at(
-    site: Site, task: asyncio.Task[None], seen: _Seen | None, now: float, until: float
+    failures: Failures, task: asyncio.Task[None], seen: _Seen | None, now: float, until: float
 ) -> _Seen | None:
     driver = None if task.done() else task.get_coro()
     if not isinstance(driver, TaskDriver) or not isinstance(cell := driver.process, ServerCell):
@@ -59,7 +59,7 @@ def _look_at(
         method = called or (frame.f_code.co_name if frame else "")  # that of a reminder or a hook
         text = f"it has not returned within {limit_s:g} s"
         address = one.shard.lease.name, one.key
-        site.failures.stuck(HANG, address, method, "", Failure(text, text, where), 1, now, until)
+        failures.stuck(HANG, address, method, "", Failure(text, text, where), 1, now, until)
     return seen
 
 

@@ -29,11 +29,12 @@ class JobKeeper:
         exists: Callable[[], Sequence[Compare] | None],
     ) -> None:
         self._lease = lease
-        self._site = lease.site
+        self._node, self._store, self._clock = lease.site.node, lease.site.store, lease.site.clock
+        self._job_watch, self._directory = lease.site.job_watch, lease.site.directory
         self._name = name
         self._jobs = jobs
         self._exists = exists
-        self._record = GuardedRecord(JOBS + name, self._site.store.peek(JOBS + name).value)
+        self._record = GuardedRecord(JOBS + name, self._store.peek(JOBS + name).value)
         self._yielded_to = 0  # the revision of the last request of a command
         self._decoded: tuple[KeyValue | None, dict[str, JobRecord]] = None, {}
 
@@ -52,15 +53,15 @@ class JobKeeper:
 
     @contextmanager
     def watched(self, changed: Callable[[], None]) -> Iterator[None]:
-        with self._site.job_watch.of(self._record.key, changed):
+        with self._job_watch.of(self._record.key, changed):
             yield
 
     def count(self, result: str) -> None:
-        self._site.directory.tally.job_runs[result] += 1
+        self._directory.tally.job_runs[result] += 1
 
     def _latest(self) -> KeyValue | None:
         """This node's copy of the store may be behind the owner's last write."""
-        item = self._site.store.peek(self._record.key).value
+        item = self._store.peek(self._record.key).value
         if revision_of(item) <= self._record.revision:
             return self._record.last
         self._record.seen(item)
@@ -76,9 +77,7 @@ class JobKeeper:
             records, earlier = decode_both(item.value)
         except DecodeError as error:
             term = decode_name(self._name)
-            log_about(self._site.node, term).error(
-                "the jobs of %r begin with their next times: %s", term, error
-            )
+            log_about(self._node, term).error("the jobs of %r begin with their next times: %s", term, error)
             return {}
         return {
             job: record
@@ -110,7 +109,7 @@ class JobKeeper:
             raise ClaimLost(decode_name(self._name), self._lease.fence)
         for job in paused:
             term = decode_name(self._name)
-            log_about(self._site.node, term).warning(
+            log_about(self._node, term).warning(
                 "%r no longer has the job %s, which was paused. If you have renamed it, it now runs: pause it again",
                 term,
                 job,
@@ -118,8 +117,12 @@ class JobKeeper:
 
     async def _after_commands(self) -> None:
         """Let a command write first, if it has asked for that. It may have been cancelled, so each request is waited for only once."""
-        site, key = self._site, COMMANDS + self._name
-        asked, until = revision_of(site.store.peek(key).value), site.now() + YIELD_S
-        while asked != self._yielded_to and site.store.peek(key).value is not None and site.now() < until:
-            await sleep(site.clock, LOOK_S)
+        key = COMMANDS + self._name
+        asked, until = revision_of(self._store.peek(key).value), self._clock.monotonic() + YIELD_S
+        while (
+            asked != self._yielded_to
+            and self._store.peek(key).value is not None
+            and self._clock.monotonic() < until
+        ):
+            await sleep(self._clock, LOOK_S)
         self._yielded_to = asked

@@ -54,7 +54,7 @@ class OnDemand(Keys):
         self._deleting: set[bytes] = set()
         self._looking_up: set[bytes] = set()
         self._found: set[bytes] = set()  # that exist, until their next start or deletion
-        self._sleepers = Sleepers(shard.site)
+        self._sleepers = Sleepers(shard.site.clock, shard.site.post, shard.site.stops)
         shard.site.partitions[shard.kind] += 1
 
     def close(self) -> None:

@@ -85,6 +85,7 @@ class Site:
         self.now = self.clock.monotonic
         self.store = store
         self.directory = directory
+        self.is_stopping = directory.is_stopping
         self.renames = renames
         self.transport = transport
         self.task = transport.task
@@ -124,9 +125,8 @@ class Site:
         """While this node drains: the times of the drain that ends first."""
         return min(self.drains, key=lambda one: one.ends_at) if self.drains else None
 
-    def is_stopping(self, node: str) -> bool:
-        member = self.directory.members.get(node)
-        return member is not None and member.stopping
+    def listen(self, listener: ShardListener | None) -> None:
+        self.listener = listener
 
     async def kill_children(self) -> None:
         """Wait until no child process is left. Only then may the session be closed, which lets other nodes take over."""

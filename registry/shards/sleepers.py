@@ -7,13 +7,13 @@ defers their wakes until then.
 from dataclasses import dataclass
 from math import inf
 
+from quorate.core import Backlog, Clock
 from quorate.registry.due.timetable import WAIT_S
 from quorate.registry.due.waker import REVIEW_S, Wake
-from quorate.registry.outbox.post import Stalled
+from quorate.registry.outbox.post import Post, Stalled
 from quorate.registry.states.hints import Hint
 
 from .activation import Activation
-from .site import Site
 
 
 @dataclass(slots=True)
@@ -31,8 +31,8 @@ class _Sleeper:
 class Sleepers:
     """`starts` and `began` are for the keys in `by_key`."""
 
-    def __init__(self, site: Site) -> None:
-        self._site = site
+    def __init__(self, clock: Clock, post: Post, stops: Backlog) -> None:
+        self._clock, self._post, self._stops = clock, post, stops
         self.by_key: dict[bytes, _Sleeper] = {}
 
     def stops(self, entity: Activation) -> None:
@@ -47,7 +47,7 @@ class Sleepers:
 
     def defer(self, wake: Wake) -> bool:
         """Have a wake repeated later, if its entity has nothing to do yet. Returns whether it is."""
-        sleeper, clock = self.by_key.get(wake.key), self._site.clock
+        sleeper, clock = self.by_key.get(wake.key), self._clock
         if sleeper is None:
             return False
         reminder_s = inf if sleeper.reminder is None else sleeper.reminder.left_s(clock.wall())
@@ -64,7 +64,7 @@ class Sleepers:
 
     def began(self, key: bytes) -> None:
         if key in self.by_key:
-            self._site.post.release(self.by_key.pop(key).outbox)
+            self._post.release(self.by_key.pop(key).outbox)
 
     def close(self) -> None:
-        self._site.stops.add(self.began, list(self.by_key))
+        self._stops.add(self.began, list(self.by_key))

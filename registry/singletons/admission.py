@@ -17,12 +17,20 @@ from typing import NamedTuple
 
 from quorate.consensus import StoreError, Timing
 from quorate.consensus.store import BUSY_TTL_S
-from quorate.core import ConfigError, DecodeError, NameInUse, QuorateError, sleep, timeout
+from quorate.core import (
+    ConfigError,
+    DecodeError,
+    NameInUse,
+    ProcessNode,
+    QuorateError,
+    sleep,
+    timeout,
+)
 from quorate.registry.description import description_of
 from quorate.registry.records.capabilities import TOO_OLD
 from quorate.registry.records.keys import MEMBERS
 from quorate.registry.records.members import Member, decode_member, member_key
-from quorate.registry.shards.site import Site
+from quorate.registry.states.owned import Stores
 
 log = logging.getLogger("quorate.registry")
 
@@ -41,17 +49,18 @@ class Admission:
 
     def __init__(
         self,
-        site: Site,
+        node: ProcessNode,
+        stores: Stores,
         changed: Callable[[], None],
         refused: Callable[[Exception], None],
         *,
         hosts: bool,
         listed: bool,
     ) -> None:
-        self._site, self._store, self._stores = site, site.store, site.stores
+        self._node, self._stores, self._store, self._clock = node, stores, stores.store, stores.clock
         self._changed, self._refused, self._hosts = changed, refused, hosts
         self._listed = listed
-        self._key = member_key(site.node.name)
+        self._key = member_key(self._node.name)
         self._checking = False
         self._may_join = False
         self._kinds = frozenset[str]()
@@ -73,11 +82,11 @@ class Admission:
     def look(self, kinds: frozenset[str]) -> None:
         """Begin to check, if anything is in doubt. The node offers these classes."""
         if self._hosts and kinds != self._kinds:
-            servers, self._kinds = self._site.node.exports.servers(), kinds
+            servers, self._kinds = self._node.exports.servers(), kinds
             self._durable = frozenset(one for one in kinds if description_of(servers.get(one)).durable)
         if not self._checking and self._is_due():
             self._checking = True
-            self._site.task(self._keep_checking())
+            self._stores.task(self._keep_checking())
 
     def admits_client(self) -> bool:
         """Whether a node without a member record may go on. If not, this begins to check."""
@@ -114,12 +123,12 @@ class Admission:
                 self._changed()
                 if self._is_due():
                     only_states = self.passed and not self._name_is_taken()
-                    await sleep(self._site.clock, STATES_S if only_states else RETRY_S)
+                    await sleep(self._clock, STATES_S if only_states else RETRY_S)
         finally:
             self._checking = False
 
     async def _check(self) -> None:
-        began_at, session = self._site.now(), self._store.session.id
+        began_at, session = self._clock.monotonic(), self._store.session.id
         lifetimes = {one.id: max(one.ttl_s, BUSY_TTL_S) for one in await self._store.sessions()}
         if session not in lifetimes:
             return
@@ -146,7 +155,7 @@ class Admission:
         """Oldest first. The directory may not have read them yet."""
         for item in sorted(self._store.peek_range(MEMBERS).value, key=lambda item: item.create_revision):
             with suppress(DecodeError):  # the directory reports it
-                yield decode_member(self._site.codec, item)
+                yield decode_member(self._node.kernel.codec, item)
 
     def _others(self, living: Mapping[int, float]) -> tuple[list[Member], list[Member]]:
         """The other members, oldest first; and those of them that run singletons, and came before this node."""
@@ -174,7 +183,7 @@ class Admission:
         return None
 
     def _same_name(self, others: Sequence[Member]) -> Obstacle | None:
-        name = self._site.node.name
+        name = self._node.name
         rival = next((one for one in others if one.node == name), None)
         text = f"another node has the name {name}. Stop that one, or give each node its own name"
         return None if rival is None else Obstacle(rival, NameInUse(text))
@@ -195,7 +204,7 @@ class Admission:
         if not self._durable:
             return ""
         try:
-            async with timeout(self._site.clock, STATES_S):
+            async with timeout(self._clock, STATES_S):
                 return await self._stores.setting.difference()
         except StoreError:
             raise
@@ -219,7 +228,7 @@ class Admission:
             status.term,
         )  # a new leader renews all sessions
         if watched != self._watched[0]:
-            self._watched = watched, self._site.now()
+            self._watched = watched, self._clock.monotonic()
         elif began_at >= self._watched[1] + LIFETIMES * lifetime_s:
             self._tell(self.why_not)
             if not rival.stopping and not (self.passed and isinstance(error, NameInUse)):
@@ -228,7 +237,7 @@ class Admission:
 
     def _tell(self, why: str) -> None:
         if why not in ("", self._told):
-            log.error("%s does not fit into its cluster: %s", self._site.node.name, why)
+            log.error("%s does not fit into its cluster: %s", self._node.name, why)
         self._told = why
 
 

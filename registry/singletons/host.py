@@ -8,6 +8,7 @@ from typing import Any
 
 from quorate.core import Backlog, Pid, ProcessControl
 from quorate.registry.custody.keeper import Keeper
+from quorate.registry.description import description_of
 from quorate.registry.partitions.partition_machine import PartitionMachine
 from quorate.registry.partitions.releases import Releases
 from quorate.registry.placement.departures import Departures
@@ -99,7 +100,7 @@ class Host:
 
     def orphan_release(self, name: bytes) -> Guarded | None:
         kind, has_reminders = self.site.kind_of(name), self.site.stores.has_reminders(name)
-        may_park = kind is None or kind._quorate_hands_over
+        may_park = kind is None or description_of(kind).hands_over
         return self.partitions.orphan_release(name, may_park=may_park, has_reminders=has_reminders)
 
     # Events

@@ -21,16 +21,17 @@ from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
 
-from quorate.consensus import Compare, Delete, KeyValue, Op, Put, StoreError, absent, unchanged
+from quorate.consensus import Compare, Delete, KeyValue, Op, Put, Store, StoreError, absent, unchanged
 from quorate.consensus.capabilities import capabilities_of
-from quorate.core import DecodeError, Pid
+from quorate.core import DecodeError, Pid, ProcessNode
 from quorate.core.runtime.hurry import pace_of
 from quorate.core.values.address import has_no_port
 from quorate.registry.placement.isolation_machine import IsolationMachine, Situation
 from quorate.registry.records.capabilities import ISOLATION
+from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import COMPLAINTS
 from quorate.registry.records.members import Member
-from quorate.registry.shards.site import Site
+from quorate.registry.routing.transport import SingletonTransport
 
 from .member_record import MemberRecord
 
@@ -53,11 +54,20 @@ class _Unreached:
 class Isolation:
     """Both sides of the protocol, on one node. `unsent` are the names whose messages wait on it."""
 
-    def __init__(self, site: Site, record: MemberRecord, unsent: Collection[bytes]) -> None:
-        self._site = site
+    def __init__(
+        self,
+        node: ProcessNode,
+        store: Store,
+        directory: Directory,
+        transport: SingletonTransport,
+        record: MemberRecord,
+        unsent: Collection[bytes],
+    ) -> None:
+        self._node, self._store, self._directory, self._transport = node, store, directory, transport
+        self._clock = node.runtime.clock
         self._record = record
         self._unsent = unsent
-        self._patience_s = capabilities_of(site.store).link_patience_s or 0.0
+        self._patience_s = capabilities_of(self._store).link_patience_s or 0.0
         self._machine = IsolationMachine(self._patience_s)
         self._unreached: dict[Pid, _Unreached] = {}
         self._filed: dict[str, float] = {}  # by node: when this one last wrote a complaint about it
@@ -65,34 +75,33 @@ class Isolation:
 
     def look(self) -> None:
         """Called periodically."""
-        site = self._site
-        if not self._patience_s or has_no_port(site.node.name):
+        if not self._patience_s or has_no_port(self._node.name):
             return
-        if not (site.store.session.valid() and site.directory.current):
+        if not (self._store.session.valid() and self._directory.current):
             self._unreached.clear()
             return
         if self._unsent or self._unreached or self._filed:
-            self._note_unreached(site.now())
-            self._complain(site.now())
-        complaint = self._complaint_about(site.node.name)
+            self._note_unreached(self._clock.monotonic())
+            self._complain(self._clock.monotonic())
+        complaint = self._complaint_about(self._node.name)
         if complaint is not None or self._machine.isolated:
             self._examine(complaint)
 
     # -- 1, 2 and 5: the caller ----------------------------------------------------------------------------
 
     def _note_unreached(self, now: float) -> None:
-        owners = self._site.directory.owners
+        owners = self._directory.owners
         for host in {owners[name].host for name in self._unsent if name in owners}:
             self._unreached.setdefault(host, _Unreached(now, now)).needed_at = now
         for host in sorted(self._unreached, key=str):
             if now - self._unreached[host].needed_at > REMEMBER_S or not self._is_missed(host):
                 del self._unreached[host]
             else:
-                self._site.transport.reachable(host)
+                self._transport.reachable(host)
 
     def _is_missed(self, host: Pid) -> bool:
         """Whether there should be a link with this host, and a complaint could help."""
-        node, member = self._site.node, self._site.directory.members.get(host.node)
+        node, member = self._node, self._directory.members.get(host.node)
         if host.node == node.name or node.is_linked(host.node) or self._machine.isolated:
             return False
         heeds = member is not None and member.host == host and member.can(ISOLATION) and not member.isolated
@@ -102,7 +111,7 @@ class Isolation:
         """Write or withdraw one complaint."""
         if self._writing is not None and not self._writing.done():
             return
-        site, session = self._site, self._site.store.session.id
+        session = self._store.session.id
         due = sorted(
             host.node for host, one in self._unreached.items() if now - one.since >= self._patience_s
         )
@@ -119,13 +128,15 @@ class Isolation:
         for node in due[:COMPLAINTS_LIMIT]:
             if self._complaint_about(node) is None:
                 self._filed[node], key = now, COMPLAINTS + node.encode()
-                self._write(absent(key), Put(key, site.codec.encode([site.pid]), session))
+                self._write(
+                    absent(key), Put(key, self._node.kernel.codec.encode([self._transport.pid]), session)
+                )
                 return
 
     def _could_be_served(self) -> bool:
         """Whether objects could move to this node, or to one that it reaches."""
-        me = self._site.directory.members.get(self._site.node.name)
-        if (me is not None and _takes_objects(me)) or self._site.node.nodes():
+        me = self._directory.members.get(self._node.name)
+        if (me is not None and _takes_objects(me)) or self._node.nodes():
             return True
         self._dial_witnesses()
         return False
@@ -133,21 +144,21 @@ class Isolation:
     def _write(self, guard: Compare, op: Op) -> None:
         async def write() -> None:
             with suppress(StoreError):  # the next look tries again
-                await self._site.store.txn([guard], [op])
+                await self._store.txn([guard], [op])
 
-        self._writing = self._site.task(write())
+        self._writing = self._transport.task(write())
 
     def _complaint_about(self, node: str) -> KeyValue | None:
-        return self._site.store.peek(COMPLAINTS + node.encode()).value
+        return self._store.peek(COMPLAINTS + node.encode()).value
 
     # -- 3 and 4: the owner --------------------------------------------------------------------------------
 
     def _examine(self, complaint: KeyValue | None) -> None:
-        site, machine = self._site, self._machine
+        machine = self._machine
         caller = None if complaint is None else self._caller_of(complaint)
         if caller is not None:
-            site.transport.reachable(caller)  # perhaps only the other direction is cut
-        linked, session = bool(site.node.nodes()), site.store.session.id
+            self._transport.reachable(caller)  # perhaps only the other direction is cut
+        linked, session = bool(self._node.nodes()), self._store.session.id
         others = [one for one in self._others() if _takes_objects(one)]
         found = Situation(
             accused=caller is not None,
@@ -156,7 +167,7 @@ class Isolation:
             rivals=sum(not one.isolated for one in others),
             senior=all(session < one.session for one in others),
         )
-        machine.look(found, site.now())
+        machine.look(found, self._clock.monotonic())
         if machine.isolated and linked:
             self._keep_a_link()
         if machine.isolated != self._record.isolated:
@@ -166,30 +177,29 @@ class Isolation:
 
     def _keep_a_link(self) -> None:
         """An idle link would be closed before it has counted as steady."""
-        for member in islice((one for one in self._others() if self._site.node.is_linked(one.node)), 1):
-            self._site.transport.watch(member.host)
+        for member in islice((one for one in self._others() if self._node.is_linked(one.node)), 1):
+            self._transport.watch(member.host)
 
     def _log_change(self, caller: Pid | None, *, linked: bool) -> None:
-        site = self._site
         if self._machine.isolated:
             cure = "Check its network, its firewall and the address in its name"
-            if overload := pace_of(site.node.runtime.clock).overload():
+            if overload := pace_of(self._clock).overload():
                 cure = f"The likely cause is that {overload}"
             log.warning(
                 "%s is isolated: it reaches the store, but %s cannot call it, and it cannot link with any other node. It hands over "
                 "the objects that others call, and keeps its loops and jobs. %s. "
                 'If the nodes are not meant to reach each other, set topology="none"',
-                site.node.name,
+                self._node.name,
                 caller and caller.node,
                 cure,
             )
         else:
             why = "it has links again" if linked else "no other node could be called instead"
-            log.warning("%s takes objects again, because %s", site.node.name, why)
+            log.warning("%s takes objects again, because %s", self._node.name, why)
 
     def _caller_of(self, complaint: KeyValue) -> Pid | None:
         with suppress(DecodeError):
-            match self._site.codec.decode(complaint.value):
+            match self._node.kernel.codec.decode(complaint.value):
                 case [Pid() as caller, *_]:
                     return caller
                 case _:
@@ -198,18 +208,20 @@ class Isolation:
 
     def _dial_witnesses(self) -> bool:
         """Begin links with some members, in turn with all. Returns False if this node may link with none."""
-        site, others = self._site, self._others()
-        first = (site.store.session.id + int(site.now() / WITNESSES_S) * WITNESSES) % max(1, len(others))
+        others = self._others()
+        first = (self._store.session.id + int(self._clock.monotonic() / WITNESSES_S) * WITNESSES) % max(
+            1, len(others)
+        )
         in_turn = sorted(others[first:] + others[:first], key=lambda one: one.isolated)
-        allowed = (one for one in in_turn if site.node.lowlevel.link_forbidden(one.node) is None)
+        allowed = (one for one in in_turn if self._node.lowlevel.link_forbidden(one.node) is None)
         witnesses = list(islice(allowed, WITNESSES))
         for witness in witnesses:
-            site.transport.reachable(witness.host)
+            self._transport.reachable(witness.host)
         return bool(witnesses)
 
     def _others(self) -> list[Member]:
         """The other members that have a port."""
-        me, members = self._site.node.name, self._site.directory.members
+        me, members = self._node.name, self._directory.members
         return [one for name, one in members.items() if name != me and not has_no_port(name)]
 
 

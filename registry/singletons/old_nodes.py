@@ -12,12 +12,13 @@ import logging
 from contextlib import suppress
 from math import inf
 
-from quorate.consensus import Put, SessionInfo, StoreError, unchanged
-from quorate.core import DecodeError
+from quorate.consensus import Put, SessionInfo, Store, StoreError, unchanged
+from quorate.core import DecodeError, ProcessNode
 from quorate.registry.records.capabilities import TOO_OLD
+from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import RELEASES, UNLISTED
 from quorate.registry.records.members import decode_member, encode_member, member_key
-from quorate.registry.shards.site import Site
+from quorate.registry.routing.transport import SingletonTransport
 
 log = logging.getLogger("quorate.registry")
 
@@ -29,9 +30,11 @@ SUSPECT_S = 1.75  # a call that times out after 5 s is seen for at least 2 s
 class OldNodes:
     """Reports each session once."""
 
-    def __init__(self, site: Site) -> None:
-        self._site = site
-        self._store = site.store
+    def __init__(
+        self, node: ProcessNode, store: Store, directory: Directory, transport: SingletonTransport
+    ) -> None:
+        self._node, self._store, self._directory, self._transport = node, store, directory, transport
+        self._clock = node.runtime.clock
         self._members: set[int] = set()  # the sessions of those that were reported
         self._unknown: dict[int, float] = {}  # sessions without a record, and since when; inf once reported
         self._suspects: list[SessionInfo] = []  # those of them that have had the time to write one
@@ -40,31 +43,31 @@ class OldNodes:
 
     def look(self) -> None:
         """Call this periodically."""
-        site, session = self._site, self._store.session
-        if site.directory.too_old:
+        session = self._store.session
+        if self._directory.too_old:
             self.bar_members()
-        has_partitions = site.directory.partitions or site.directory.released_kinds
+        has_partitions = self._directory.partitions or self._directory.released_kinds
         if not (session.valid() and has_partitions and self._store.peek(RELEASES).value):
             self._unknown, self._suspects = {}, []
             return
-        if not self._announces and session.age_s() >= BRIEF_S and not self._is_known(site.node.name):
+        if not self._announces and session.age_s() >= BRIEF_S and not self._is_known(self._node.name):
             self._announces = True
-            site.task(self._announce(session.id))
+            self._transport.task(self._announce(session.id))
         if not self._store.leads():
             self._unknown, self._suspects = {}, []
-        elif not self._searches and site.now() >= self._next_at:
+        elif not self._searches and self._clock.monotonic() >= self._next_at:
             self._searches = True
-            site.task(self._search())
+            self._transport.task(self._search())
 
     def bar_members(self) -> None:
         """Call this when the members have changed."""
-        directory = self._site.directory
-        own = directory.members.get(self._site.node.name)
+        directory = self._directory
+        own = directory.members.get(self._node.name)
         if own is None or own.session != self._store.session.id or own.is_too_old():
             return  # a node that is not admitted must leave the old cluster as it is
         if not self._bars and not all(one.is_barred() for one in directory.too_old.values()):
             self._bars = True
-            self._site.task(self._bar())
+            self._transport.task(self._bar())
         for one in directory.too_old.values():
             if one.session not in self._members:
                 log.error(
@@ -74,8 +77,8 @@ class OldNodes:
         self._members = {one.session for one in directory.too_old.values()}
 
     async def _bar(self) -> None:
-        codec = self._site.codec
-        for node in list(self._site.directory.too_old):
+        codec = self._node.kernel.codec
+        for node in list(self._directory.too_old):
             item = self._store.peek(member_key(node)).value
             with suppress(StoreError, DecodeError):  # the next look tries again
                 if (
@@ -92,9 +95,7 @@ class OldNodes:
 
     async def _announce(self, session: int) -> None:
         with suppress(StoreError):
-            await self._store.txn(
-                [], [Put(UNLISTED + self._site.node.name.encode(), b"", session)], urgent=True
-            )
+            await self._store.txn([], [Put(UNLISTED + self._node.name.encode(), b"", session)], urgent=True)
         self._announces = False
 
     async def _search(self) -> None:
@@ -103,12 +104,12 @@ class OldNodes:
         except StoreError:
             self._unknown, self._suspects = {}, []
         in_doubt = min(self._unknown.values(), default=inf) < inf
-        self._next_at = self._site.now() + (0 if in_doubt else LOOK_S)
+        self._next_at = self._clock.monotonic() + (0 if in_doubt else LOOK_S)
         self._searches = False
 
     def _report_clients(self, sessions: list[SessionInfo]) -> None:
         """A suspect may be a slow node, so it is reported only when it has ended, or has outlived a lifetime of its session."""
-        now, hosts, alive = self._site.now(), self._site.directory.hosts, {one.id for one in sessions}
+        now, hosts, alive = self._clock.monotonic(), self._directory.hosts, {one.id for one in sessions}
         unknown = [one for one in sessions if not (one.holder in hosts or self._is_known(one.holder))]
         since = self._unknown = {one.id: self._unknown.get(one.id, now) for one in unknown}
         for one in self._suspects:

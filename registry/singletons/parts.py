@@ -105,13 +105,13 @@ class Parts:
         self._dropped_jobs = DroppedJobs(site)
         self._loss_watch = LossWatch(site, self.host.shards)
         self._hint_search = HintSearch(partitions, site.stores, site.starts, self.host.shards, start)
-        self._old_nodes = OldNodes(site)
+        self._old_nodes = OldNodes(node, store, directory, transport)
         self._released = Released(partitions, store, self._clock, transport, site.due, start)
         self.catalog = Catalog(site, self.host.shards)
-        self.stories = Stories(site, self.host.shards)
+        self.stories = Stories(node, self.host.shards, site.listen)
         self._troubles = TroubleRecord(site)
         self.record = record(self.host)
-        self._isolation = Isolation(site, self.record, self.router.demand.unsent)
+        self._isolation = Isolation(node, store, directory, transport, self.record, self.router.demand.unsent)
         self.controller = Controller(
             node,
             store,

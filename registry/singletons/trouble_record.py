@@ -41,7 +41,7 @@ class TroubleRecord:
         if self._writing or (now := site.now()) < self._looked_at + LOOK_S:
             return
         self._looked_at, wall, session = now, site.clock.wall(), site.store.session.id
-        look_for_hangs(site, LOOK_S)
+        look_for_hangs(site.node, site.failures, LOOK_S)
         troubles = [*site.failures.troubles(now, wall), *self._of_outboxes(wall)][:TROUBLES_LIMIT]
         if written is not None and not (troubles or written[1]):
             return

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from quorate.core import Clock
+from quorate.core import Clock, ProcessNode
 from quorate.core.processes.cell import DEPENDENTS
 from quorate.registry.errors import ClaimLost, SingletonError
 from quorate.registry.outbox.rows import Address, describe
@@ -19,7 +19,7 @@ from quorate.registry.shards.activation import Activation
 from quorate.registry.shards.lifecycle import DELETED, Stage
 from quorate.registry.shards.message import Message
 from quorate.registry.shards.shard import SAVED, Shard
-from quorate.registry.shards.site import Site
+from quorate.registry.shards.site import ShardListener
 
 if TYPE_CHECKING:
     from .narrator import Narrator
@@ -39,19 +39,21 @@ class _Watch:
 
 
 class Stories:
-    """Call `look` periodically."""
+    """Call `look` periodically. `listen` sets the listener of all shards."""
 
-    def __init__(self, site: Site, shards: Mapping[bytes, Shard]) -> None:
+    def __init__(
+        self, node: ProcessNode, shards: Mapping[bytes, Shard], listen: Callable[[ShardListener | None], None]
+    ) -> None:
         self.watched: dict[Address, _Watch] = {}
-        self._site = site
+        self._node, self._set_listener = node, listen
         self._shards = shards
-        self._clock: Clock = site.clock
+        self._clock: Clock = node.runtime.clock
         self._story_of: Callable[[Address], Story | None] = self._watched_story
         self._narrators: dict[object, Narrator] = {}  # by the `Dependents` of their objects
 
     def read(self, address: Address, cursor: Sequence[int]) -> "tuple[list[int], list[Line]]":
         """Watch an object. Returns a cursor, and the lines after the given one, which may be empty. Raises `SingletonError`."""
-        site, watch = self._site, self.watched.get(address)
+        watch = self.watched.get(address)
         if watch is None:
             if len(self.watched) >= WATCHED_LIMIT:
                 raise SingletonError(
@@ -59,26 +61,32 @@ class Stories:
                 )
             from .story import Story
 
-            watch = self.watched[address] = _Watch(Story(LINES_LIMIT, LINES_PER_S), site.kernel.new_id(), 0.0)
-            site.listener = site.kernel.listener = self
+            watch = self.watched[address] = _Watch(
+                Story(LINES_LIMIT, LINES_PER_S), self._node.kernel.new_id(), 0.0
+            )
+            self._node.kernel.listener = self
+            self._set_listener(self)
             if (one := self._running(address)) is not None and self._story_of == self._watched_story:
                 self._join(one)
-        watch.until = site.now() + WATCH_S
-        watch.story.tell_gap(site.clock.wall(), site.node.name)
-        identity = [site.node.creation, watch.number]
+        watch.until = self._clock.monotonic() + WATCH_S
+        watch.story.tell_gap(self._clock.wall(), self._node.name)
+        identity = [self._node.creation, watch.number]
         lines = watch.story.after(cursor[2] if list(cursor[:2]) == identity else 0)
         return [*identity, watch.story.count], lines
 
     def record(self, clock: Clock, story_of: "Callable[[Address], Story | None]") -> None:
         """From now on, tell the stories of all objects by this clock, and to nobody else. It is for simulations."""
         self._clock, self._story_of = clock, story_of
-        self._site.listener = self._site.kernel.listener = self
+        self._node.kernel.listener = self
+        self._set_listener(self)
         for shard in self._shards.values():
             for one in shard.active.values():
                 self._join(one)
 
     def look(self) -> None:
-        for address in [address for address, one in self.watched.items() if one.until <= self._site.now()]:
+        for address in [
+            address for address, one in self.watched.items() if one.until <= self._clock.monotonic()
+        ]:
             del self.watched[address]
             if self._story_of == self._watched_story:
                 if (one := self._running(address)) is not None and one.control is not None:
@@ -87,7 +95,8 @@ class Stories:
                     self._listen(one, None)
                     silence(one.control.cell)
                 if not self.watched:
-                    self._site.listener = self._site.kernel.listener = None
+                    self._node.kernel.listener = None
+                    self._set_listener(None)
                     self._narrators.clear()
 
     def _watched_story(self, address: Address) -> "Story | None":
@@ -100,7 +109,7 @@ class Stories:
     def _narrator_for(self, one: Activation) -> "Narrator | None":
         from .narrator import Narrator
 
-        story, node = self._story_of((one.shard.lease.name, one.key)), self._site.node
+        story, node = self._story_of((one.shard.lease.name, one.key)), self._node
         return (
             None if story is None else Narrator(story, self._clock, node.name, one.shard.kind, node.exports)
         )

@@ -214,7 +214,7 @@ class Idle(OnDemand):
 
     @property
     def _sleepers(self) -> Sleepers:
-        return Sleepers(self.shard.site)  # the object has no outbox, so they stay empty
+        return Sleepers(None, None, None)  # the object has no outbox, so they stay empty
 
 
 class Home(Shard):

@@ -121,9 +121,9 @@ def test_an_export_has_each_state_once_and_says_when_one_is_cut(url, typed, monk
 def test_an_export_does_not_read_all_partitions_for_each_entity(url, typed, monkeypatch):
     reads = []
 
-    def counted(site):
-        reads.append(site)
-        return partitions_by_class(site)
+    def counted(store):
+        reads.append(store)
+        return partitions_by_class(store)
 
     async def main():
         async with running(url, exports=[Chat], topology="none") as node:

@@ -22,7 +22,7 @@ def runs(pair, key):
 
 def listed(pair):
     site = pair.sim.node(pair.stage.owner(pair.a)).singletons.catalog.site
-    return [(one["state"], one["args"]) for one in failing_here(site, None, True)["messages"]]
+    return [(one["state"], one["args"]) for one in failing_here(site.node, site.post, None, True)["messages"]]
 
 
 async def stored(pair, one):
