@@ -57,7 +57,7 @@ class ConvoyCell(InlineServerCell):
         """Returns the number of messages that have run."""
         server: Any = self.server
         journal: Journal = server._quorate_runtime.journal
-        if not journal.typed:
+        if not journal.holds_outputs:
             return 0
         assert self.control is not None and self.control.dependents is not None
         dependents, now, first = self.control.dependents, self.kernel.clock.monotonic, self._current

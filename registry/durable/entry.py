@@ -121,7 +121,7 @@ def _entry(method: Method, way_of: Callable[..., Way] | None = None, *, own: boo
         if way_of is not None:
             return await _in_task(server, method, kind, way_of(runtime, method, *args, **kwargs))
         journal, kept = runtime.journal or runtime.loaded(), runtime.kept
-        if journal.typed and not own:
+        if journal.changes_in_place and not own:
             args, kwargs = detached_arguments(journal, args, kwargs)
         work = partial(result_of, journal, method, server, args, kwargs)
         begun = journal.begin(kind, () if kept is None else kept.served())
@@ -133,7 +133,7 @@ def _entry(method: Method, way_of: Callable[..., Way] | None = None, *, own: boo
         if journal.must_wait() or (kept is not None and kept.follows()):
             return enter(server, *args, **kwargs)  # only a task can wait, and knows its callers
         if way_of is None:
-            if journal.typed:
+            if journal.changes_in_place:
                 args, kwargs = detached_arguments(journal, args, kwargs)
             return handle_plainly(journal, method, server, args, kwargs, told)
         if (way := way_of(runtime, method, *args, **kwargs)).must_wait:
@@ -171,7 +171,7 @@ async def _watched(way: Way, steps: Coroutine[Any, Any, Any]) -> Any:
 
 def _keyed_call(name: str, runtime: DurableRuntime, method: Method, /, *fields: Any, **kwargs: Any) -> Way:
     journal, kernel, (token, first), args = runtime.loaded(), runtime.cell.kernel, fields[:2], fields[2:]
-    if journal.typed:
+    if journal.changes_in_place:
         args, kwargs = detached_arguments(journal, args, kwargs)
     sign = None if kind_of(method) is EXCLUSIVE else kernel.new_pid()
     former = partial(former_digests, kernel.exports, method, name, args, kwargs)

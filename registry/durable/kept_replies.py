@@ -117,7 +117,7 @@ class KeyedCaller(From[Any]):
 
     def _answer(self, answer: Answer | None) -> None:
         self._call.answer = answer
-        if answer is not None and self._journal.typed:
+        if answer is not None and self._journal.undoes_each_error:
             self._journal.on_undo(partial(self._answer, None))
 
 

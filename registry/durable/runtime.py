@@ -40,6 +40,7 @@ from quorate.registry.transactions.messages import (
 )
 from quorate.registry.transactions.outputs import GATE
 from quorate.registry.transactions.parts import VERSION
+from quorate.registry.transactions.policies import ModelJournal, PlainJournal
 
 from .conversion import Conversion, make_checkpoint, mark_of, own_mark, save_mark, verbatim
 from .kept_replies import KeptReplies, KeyedCaller
@@ -61,6 +62,7 @@ class DurableRuntime(Runtime):
         "journal",
         "kept",
         "mail",
+        "model",
         "pid",
         "reminders",
         "stored",
@@ -75,7 +77,8 @@ class DurableRuntime(Runtime):
             self._name, self.pid = server.name, self.cell.pid
         self.journal = self.mail = self.reminders = None
         self.dormant = False
-        self.stored: StoredState | None = None
+        self.model: ModelView | None = None
+        self.stored: StoredState | None = None  # in place of a model
         self.kept: KeptReplies | None = None
         self.conversion: Conversion | None = None  # during `take_over`
         self._agenda: Agenda | None = None
@@ -99,8 +102,8 @@ class DurableRuntime(Runtime):
         if self.dormant:
             return
         shared = self.host().reminders(self.fence)
-        self._has_rows = not journal.typed and shared.stock.belong_in_states()
-        await shared.gather(journal, in_state=journal.typed or self._has_rows)
+        self._has_rows = journal.has_own_writes and shared.stock.belong_in_states()
+        await shared.gather(journal, in_state=self._has_rows or not journal.has_own_writes)
         has_reminders = reminder_rows.TABLE in journal.parts.own_tables
         if has_reminders and isinstance(rows := self.own_writes(), RowReminders):
             await rows.start()
@@ -134,14 +137,8 @@ class DurableRuntime(Runtime):
             raise TypeError(
                 f"the model of {kind} is still {self.server._quorate_model}; name one, as in `class Mine({kind}[Model])`"
             )
-        journal = Journal(
-            keeper.states(self.fence),
-            keeper.key,
-            kernel.codec,
-            kernel.clock,
-            self,
-            typed=schema is not None,
-        )
+        policy = PlainJournal if schema is None else ModelJournal
+        journal = policy(keeper.states(self.fence), keeper.key, kernel.codec, kernel.clock, self)
         await journal.load()
         if self.listener is not None:
             journal.listener = self.listener
@@ -150,7 +147,7 @@ class DurableRuntime(Runtime):
             journal.view = view = PlainView(kernel.codec, journal.host)
             self.stored = StoredState(journal, view)
         else:
-            journal.view = ModelView(schema, journal)
+            journal.view = self.model = ModelView(schema, journal)
             OUTPUT_GATE.set(GATE)
         self.journal = journal
         self._drop_parts()
@@ -185,8 +182,8 @@ class DurableRuntime(Runtime):
             return old if result is None else result
 
         upgrades = version is not None and version < self.server.state_version and upgrade is not None
-        if isinstance(journal.view, ModelView):
-            await journal.view.start(journal, upgraded if upgrades and journal.parts.has_content() else None)
+        if self.model is not None:
+            await self.model.start(journal, upgraded if upgrades and journal.parts.has_content() else None)
         elif upgrades and await upgraded(self.server.state) is not self.server.state:
             raise TypeError(
                 f"{type(self.server).__qualname__}.upgrade must change old.state, not return a new one"
@@ -305,7 +302,7 @@ class DurableRuntime(Runtime):
         super().close()
         self._drop_parts()
         server._quorate_runtime = copy(self)
-        self.journal = self.stored = None
+        self.journal = self.model = self.stored = None
 
     def _drop_parts(self) -> None:
         if self.mail is not None:

@@ -24,7 +24,7 @@ from quorate.registry.transactions.parts import LIFE
 from .awaitables import Awaited, Done, WithModel, coroutine_function
 from .singleton import Singleton
 from .stored_state import StoredState
-from .typed_state import OVERTAKEN, ModelView, declared_model, is_open
+from .typed_state import OVERTAKEN, declared_model, is_open
 
 if TYPE_CHECKING:
     import typing_extensions
@@ -146,11 +146,9 @@ class Durable(Singleton[Any], Generic[Model]):
         runtime = self._quorate_runtime
         if runtime.conversion is not None:
             runtime.conversion.state_used()
-        state: Any = runtime.stored
-        if state is None:
-            journal = runtime.journal or runtime.loaded()
-            assert isinstance(journal.view, ModelView)
-            state = journal.view.instance()
+        if runtime.journal is None:
+            runtime.loaded()  # raises
+        state: Any = runtime.stored if runtime.model is None else runtime.model.instance()
         found: Model = state
         return found
 
@@ -160,12 +158,12 @@ class Durable(Singleton[Any], Generic[Model]):
             raise AttributeError(
                 f"{type(self).__qualname__}.state cannot be assigned without a model; use self.state[name] = value"
             )
-        journal = self._quorate_runtime.loaded()
-        journal.require_writer("self.state = ...")
-        assert isinstance(journal.view, ModelView)
-        if self._quorate_runtime.conversion is not None:
-            self._quorate_runtime.conversion.state_used()
-        journal.view.replace(new)
+        runtime = self._quorate_runtime
+        runtime.loaded().require_writer("self.state = ...")
+        assert runtime.model is not None
+        if runtime.conversion is not None:
+            runtime.conversion.state_used()
+        runtime.model.replace(new)
 
     async def checkpoint(self, state: Any) -> None:
         """See `Singleton.checkpoint`. It is separate from `self.state`, and `take_over` gets it at each start."""
@@ -199,7 +197,9 @@ class Durable(Singleton[Any], Generic[Model]):
                     journal.host.warn(OVERTAKEN)
 
         forgotten = partial(journal.host.warn, "has not awaited self.retire(), so nothing is deleted")
-        return Awaited(in_transaction if journal.typed else partial(Singleton.retire, self), forgotten).run()
+        return Awaited(
+            partial(Singleton.retire, self) if journal.has_own_writes else in_transaction, forgotten
+        ).run()
 
     # What `core` asks of a server
 

@@ -185,6 +185,9 @@ class PlainView:
     def early_undo(self, one: Transaction) -> None:
         """Other code would see half of an undo."""
 
+    def watch_step(self, origin: Transaction) -> None:
+        """Any task may make changes."""
+
     def writing(self) -> None:
         self.replaced.clear()
         if (copies := self.copies.get(None)) is not None:

@@ -81,7 +81,7 @@ def _before_step() -> Callable[[], None] | None:
             RUNNING.set((owner, one := block))
     if one is None or (journal := running_journal()) is None:
         return None
-    return journal.view.watch_step(one) if isinstance(journal.view, ModelView) else None
+    return journal.view.watch_step(one)
 
 
 @dataclass(slots=True, eq=False)
@@ -232,7 +232,7 @@ class ModelView:
         attributes.update({name: root for name, _, root in self._aliases})
 
     def watch_step(self, origin: Transaction) -> Callable[[], None] | None:
-        """Returns what to call after a step of a task that `origin` has started. Between transactions, `began` notices changes."""
+        """Between transactions, `began` notices changes."""
         if not self._machine.turns or origin.task is current_task():
             return None
         if origin is self._machine.holder:

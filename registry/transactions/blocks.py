@@ -41,7 +41,7 @@ async def transaction(*, last: bool = False) -> AsyncGenerator[None, None]:
     Raises `RuntimeError` outside of a `Durable` with a model, `CallCycle` if its wait is a deadlock, and what `commit` raises.
     """
     journal = _journal_for("transaction()")
-    if not journal.typed:
+    if not journal.has_blocks:
         raise RuntimeError(
             f"quorate.transaction() needs a class with a model, as in Durable[Model], and {journal.host} has none. Without "
             "one, make the changes with no await in between, and then await self.state.save()"

@@ -1,13 +1,10 @@
 """`self.caller()` in a `Durable`: a reply through it waits for the save, as the result of a method does."""
 
-from asyncio import get_running_loop
 from collections.abc import Callable
-from contextlib import suppress
-from contextvars import Context
 from functools import partial
 from typing import Any
 
-from quorate.core import CallerError, From, QuorateError
+from quorate.core import CallerError, From
 
 from .journal import Journal
 from .transaction_machine import Transaction
@@ -35,11 +32,7 @@ class SavedCaller(From[Any]):
 
     def reply(self, value: Any) -> None:
         if self.waiting and (journal := self._journal()) is not None:
-            value = journal.view.detached(value)
-            if not journal.typed:  # the method may change it while it is held
-                with suppress(QuorateError):
-                    value = journal.codec.decode(journal.codec.encode(value))
-            self._hold(journal, partial(super().reply, value))
+            self._hold(journal, partial(super().reply, journal.held_copy(value)))
 
     def fail(self, error: Exception) -> None:
         CallerError(error)  # raises `TypeError` for any other value
@@ -48,20 +41,10 @@ class SavedCaller(From[Any]):
             self._hold(journal, partial(super().fail, error))
 
     def _hold(self, journal: Journal, answer: Callable[[], None]) -> None:
-        machine = journal.machine
-        one = journal.current() or machine.background
+        one = journal.current() or journal.machine.background
         journal.collect(one)
         self._held = True
-        if not journal.typed and one not in machine.unsaved and not machine.depends(one):
-            journal.when_written(lambda error: answer() if error is None else None)
-            return
-        journal.after_commit(answer)
-        journal.on_undo(self._let_go)
-        if one is self._message or (journal.typed and journal.writer() is None):
-            if not one.retires:
-                journal.write(one)
-        elif not journal.typed:  # the code may go on to wait for the caller that it has answered
-            get_running_loop().call_soon(_write_if_unsaved, journal, one, context=Context())
+        journal.hold_reply(one, answer, self._let_go, is_own=one is self._message)
 
     def _let_go(self) -> None:
         self._held = False
@@ -72,8 +55,3 @@ def undo_for(journal: Journal, message: Transaction | None, error: Exception) ->
     journal.view.detached(error)
     if message is not None and message is journal.writer():
         journal.undo(message)
-
-
-def _write_if_unsaved(journal: Journal, one: Transaction) -> None:
-    if one in journal.machine.unsaved:
-        journal.write(one)

@@ -3,6 +3,7 @@
 Methods that take no transaction act on that of the running code. Tasks that a message starts share its transaction while it lasts.
 """
 
+from abc import ABC, abstractmethod
 from asyncio import Event, Future, current_task, get_running_loop, sleep
 from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
@@ -10,7 +11,7 @@ from contextvars import Context, ContextVar
 from dataclasses import replace
 from functools import partial
 from itertools import chain
-from typing import Any, Protocol
+from typing import Any, ClassVar, Protocol
 from weakref import ref
 
 from quorate.core import CalleeExited, CallError, CallRejected, Clock, Codec, Pid, Timer, slices
@@ -115,12 +116,23 @@ class View(Protocol):
 
     def writing(self) -> None: ...
 
+    def watch_step(self, origin: Transaction) -> Callable[[], None] | None:
+        """Returns what to call after a step of a task that `origin` has started."""
+
     def detached(self, value: Any) -> Any:
         """A reply or an argument, without its connection to the state."""
 
 
-class Journal:
-    """Call `load`, and set `view`, before anything else."""
+class Journal(ABC):
+    """Call `load`, and set `view`, before anything else. `policies.py` has its two kinds, and explains their attributes."""
+
+    machine_kind: ClassVar[type[TransactionMachine]]
+    changes_in_place: ClassVar[bool]
+    undoes_each_error: ClassVar[bool]
+    survives_errors: ClassVar[bool]
+    has_own_writes: ClassVar[bool]
+    holds_outputs: ClassVar[bool]
+    has_blocks: ClassVar[bool]
 
     __slots__ = (
         "__weakref__",
@@ -128,7 +140,6 @@ class Journal:
         "_due",
         "_due_aside",
         "_next_write",
-        "_pause",
         "_timer",
         "clock",
         "closed",
@@ -144,21 +155,17 @@ class Journal:
         "runs_ahead",
         "saved_at",
         "token",
-        "typed",
         "view",
     )
 
-    def __init__(
-        self, owned: Owned, key: bytes, codec: Codec, clock: Clock, host: Host, *, typed: bool
-    ) -> None:
+    def __init__(self, owned: Owned, key: bytes, codec: Codec, clock: Clock, host: Host) -> None:
         self.owned = owned
         self.key = key
         self.codec = codec
         self.clock = clock
         self.host = host
-        self.typed = typed
         self.parts = Parts()
-        self.machine = TransactionMachine(self.parts, isolated=typed)
+        self.machine = self.machine_kind(self.parts)
         self.view: View
         self.on_commit: Callable[[Transaction], None] | None = None  # called when `committed` has its changes
         self.listener: ObjectListener | None = None
@@ -166,9 +173,6 @@ class Journal:
         self.retired: ClaimLost | None = None  # nothing is saved any more
         self.saved_at: float | None = None
         self.runs_ahead = False  # see `durable/convoy.py`
-        self._pause: Transaction | None = (
-            None  # keeps the turn from later writers while readers wait to begin
-        )
         self.token: Loaded  # names the claim under which the state was loaded
         self._due: bytes | None = None  # the part `DUE` as of the last commit
         self._due_aside: bytes | None = None  # that of the rows aside. The store gets the earlier one
@@ -198,15 +202,9 @@ class Journal:
         """The current transaction, if it has the turn of a class with a model."""
         return one if (one := RUNNING.get()[1]) is self.machine.holder else None
 
+    @abstractmethod
     def require_writer(self, what: str) -> None:
         """Raise `RuntimeError` if the running code may only read."""
-        if self.typed and self.writer() is None:
-            raise RuntimeError(
-                f"{self.host} cannot use {what} here, so nothing happened. In run, jobs, tasks and @reentrant methods, "
-                "put it inside `async with quorate.transaction():`"
-            )
-        if (one := RUNNING.get()[1]) is not None and one.sealed:
-            raise RuntimeError(f"{self.host} cannot use {what} {SEALED}")
 
     def refuse_left_behind(self, what: str) -> None:
         """Raise `RuntimeError` in a task that a failed message or block has awaited. It also warns, because `gather` drops such an error.
@@ -259,8 +257,7 @@ class Journal:
     async def save(self) -> None:
         """Commit midway, and wait until that is durable. Without a model, all unsaved changes go along. See `StoredState.save`."""
         one, retires = self.current() or self.machine.background, self.machine.life is not Life.LIVING
-        if self.typed:
-            self.collect(one)
+        self.collect(one)
         self._write_all(one)
         await self.written()
         if retires:
@@ -290,11 +287,7 @@ class Journal:
 
     def _save_unasked(self) -> None:
         self._timer = None
-        midway = not self.typed and self.machine.is_midway(EXCLUSIVE, Kind.REENTRANT)
-        if midway and self.host.alive():  # the changes of a message belong together
-            self.save_later()
-        else:
-            self._write_all(self.machine.background)
+        self._write_all(self.machine.background)
 
     # Rows that no transaction sees
 
@@ -327,16 +320,9 @@ class Journal:
 
     # The steps of a transaction, for `messages.py`
 
+    @abstractmethod
     def begin(self, kind: Kind, serves: tuple[Transaction, ...] = ()) -> Transaction:
         """Begin the transaction of the running code. Await `turn` and `earlier_commits`. Call `end` in any case."""
-        one = Transaction(kind, serves)
-        RUNNING.set((ref(self), one))
-        if self.typed and kind is EXCLUSIVE:
-            one.sender = CURRENT_PID.get()
-            self.machine.ask_turn(one)
-            if one.phase is OPEN:
-                self.view.began()
-        return one
 
     async def turn(self, one: Transaction) -> None:
         if one.phase is Phase.WAITING:
@@ -348,41 +334,13 @@ class Journal:
                 del self._awaited_turns[one]
             self.view.began()
 
+    @abstractmethod
     def must_wait(self) -> bool:
         """Whether a `def` method cannot begin now."""
-        machine = self.machine
-        if machine.turns or (self.typed and machine.background in machine.unsaved):
-            return True
-        return bool(machine.writes) and not self.runs_ahead and machine.is_saving()
 
+    @abstractmethod
     async def earlier_commits(self, one: Transaction) -> None:
-        """Wait until the commits that it would see are durable, so that its code may act outside. Raises as `written` does.
-
-        Without a model, `@reentrant` calls see the changes of each other, so no wait would help them.
-        """
-        machine = self.machine
-        if self.typed and machine.background in machine.unsaved:  # of a stream that yields unsaved
-            self.write(machine.background)
-        if one.kind is EXCLUSIVE:
-            if machine.failure is not None or (machine.writes and machine.is_saving()):
-                await self.written()
-        elif self.typed:
-            if self._pause is not None and not machine.is_saving():
-                await sleep(0)  # earlier readers are about to begin
-            while machine.failure is not None or machine.is_saving():
-                await (self._written_in_pause() if self._pause is None else self.written())
-
-    async def _written_in_pause(self) -> None:
-        """It does not wait for the turn, whose holder may wait for the reader."""
-        self._pause = pause = Transaction(EXCLUSIVE)
-        self.machine.ask_turn(pause)
-        try:
-            await self.written()
-            while self.machine.is_saving():
-                await self.written()
-        finally:
-            self._pause = None
-            self.end(pause)
+        """Wait until the commits that it would see are durable, so that its code may act outside. Raises as `written` does."""
 
     def refuse_turn(self, one: Transaction, error: CallError) -> None:
         """Fail a message that waits for its turn."""
@@ -413,6 +371,18 @@ class Journal:
         """Whether an exclusive transaction has changed anything since its last commit."""
         return bool(one.edits) or one.retires or self.view.changed()
 
+    @abstractmethod
+    def has_content(self) -> bool:
+        """Whether the next write would leave a part of the user in the store."""
+
+    @abstractmethod
+    def held_copy(self, reply: object) -> object:
+        """A copy that the method cannot change while it waits for the save."""
+
+    @abstractmethod
+    def hold_reply(self, one: Transaction, answer: Effect, undo: Effect, *, is_own: bool) -> None:
+        """Call `answer` when what `one` has seen is durable. A reply to its own caller commits it."""
+
     def savepoint(self, one: Transaction) -> Savepoint:
         self.collect(one)
         return self.machine.savepoint(one)
@@ -429,7 +399,7 @@ class Journal:
                 machine.abandon()
         if not self.host.alive():  # the next process of an entity may have loaded the state
             machine.abandon()
-        elif not self.typed:
+        elif not self.changes_in_place:
             self.view.writing()
         write = machine.commit(one, saved)
         if self._timer is not None and not machine.unsaved:
@@ -449,8 +419,6 @@ class Journal:
             self.on_commit(one)
 
     def _write_all(self, one: Transaction) -> None:
-        if not self.typed:
-            self.machine.read(one, None)
         self.write(one)
 
     def undo(self, one: Transaction, since: Savepoint | None = None) -> None:
@@ -504,7 +472,7 @@ class Journal:
             yield
             self.collect(one)
         except BaseException:
-            if self.typed:
+            if self.undoes_each_error:
                 self.undo(one)
             self.save_later()
             raise
@@ -565,17 +533,8 @@ class Journal:
             raise error
 
     async def write_when_whole(self, one: Transaction) -> None:
-        """Like `write`. Without a model, all unsaved changes go along, so a message that is midway decides when."""
-        machine, sign = self.machine, Transaction(Kind.ENDLESS)
-        while not self.typed and (midway := [each for each in machine.unsaved if each.kind is EXCLUSIVE]):
-            machine.read(sign, None)
-            machine.read(midway[0], None)
-            self.save_later()
-            self._next_write = self._next_write or Event()
-            await self._next_write.wait()
-            if not machine.depends(sign):
-                return
-        self._write_all(one)
+        """Like `write`, for code that runs beside messages."""
+        self.write(one)
 
     # Retirement
 

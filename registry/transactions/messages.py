@@ -68,7 +68,7 @@ async def handle(
     """
     one, replies = begun or journal.begin(EXCLUSIVE), True
     try:
-        if journal.typed:
+        if journal.has_blocks:
             one.task = current_task()
         if one.phase is Phase.WAITING:
             _refuse_cycle(journal)
@@ -78,7 +78,7 @@ async def handle(
             one.phase = OPEN
         else:
             await journal.earlier_commits(one)
-        if not journal.typed:
+        if not journal.changes_in_place:
             return await work()
         try:
             try:
@@ -125,7 +125,7 @@ def handle_plainly(
     one, machine, answer = journal.begin(EXCLUSIVE), journal.machine, None
     try:
         result = call_method(method, server, args, kwargs)
-        collects = journal.typed and method is not _first_step  # or `invoke` has done it
+        collects = journal.changes_in_place and method is not _first_step  # or `invoke` has done it
         if type(result) is CoroutineType or one.retires or (collects and journal.view.early_changes(one)):
             one.phase, rest = STALLED, handle(journal, partial(_rest, journal, result), told, begun=one)
             one.unbegun += (result, rest) if type(result) is CoroutineType else (rest,)
@@ -194,7 +194,7 @@ async def invoke(
     journal: Journal, method: Method, server: object, args: Sequence[Any], kwargs: Mapping[str, Any]
 ) -> Any:
     """Call a user's method inside `handle`. With a model, its changes are in the parts when this returns, and undone if it raises."""
-    if not journal.typed or (one := journal.current()) is None:
+    if not journal.undoes_each_error or (one := journal.current()) is None:
         return await result_of(journal, method, server, args, kwargs)
     one.edits = 0
     try:
@@ -263,19 +263,21 @@ def _after_error(
         (journal.undo if one.undoable else journal.abort)(one)
         return error
     declared = isinstance(error, CallRejected) or expected_in(error, told) is not None
-    if isinstance(error, Exit) and journal.typed:
+    if isinstance(error, Exit) and journal.changes_in_place:
         try:
             error.reply = journal.view.detached(error.reply)
             journal.collect(one)
         except Exception as unstorable:  # noqa: BLE001 -- the user's validators run
             return _after_error(journal, one, unstorable, told, contained=contained)
-    if isinstance(error, Exit) or (declared and not journal.typed):
+    if isinstance(error, Exit) or (declared and not journal.undoes_each_error):
         return error
     journal.view.detached(error)
     journal.abort(one)
     if declared:
         return error
-    goes_on = journal.typed and contained and journal.machine.failure is None and journal.owned.lasts()
+    goes_on = (
+        journal.survives_errors and contained and journal.machine.failure is None and journal.owned.lasts()
+    )
     if not (goes_on and isinstance(error, Exception)):
         return None
     journal.host.failed(error)
@@ -331,13 +333,13 @@ class StreamCommits:
         journal = self._journal
         machine, parts, one = journal.machine, journal.parts, journal.writer() or self._message
         copy = journal.view.detached(item)
-        if journal.typed:
+        if journal.changes_in_place:
             await prepare(journal, one)
         changed = one in machine.unsaved
         journal.settle(one)
         if machine.life is not Life.LIVING:
             await journal.require_kept(one)
-        if self._life and parts.get(LIFE) is None and self._has_content():
+        if self._life and parts.get(LIFE) is None and journal.has_content():
             journal.change_apart(LIFE, self._life)
             self._waits = True  # a life that a crash has lost would look like a deletion
         if self._waits:
@@ -356,7 +358,3 @@ class StreamCommits:
     def is_midway(self) -> bool:
         """See `Producer`."""
         return self._message in self._journal.machine.unsaved or self._journal.has_changes(self._message)
-
-    def _has_content(self) -> bool:
-        journal = self._journal
-        return bool(journal.committed.names()) if journal.typed else journal.parts.has_content()

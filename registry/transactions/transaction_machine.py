@@ -3,15 +3,14 @@
 All transactions change the same parts in memory, and each remembers what its parts were. A commit turns those parts into a `Write`.
 Writes end in order, and several may be under way. An effect or a reply waits for the last write before it.
 
-In a class with a model, transactions are *isolated*: only the one that has the *turn* changes the user's state, and others read
-what is committed. In a class without, all code sees all changes. A transaction that has used an unsaved change of another
-*depends* on it, so its commit saves the work of both.
+A class with a model has an `IsolatedMachine`, and a class without has a `SharedMachine`.
 
 * No effect leaves before the store has the changes that precede it, and none leaves after an undo.
 * A commit that depends on nothing has no change of another message.
 * After a failed write, nothing more is written, and all later replies fail.
 """
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterator
 from contextvars import Context
 from dataclasses import dataclass, field
@@ -113,7 +112,7 @@ class Life(Enum):
     RETIRED = auto()
 
 
-class TransactionMachine:
+class TransactionMachine(ABC):
     """The transactions of one start of an object."""
 
     __slots__ = (
@@ -125,7 +124,6 @@ class TransactionMachine:
         "failure",
         "first",
         "holder",
-        "isolated",
         "life",
         "parts",
         "turns",
@@ -133,9 +131,8 @@ class TransactionMachine:
         "writes",
     )
 
-    def __init__(self, parts: Parts, *, isolated: bool) -> None:
+    def __init__(self, parts: Parts) -> None:
         self.parts = parts
-        self.isolated = isolated
         self.background = Transaction(Kind.ENDLESS)  # has the changes that no message is midway through
         self.turns: tuple[Transaction, ...] = ()  # the first has the turn, and the others wait for it
         self.holder: Transaction | None = None  # that first one
@@ -241,12 +238,9 @@ class TransactionMachine:
     def work_of(self, one: Transaction) -> Work:
         return self.unsaved.get(one) or self.unsaved.setdefault(one, Work())
 
+    @abstractmethod
     def uncommitted(self) -> Changes:
         """What the parts were that open transactions have changed."""
-        if self.isolated:
-            work = self.unsaved.get(self.turns[0]) if self.turns else None
-            return {} if work is None else work.before
-        return {part: data for work in reversed(self.unsaved.values()) for part, data in work.before.items()}
 
     def is_midway(self, *kinds: Kind) -> bool:
         """Whether a transaction of one of these kinds has unsaved work."""
@@ -261,28 +255,15 @@ class TransactionMachine:
             return
         later = self.work_of(self.background)
         later.effects += work.effects
-        if self.isolated:
-            self._apart |= work.after
-        else:
-            for part, before in work.before.items():
-                later.before.setdefault(part, before)
-            later.after |= work.after
-            later.names |= work.names
-            later.users |= work.users | {one: None}
-            for used in self.unsaved.values():
-                if one in used.users:
-                    used.users[self.background] = None
+        self._leave(one, work, later)
 
+    @abstractmethod
+    def _leave(self, one: Transaction, work: Work, later: Work) -> None:
+        """Leave its changes to a later write."""
+
+    @abstractmethod
     def saved_with(self, one: Transaction) -> list[Transaction]:
         """The transactions whose work a commit of this one saves."""
-        unsaved, background = self.unsaved, self.background
-        alone = len(unsaved) == (one in unsaved) + (one is not background and background in unsaved)
-        if alone and (not self.isolated or len(unsaved) < 2):
-            return list(unsaved)
-        needed = list(dict.fromkeys((background, one))) if self.isolated else [one]
-        for each in () if self.isolated else needed:
-            needed += [other for other, work in unsaved.items() if each in work.users and other not in needed]
-        return [each for each in needed if each in unsaved]
 
     def commit(self, one: Transaction | None, saved: list[Transaction]) -> Write:
         """Commit the result of `saved_with`. If the result has no changes, its effects may leave now."""
@@ -368,9 +349,7 @@ class TransactionMachine:
             yield
 
     def abort(self, one: Transaction) -> list[Effect]:
-        """It has crashed, or was cancelled. Without isolation, other code may have used its changes, so the object cannot go on."""
-        if not self.isolated and one in self.unsaved and self.unsaved[one].before:
-            self.abandon()
+        """It has crashed, or was cancelled."""
         return self.undo(one)
 
     def abandon(self) -> None:
@@ -394,7 +373,7 @@ class TransactionMachine:
         if self.life is Life.LIVING:
             self.life = Life.RETIRING
         if one is not None:
-            self._retirers += (one, *one.serves) if self.isolated else (one,)
+            self._retirers += (one,)
         self._drops |= any(other not in (self.background, *self._retirers) for other in self.unsaved)
 
     def call_off_retirement(self) -> None:
@@ -409,3 +388,57 @@ class TransactionMachine:
     def may_lose(self, one: Transaction) -> bool:
         """Whether its reply may depend on changes that a retirement drops."""
         return self._drops and one not in self._retirers
+
+
+class IsolatedMachine(TransactionMachine):
+    """Only the transaction that has the *turn* changes the user's state. Others read what is committed."""
+
+    __slots__ = ()
+
+    def uncommitted(self) -> Changes:
+        work = self.unsaved.get(self.turns[0]) if self.turns else None
+        return {} if work is None else work.before
+
+    def _leave(self, one: Transaction, work: Work, later: Work) -> None:
+        self._apart |= work.after
+
+    def saved_with(self, one: Transaction) -> list[Transaction]:
+        own = [one] if one in self.unsaved and one is not self.background else []
+        return [self.background, *own] if self.background in self.unsaved else own
+
+    def begin_retirement(self, one: Transaction | None) -> None:
+        self._retirers += () if one is None else one.serves
+        super().begin_retirement(one)
+
+
+class SharedMachine(TransactionMachine):
+    """All code sees all changes. A transaction that has used an unsaved change of another *depends* on it, and saves the work of both."""
+
+    __slots__ = ()
+
+    def uncommitted(self) -> Changes:
+        return {part: data for work in reversed(self.unsaved.values()) for part, data in work.before.items()}
+
+    def _leave(self, one: Transaction, work: Work, later: Work) -> None:
+        for part, before in work.before.items():
+            later.before.setdefault(part, before)
+        later.after |= work.after
+        later.names |= work.names
+        later.users |= work.users | {one: None}
+        for used in self.unsaved.values():
+            if one in used.users:
+                used.users[self.background] = None
+
+    def saved_with(self, one: Transaction) -> list[Transaction]:
+        unsaved, background, needed = self.unsaved, self.background, [one]
+        if len(unsaved) == (one in unsaved) + (one is not background and background in unsaved):
+            return list(unsaved)
+        for each in needed:
+            needed += [other for other, work in unsaved.items() if each in work.users and other not in needed]
+        return [each for each in needed if each in unsaved]
+
+    def abort(self, one: Transaction) -> list[Effect]:
+        """Other code may have used its changes, so the object cannot go on."""
+        if one in self.unsaved and self.unsaved[one].before:
+            self.abandon()
+        return self.undo(one)

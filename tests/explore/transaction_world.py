@@ -18,10 +18,11 @@ from dataclasses import dataclass, field
 from quorate.registry.transactions.parts import EarlierParts, Parts
 from quorate.registry.transactions.transaction_machine import (
     Effects,
+    IsolatedMachine,
     Kind,
     Phase,
+    SharedMachine,
     Transaction,
-    TransactionMachine,
 )
 
 from .world import State, Step, World
@@ -45,7 +46,7 @@ class Message:
 
 class Object:
     def __init__(self, isolated: bool) -> None:
-        self.machine = TransactionMachine(Parts(), isolated=isolated)
+        self.machine = (IsolatedMachine if isolated else SharedMachine)(Parts())
         self.messages: dict[str, Message] = {}
         self.store: dict[bytes, bytes | None] = {}
         self.refused = False

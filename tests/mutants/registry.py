@@ -334,7 +334,7 @@ MUTANTS = (
     ),
     Mutant(
         "half a message saved by the timer",
-        "transactions/journal.py",
+        "transactions/policies.py",
         "if midway and self.host.alive():",
         "if self.closed:",
         first="states/test_durable.py::test_changes_are_saved_with_any_reply_but_not_with_a_crash",
