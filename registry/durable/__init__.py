@@ -1,1 +1,4 @@
-"""What runs a `Durable`: its runtime, the ways into its methods, kept replies, shared commits, and the conversion of a checkpoint."""
+"""What runs a `Durable`. The class that users subclass is in `objects/durable.py`.
+
+`runtime.py` owns one object's journal, mail, kept replies and reminders, and `entry.py` is the way into its methods.
+"""

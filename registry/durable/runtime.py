@@ -112,9 +112,7 @@ class DurableRuntime(Runtime):
             take_over, conversion = super(DurableRuntime, self)._take_over, None
             if state is not None and unmarked(state) is not None and not takes_back:
                 conversion = Conversion(
-                    self.server,
-                    journal,
-                    has_own=self.hands_over or self.server.own_checkpoints,
+                    self.server, journal, has_own=self.hands_over or self.server.own_checkpoints
                 )
             await self._upgrade(journal)
             if has_reminders and (own := self.state_reminders()) is not None:

@@ -271,8 +271,6 @@ class Singleton(GenServer, Generic[State]):
             stops_plainly=not iscoroutinefunction(cls.hand_over),
             checkpoint_version=cls.state_version,
         )
-        cls._quorate_jobs, cls._quorate_only_one = jobs, only_one
-        cls._quorate_only_works = cls._quorate_description.only_works
 
     def take_over(self, state: State | None) -> Awaitable[None] | None:
         """Start or continue with `state`.

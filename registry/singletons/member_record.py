@@ -7,6 +7,7 @@ from contextlib import suppress
 
 from quorate.consensus import Put, SessionLost, StoreError, unchanged
 from quorate.core import sleep, timeout
+from quorate.registry.description import description_of
 from quorate.registry.partitions.releases import releases_if_new
 from quorate.registry.placement.identities import Identities
 from quorate.registry.records.members import Labels, Member, encode_member, member_key
@@ -120,16 +121,14 @@ class MemberRecord:
             process_id=self._process_id,
             passes_on=self._passes_on,
             has_states=self._admission.has_states(),
-            may_hand_over=any(
-                getattr(one, "_quorate_hands_over", False) for one in node.exports.servers().values()
-            ),
+            may_hand_over=any(description_of(one).hands_over for one in node.exports.servers().values()),
             isolated=self.isolated,
             keeps=self._loops_and_jobs() if self.isolated else frozenset(),
         )
 
     def _loops_and_jobs(self) -> frozenset[str]:
         servers = self._site.node.exports.servers()
-        return frozenset(name for name, one in servers.items() if getattr(one, "_quorate_only_works", False))
+        return frozenset(name for name, one in servers.items() if description_of(one).only_works)
 
     def write(self) -> None:
         """Make sure that the store has the current record of this node, in its current session."""

@@ -16,6 +16,7 @@ from quorate.core import DecodeError, Disk, Pid, ProcessNode, Ref, Timer, sleep
 from quorate.core.runtime.hurry import pace_of
 from quorate.core.runtime.timers import call_routinely
 from quorate.registry.custody.unlisted import offer_unlisted
+from quorate.registry.description import description_of
 from quorate.registry.entities.catalog import Catalog
 from quorate.registry.errors import RegistryError
 from quorate.registry.logs import log_about
@@ -317,9 +318,9 @@ class Parts:
         for kind in self._node.exports.servers().values():
             if issubclass(kind, Singleton) and kind not in self._exported:
                 self._exported.add(kind)
-                if kind._quorate_only_one is not None:
-                    self.transport.task(self._start_only_one(get, Name(kind, kind._quorate_only_one)))
-                elif kind._quorate_jobs:
+                if (key := description_of(kind).only_one) is not None:
+                    self.transport.task(self._start_only_one(get, Name(kind, key)))
+                elif description_of(kind).jobs:
                     self.transport.task(self._warn_if_unstarted(kind))
 
     async def _warn_if_unstarted(self, kind: type[Singleton[Any]]) -> None:
@@ -336,7 +337,7 @@ class Parts:
             "the jobs of %s (%s) do not run, because nothing has started a singleton of that class. Start one with "
             '`await node.singleton(quorate.Name(%s, "a name"))` or `quorate ensure`, or export the jobs as functions',
             exports.known_as(kind),
-            ", ".join(kind._quorate_jobs),
+            ", ".join(description_of(kind).jobs),
             kind.__name__,
         )
 
