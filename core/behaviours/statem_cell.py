@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Protocol, cast
 
 from quorate.core.errors import CalleeExited
 from quorate.core.processes.calls import PendingCall, Request
-from quorate.core.processes.cell import NOT_INLINE, NOTHING
+from quorate.core.processes.cell import NOT_INLINE
 from quorate.core.processes.crash_report import outline_of_call
 from quorate.core.processes.status import ALIVE, EXITING
 from quorate.core.runtime.ports import Timer
@@ -138,8 +138,8 @@ class StatemCell(ServerCell):
             return deque((_OWN,))
         return self.control.system_tasks() or (deque((_OWN,)) if self.control.may_handle() else None)
 
-    def _next_item(self) -> Any:
-        item = super()._next_item()
+    def _take(self, source: deque[Any]) -> Any:
+        item = super()._take(source)
         if item is _OWN:
             return _STARTED if self._first is not None else self._machine.next()
         if type(item) is _Fired:
@@ -151,9 +151,9 @@ class StatemCell(ServerCell):
         while self._budget > 0:
             if self.state != ALIVE:
                 return self._run_terminate() if self.state == EXITING else None
-            item = self._next_item()
-            if item is NOTHING:
+            if (source := self._source()) is None:
                 return None
+            item = self._take(source)
             self._budget -= 1
             steps = None if type(item) is _Fired else self._begin(item)  # a timeout that was cancelled
             if steps is not None:

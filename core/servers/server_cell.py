@@ -123,12 +123,13 @@ class ServerCell(Cell):
 
     def become_idle(self) -> None:
         """Only reentrant calls may be in progress now. Request another turn if there is work."""
+        has_queue = self.mailbox and type(self.driver) is Withheld  # its turn will ask whether it may start
         self.driver = None
         if self.kernel.mailboxes.over_limit:
             self.kernel.mailboxes.eased(self, self.waiting())
         if not self.urgent:
             self.urgent = None
-        if self._has_work():
+        if has_queue or self._has_work():
             self.scheduled = True
             self.kernel.scheduler.requeue(self)
         else:
@@ -173,11 +174,8 @@ class ServerCell(Cell):
     def _is_reentrant(self, item: object) -> bool:
         return type(item) is Request and item.method in self.server._quorate_reentrant
 
-    def _next_item(self) -> Any:
-        """The next item, or `NOTHING` if none may start."""
-        source = self._source()
-        if source is None:
-            return NOTHING
+    def _take(self, source: deque[Any]) -> Any:
+        """The next item of the `_source`."""
         item = source.popleft()
         if self.optional is not None and type(item) is not SystemTask:
             self.optional.active = True
@@ -193,10 +191,10 @@ class ServerCell(Cell):
                 if not self.mailbox:
                     return None
                 item = self.mailbox.popleft()
+            elif (source := self._source()) is not None:
+                item = self._take(source)
             else:
-                item = self._next_item()
-                if item is NOTHING:
-                    return None
+                return None
             self._budget -= 1
             if type(item) is Request and item.trace is None and (method := self._plain.get(item.method)):
                 if self.control is not None:

@@ -266,7 +266,7 @@ class Exports:
     def startable(self, name: str) -> Callable[..., Any] | None:
         """The server class or body that is exported under a name, or None."""
         thing = self._things.get(name)
-        return thing if runs_as(thing) == "server" or inspect.iscoroutinefunction(thing) else None
+        return thing if name in self._servers or inspect.iscoroutinefunction(thing) else None
 
     def function(self, name: str) -> Callable[..., Any] | None:
         """The function of any kind that is exported under a name, or None."""
