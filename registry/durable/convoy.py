@@ -66,7 +66,7 @@ class ConvoyCell(InlineServerCell):
         journal.runs_ahead = True
         try:
             while self.mailbox and self._has_follower() and journal.machine.may_run_ahead():
-                request = self._next_item()
+                request = self._take(self.mailbox)
                 ahead.append((request, outcome := self._outcome_of(request)))
                 if type(outcome) is not Withheld and not isinstance(outcome, CallRejected):
                     break

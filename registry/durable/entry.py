@@ -179,7 +179,9 @@ def _keyed_call(name: str, runtime: DurableRuntime, method: Method, /, *fields: 
 
 
 def _delivery(runtime: DurableRuntime, method: Method, *fields: Any, failures: int = 0) -> Way:
-    return MarkedDelivery(runtime.need_mail(), method, Attempt(*fields), failures, dormant=runtime.dormant)
+    return MarkedDelivery(
+        runtime.mail or runtime.need_mail(), method, Attempt(*fields), failures, dormant=runtime.dormant
+    )
 
 
 @_entry

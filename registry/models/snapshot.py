@@ -31,11 +31,11 @@ class Snapshot:
 
     __slots__ = (
         "_given",
-        "_members",
         "_names",
         "_sizes",
         "census",
         "dicts",
+        "members",
         "opaque",
         "records",
         "sequences",
@@ -56,7 +56,7 @@ class Snapshot:
             frozenset[str]
         ] = ()  # the set fields of `records` and `slotted`, if any is a model
         self._sizes: list[int] = []
-        self._members: list[Any] = []
+        self.members: list[Any] = []  # also keys and attributes, at all depths
 
     @classmethod
     def of_mapping(cls, mapping: object) -> "Snapshot":
@@ -76,7 +76,7 @@ class Snapshot:
 
     def copy(self) -> "Snapshot":
         new = copy(self)
-        new._members = self._members.copy()
+        new.members = self.members.copy()
         return new
 
     def without(self, ids: set[int]) -> "Snapshot":
@@ -89,10 +89,6 @@ class Snapshot:
         new.take()
         return new
 
-    def size(self) -> int:
-        """The number of members, keys and attributes, at all depths."""
-        return len(self._members)
-
     def take(self) -> None:
         if self.records:
             self._names = list(map(tuple, map(vars, self.records)))
@@ -100,7 +96,7 @@ class Snapshot:
             given = list(map(_shared, map(frozenset, self._given_now())))
             self._given = given if given.count(_NO_MODEL) < len(given) else ()
         if groups := self._groups():
-            self._sizes, self._members = list(map(len, groups)), list(chain.from_iterable(groups))
+            self._sizes, self.members = list(map(len, groups)), list(chain.from_iterable(groups))
 
     def objects(self) -> list[Any]:
         return [*self.sequences, *self.dicts, *self.records, *self.slotted, *self.opaque]
@@ -114,14 +110,14 @@ class Snapshot:
             return False
         groups = self._groups()
         return list(map(len, groups)) == self._sizes and all(
-            map(is_, chain.from_iterable(groups), self._members)
+            map(is_, chain.from_iterable(groups), self.members)
         )
 
     def changed_ids(self) -> set[int]:
         """Those of the objects whose members have changed."""
         owners, members = (
             [*self.sequences, *(self.dicts + self.slotted) * 2, *self.records],
-            iter(self._members),
+            iter(self.members),
         )
         return {
             id(owner)
@@ -140,11 +136,11 @@ class Snapshot:
             return None
         found: list[Assignment] = []
         starts: list[int] = []
-        for member in compress(count(), map(is_not, chain.from_iterable(groups), self._members)):
+        for member in compress(count(), map(is_not, chain.from_iterable(groups), self.members)):
             starts = starts or [0, *accumulate(self._sizes)]
             group = bisect_right(starts, member) - 1
             record = group - len(groups) + len(self.records)
-            if record < 0 or type(self._members[member]) not in ATOMS:
+            if record < 0 or type(self.members[member]) not in ATOMS:
                 return None
             own, names = vars(self.records[record]), self._names[record]
             if tuple(own) != names:
@@ -155,13 +151,13 @@ class Snapshot:
 
     def accept(self, assignments: list[Assignment]) -> None:
         for member, _, _, value in assignments:
-            self._members[member] = value
+            self.members[member] = value
 
     def restore(self) -> bool:
         """Put everything back in place, except the inside of opaque objects. Returns whether anything had changed."""
         if self.is_intact():
             return False
-        members = iter(self._members)
+        members = iter(self.members)
         groups = iter([list(islice(members, size)) for size in self._sizes])
         for sequence in self.sequences:
             former = next(groups)
@@ -199,7 +195,7 @@ class Snapshot:
         inner = whole._references() if len(objects) > 1 else {}
         if beside:  # `whole` has a second reference for each one in a snapshot
             inner = Counter(inner) + Counter(
-                map(id, chain(objects, whole._members, (one.value for one in beside)))
+                map(id, chain(objects, whole.members, (one.value for one in beside)))
             )
         ignored = () if apart_from is None else ids_in([apart_from])
         for index, key in enumerate(list(map(id, objects))):
@@ -215,7 +211,7 @@ class Snapshot:
     def _joined(self, others: "Collection[Snapshot]") -> "Snapshot":
         whole = Snapshot(None)
         for one in (self, *others):
-            for kind in (*_KINDS, "opaque", "_members"):
+            for kind in (*_KINDS, "opaque", "members"):
                 getattr(whole, kind).extend(getattr(one, kind))
         return whole
 
@@ -227,7 +223,7 @@ class Snapshot:
         else:
             for kind in _KINDS:
                 setattr(once, kind, list({id(one): one for one in getattr(self, kind)}.values()))
-        return Counter(map(id, chain(objects, objects, self._members, *once._groups())))
+        return Counter(map(id, chain(objects, objects, self.members, *once._groups())))
 
     def _given_now(self) -> Iterator[Any]:
         return map(

@@ -44,7 +44,7 @@ from .unknown import Census, UnknownFields, census, only_name
 from .unstorable import Unstorable
 from .validator import unreadable
 
-LARGE = 2000  # the `Snapshot.size` from which a field should be a `Table`: some 500 small records
+LARGE = 2000  # `Snapshot.members`, from which a field should be a `Table`: some 500 small records
 LARGE_BYTES = 128 * 1024
 MANY_ROWS, ROWS_AT_ONCE = 500, 50  # a commit of more rows than the first takes them in slices of the second
 STATE = "self.state"
@@ -603,7 +603,7 @@ class ModelState:
                 field.snapshot, field.draft = snapshot, None
                 field.store(encoded, changes)
                 size_bytes = sum(map(len, field.stored.values()))
-                if name not in self._large and (snapshot.size() >= LARGE or size_bytes >= LARGE_BYTES):
+                if name not in self._large and (len(snapshot.members) >= LARGE or size_bytes >= LARGE_BYTES):
                     self._warn_of_size(name, size_bytes)
             if places is not None:
                 self._homes = homes_after(self._homes, places, self._snapshots())

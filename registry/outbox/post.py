@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from quorate.registry.transactions.journal import Journal
 
 TICKETS_LIMIT = 20_000  # a missing one costs a round trip
+RECENT_REFS = 256
 CRASHES_LIMIT = 10_000
 SHOWN_BYTES = 1024  # larger arguments are not shown to the operator
 
@@ -76,6 +77,7 @@ class Post:
             OrderedDict()
         )  # by key: messages that have crashed their own sender
         self.warned: set[object] = set()  # methods that commit midway
+        self._recent_ref = lru_cache(RECENT_REFS)(lambda to, timeout_s: ref(*to).within(timeout_s))
         self._store = store
         self._directory = directory
 
@@ -103,7 +105,7 @@ class Post:
         self, to: Address, timeout_s: float, method: str, *args: object, **kwargs: object
     ) -> Coroutine[Any, Any, Any]:
         variant: Any = _variant(method)
-        return self.ref(*to).within(timeout_s).call(variant, *args, **kwargs)
+        return self._recent_ref(to, timeout_s).call(variant, *args, **kwargs)
 
     async def confirm(self, sender: Address, stream: bytes, number: int) -> bool:
         """Whether a sender will never repeat its messages up to this one. Raises the errors of a call, and of the store."""

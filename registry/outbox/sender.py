@@ -259,7 +259,8 @@ class Sender:
         if (pending := self._pending.pop(number, None)) is not None:
             self._resting.pop(number, None)
             pending.cancel()
-        self._begin(self._window.leave(number))
+        if (following := self._window.leave(number)) is not None:
+            self._begin(following)
 
     async def _attempt(self, row: Row) -> None:
         journal, number = self._journal, row.number

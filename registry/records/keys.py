@@ -125,6 +125,7 @@ def annex_of(partition: bytes) -> bytes:
     return _PARTITION_NAME % (2 * PARTITIONS + int(partition[1:5]), partition[5:])
 
 
+@lru_cache(maxsize=4096)
 def holds_singletons(partition: bytes) -> bool:
     """Whether the partition with this encoded name has singletons, not entities."""
     return int(partition[1:5]) >= PARTITIONS

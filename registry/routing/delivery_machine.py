@@ -18,6 +18,7 @@ Every method returns the effects to perform, in order.
 from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from operator import attrgetter
 
 from quorate.core import Pid, record
 from quorate.core.goals import reachable
@@ -26,6 +27,8 @@ from quorate.registry.records.singleton_records import Owner
 from .route_machine import RoutedMessage
 
 OWNERSHIPS_LIMIT = 8  # past ones kept per name to forward from: no message is on its way for that many moves
+
+_key = attrgetter("node", "creation", "serial")  # of a pid, which is slow to hash
 
 
 @record(frozen=True, slots=True)
@@ -145,7 +148,9 @@ class Delivery:
         self._followed: dict[Pid, dict[Pid, int]] = {}
         # The latest router of each node. Earlier ones are forgotten.
         self._routers: dict[str, Pid] = {}
-        self._returned: dict[Pid, int] = {}  # by router: the last sequence that was answered or returned
+        self._returned: dict[
+            object, int
+        ] = {}  # by the `_key` of a router: the last sequence that was answered or returned
         self._torn: dict[Pid, int] = {}  # by router: replies up to this sequence may be lost
 
     def senders(self) -> list[Pid]:
@@ -208,14 +213,14 @@ class Delivery:
 
     def answered(self, router: Pid, sequence: int) -> None:
         """The reply to this call was sent to its router."""
-        self._returned[router] = max(sequence, self._returned.get(router, 0))
+        self._returned[_key(router)] = max(sequence, self._returned.get(_key(router), 0))
 
     def host_down(self, host: Pid) -> list[Effect]:
         """The link to this host, which may be a router, is lost. What was sent there may be lost too."""
         if self.waiting:
             # Replies of the direct way are not in `_returned`, so a flush that passed now could hide their loss. It is repeated.
             self.waiting = [item for item in self.waiting if type(item) is not Flush or item.router != host]
-        returned = self._returned.get(host)
+        returned = self._returned.get(_key(host))
         if returned is not None:
             self._tear(host, returned)
         if not self._forwarded and not self._followed:  # true for most of the names, which may be thousands
@@ -246,7 +251,7 @@ class Delivery:
             del self._routers[router.node]
             for ownership in self._ownerships.values():
                 ownership.accepted.pop(router.node, None)
-        self._returned.pop(router, None)
+        self._returned.pop(_key(router), None)
         self._torn.pop(router, None)
         for host, sent in self._forwarded.items():
             self._forwarded[host] = {key: last for key, last in sent.items() if key[0] != router}

@@ -141,6 +141,8 @@ class SingletonTransport:
         message = item if isinstance(item, list) else SingletonMessage(name, item)
         if isinstance(item, REPLIES) and (to.node in self._unlinked or not self._node.is_linked(to.node)):
             self._keep(to, message)
+        elif type(item) is list and to in self._watched:
+            self.post(to, message)
         else:
             self._send(to, message)
 

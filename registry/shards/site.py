@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakSet
 
 from quorate.consensus import Store
+from quorate.consensus.node_session import NodeSession
 from quorate.core import Backlog, ConfigError, EncodeError, Pid, ProcessNode, Ref, Subject, TooLarge
 from quorate.registry.due.stock import ReminderStock
 from quorate.registry.due.timetable import Budget
@@ -188,7 +189,14 @@ class Site:
         """Return a function that says whether this session is alive. All shards under that session share it."""
         if session != self._gate_of[0]:
             current = self.store.session
-            self._gate_of = session, lambda: current.id == session
+            self._gate_of = (
+                session,
+                (
+                    partial(current.is_alive, session)
+                    if isinstance(current, NodeSession)
+                    else lambda: current.id == session
+                ),
+            )
         return self._gate_of[1]
 
     def send(self, to: Pid, name: bytes, item: object) -> None:

@@ -191,7 +191,7 @@ class Host:
             if (whole := keeper.bulk.arrived(name, item)) is not None:
                 self.message_arrived(name, whole)
         else:
-            owner = self.owner(name)
+            owner = self.owners.get(name) or self.owner(name)
             owner.message_arrived(item)
             unknown = name not in self.site.directory.wants and not self._frees_later(name)
             if unknown or owner.inbox.machine.waiting:
