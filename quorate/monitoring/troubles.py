@@ -52,7 +52,8 @@ _CURES: dict[str, dict[str, str]] = {  # by the beginning of the brief error
         "ResultLost": "The method has run, but its result does not reach the caller. Export the result's type on both nodes, "
         "or return a plain or smaller value.",
         "": "Fix the method; the node's log has the traceback. If the error is meant for the caller, declare it with "
-        "@quorate.raises. `quorate trace` shows the messages that cause it.",
+        "@quorate.raises. If an outbox should keep trying, raise quorate.Retry instead. "
+        "`quorate trace` shows the messages that cause it.",
     },
     HANG: {
         "": "The object handles no other message meanwhile. Give what the method awaits a timeout, or do long work in a job or "

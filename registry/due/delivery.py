@@ -87,6 +87,8 @@ class Due:
 class ReminderRun(Way):
     """One delivery. Only the log and the operator hear of its errors."""
 
+    is_own = True
+
     def __init__(self, server: Any, kernel: Kernel, method: Any, due: Due) -> None:
         self._kernel, self.method, self.kwargs = kernel, method, {}
         self.server, self.due, self.reminder, self.failures = server, due, due.reminder, due.reminder.tries
@@ -109,7 +111,7 @@ class ReminderRun(Way):
         due.deliveries.budget.release(reminder)  # the method may wait for long, which costs the node nothing
         reminder.runs, self._timers, later = True, [], self._kernel.clock.call_later
         if every_s := reminder.every_s:
-            text = f"has run for longer than its period of {every_s:g} s. The times that pass meanwhile are skipped"
+            text = f"has run for longer than its period of {every_s:g} s, so times are skipped. Other messages wait for it, unless it is reentrant"
             self._timers.append(later(max(every_s, SET_S), self.warn, text))
         if server.reentrant_reminders is None and hasattr(self.method, "_quorate_reentrant"):
             text = (

@@ -146,7 +146,7 @@ def _entry(method: Method, way_of: Callable[..., Way] | None = None, *, own: boo
             raise other from error
         if type(result) is Withheld and way.watch is not None:
             result.watch(way.watch)
-        return _watched(way, result) if type(result) is CoroutineType else result
+        return _watched(way, result) if type(result) is CoroutineType and way.watch else result
 
     if way_of is None:
         return wraps(method)(enter if iscoroutinefunction(method) else enter_plainly)
@@ -179,9 +179,8 @@ def _keyed_call(name: str, runtime: DurableRuntime, method: Method, /, *fields: 
 
 
 def _delivery(runtime: DurableRuntime, method: Method, *fields: Any, failures: int = 0) -> Way:
-    return MarkedDelivery(
-        runtime.mail or runtime.need_mail(), method, Attempt(*fields), failures, dormant=runtime.dormant
-    )
+    mail, attempt = runtime.mail or runtime.need_mail(), Attempt(*fields)
+    return MarkedDelivery(mail.receiver, mail.sender, method, attempt, failures, dormant=runtime.dormant)
 
 
 @_entry

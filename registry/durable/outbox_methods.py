@@ -68,7 +68,8 @@ def _refused(mail: Mail, row: Row, kind: int, body: bytes) -> Refused:
 
 @reentrant
 async def _confirm(server: Any, stream: bytes, number: int) -> bool:
-    return await server._quorate_runtime.need_mail().sender.confirm(stream, number)
+    mail: Mail = server._quorate_runtime.need_mail()
+    return await mail.sender.confirm(stream, number)
 
 
 @reentrant

@@ -8,7 +8,6 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING
 
 from quorate.core import CallRejected, Exit, NotCallable, QuorateError, Timer
 from quorate.core.servers.repeats import STORED
@@ -25,20 +24,8 @@ from .delivery import Delivery
 from .post import Post, can_save, touch
 from .protocol import BEGUN, DONE, STILL_RUNNING, TICKET, TOUCH, Answer, Attempt
 from .receiver_machine import ReceiverMachine, Verdict
-from .rows import (
-    MARKS,
-    Address,
-    Mark,
-    decode_mark,
-    encode,
-    is_entity,
-    is_of_deleted,
-    key_of,
-    mark_part,
-)
-
-if TYPE_CHECKING:
-    from .mail import Mail
+from .rows import MARKS, Address, Mark, decode_mark, encode, is_entity, is_of_deleted, key_of, mark_part
+from .sender import Sender
 
 MARKS_LIMIT = 256
 ASKED_AT_ONCE = 32
@@ -55,19 +42,24 @@ class MarkedDelivery(Delivery):
     begun = False  # this attempt or an earlier one has committed changes
 
     def __init__(
-        self, mail: "Mail", method: Method, attempt: Attempt, failures: int, *, dormant: bool
+        self,
+        receiver: "Receiver",
+        sender: Sender,
+        method: Method,
+        attempt: Attempt,
+        failures: int,
+        *,
+        dormant: bool,
     ) -> None:
-        self._journal, self._receiver, self._warned = (
-            (journal := mail.journal),
-            mail.receiver,
-            mail.post.warned,
-        )
+        self._receiver = receiver
+        self._journal = journal = receiver._journal
         super().__init__(journal.codec, method, attempt, failures)
         self.dormant = self.must_wait = dormant
         if attempt.entity == journal.key and attempt.shard == journal.owned.name:
             # An object sends itself its effects outside, so these do not run ahead of a commit.
+            self.is_own = True
             self.must_wait |= journal.runs_ahead or journal.machine.failure is not None
-            self.watch = partial(mail.sender.own_method_raised, key_of(attempt.stream, attempt.number))
+            self.watch = partial(sender.own_method_raised, key_of(attempt.stream, attempt.number))
 
     def fail(self, error: Exception) -> None:
         super().fail(error)
@@ -83,12 +75,12 @@ class MarkedDelivery(Delivery):
 
     def commits_midway(self) -> None:
         """If that changes nothing, the message can still be repeated."""
-        journal, one, method = self._journal, self.message, self.method
+        journal, one, method, warned = self._journal, self.message, self.method, self._receiver._post.warned
         if any(work.before for each, work in journal.machine.unsaved.items() if one in (each, *each.serves)):
             self.begun = True
             self._receiver.keep(journal.change_apart, self.attempt, (BEGUN, b""))
-            if not (method in self._warned or journal.retired or hasattr(method, "_quorate_idempotent")):
-                self._warned.add(method)
+            if not (method in warned or journal.retired or hasattr(method, "_quorate_idempotent")):
+                warned.add(method)
                 journal.host.warn(MIDWAY.format(method.__name__))
 
     def complete(self) -> None:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 # It is emptied at the end of the method, because tasks may keep their context for ever.
 _RUNNING: ContextVar[Sequence["Way"]] = ContextVar("quorate_way", default=())
-_REPEATED = "_quorate_repeated"
+_LISTED = "_quorate_listed"
 
 
 class Postponed(CallRejected):
@@ -30,12 +30,12 @@ class Way:
     kwargs: Mapping[str, Any]
     message: "Transaction | None" = None
     repeats = True  # after a failure, without a caller
+    is_own = False  # the object has sent it to itself
     failures = 0  # of earlier attempts
     completed = False  # a last block has committed the record
     must_wait = False  # before the method, so even a `def` method needs a task
-    watch: Callable[[Any], Any] | None = (
-        None  # gets the error that ends the transaction, and returns what to raise
-    )
+    # It gets the error that ends the transaction, and returns what to raise.
+    watch: Callable[[Any], Any] | None = None
 
     async def run(self, message: "Transaction | None", call: Callable[..., Awaitable[object]]) -> Any:
         """Await `call(args, kwargs)`, in the transaction `message` if there is one. Returns the reply."""
@@ -63,7 +63,8 @@ class Way:
             if told is not None and (retry is None or self.completed):
                 return await self.refused(told)
             if self.repeats and not self.completed:
-                vars(error)[_REPEATED] = True
+                if self.is_own:
+                    vars(error)[_LISTED] = True
                 await self.failed(retry or error)
             if retry is None:
                 raise
@@ -114,5 +115,5 @@ def asks_for_retry(error: BaseException) -> bool:
 
 
 def is_repeated(error: BaseException) -> bool:
-    """Whether it has failed a reminder or a message of an outbox. Then operators see it as the trouble of that."""
-    return _REPEATED in vars(error)
+    """Whether it has failed a reminder, or a message of an object to itself. Then operators see only the trouble of that."""
+    return _LISTED in vars(error)

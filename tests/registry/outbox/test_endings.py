@@ -37,6 +37,9 @@ class Methods:
     def send(self, method: str) -> None:
         self.node.entity(Sender, 1).cast(Sender.send, quorate.Ref.of(self), method)
 
+    def send_itself(self, method: str) -> None:
+        quorate.Ref.of(self).after_save(getattr(Methods, method))
+
     async def remind(self, method: str) -> None:
         await self.set_reminder(getattr(self, method), after_s=0)
 
@@ -142,7 +145,7 @@ def test_a_retry_is_quiet_and_counted_and_undone_without_a_model(way, method, ba
         assert kind.runs == [1, 2, 3]
 
 
-@ways
+@pytest.mark.parametrize("way", ["send_itself", "remind"])
 def test_the_count_survives_a_kill_and_a_failure_is_listed_once(way):
     async def body(self):
         raise quorate.Retry if quorate.delivery_attempt() > 4 else OSError
@@ -153,7 +156,7 @@ def test_the_count_survives_a_kill_and_a_failure_is_listed_once(way):
             await sim.run_for(10)
             stored = sim.node("n1").store.peek_range(TROUBLES).value
             kinds = [one.kind for item in stored for one in decode_troubles(item.value)]
-            assert kinds == ["outbox" if way == "send" else "reminder"]
+            assert kinds == ["outbox" if way == "send_itself" else "reminder"]
             sim.kill("n1")
             sim.restart("n1")
             await sim.run_for(60)
