@@ -37,7 +37,7 @@ def _telling(hook: Method) -> Method:
         mail = server._quorate_runtime.need_mail()
 
         async def work() -> None:
-            for row in (one for one in mail.sender.find(key) if not one.orphan):
+            for row in (one for one in mail.sender.find(key) if not one.sender_deleted):
                 refused = _refused(mail, row, kind, body)
                 mail.sender.take(row)
                 await invoke(mail.journal, hook, server, (refused,), {})

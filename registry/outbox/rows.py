@@ -43,7 +43,7 @@ class Unsent:
 
 
 class Row(NamedTuple):
-    """See `Unsent`. `shard` and `entity` are the receiver's address. The sender of an `orphan` was deleted from outside."""
+    """See `Unsent`. `shard` and `entity` are the receiver's address. `sender_deleted`: from outside, not by `retire`."""
 
     stream: bytes
     number: int
@@ -56,7 +56,7 @@ class Row(NamedTuple):
     error_type: str | None = None
     error: str | None = None
     refused: bool = False
-    orphan: bool = False  # stored only if true
+    sender_deleted: bool = False  # stored only if true
 
     @property
     def to(self) -> Address:
@@ -101,18 +101,18 @@ def _fields(data: bytes) -> list[Any]:
     return [*fields]
 
 
-def orphaned(part: bytes, data: bytes) -> bytes:
+def after_deletion(part: bytes, data: bytes) -> bytes:
     """What a deletion from outside keeps of a part of the outbox."""
     if part.startswith(ROWS + b"\0"):
         with suppress(DecodeError):  # a deletion is the cure for an unreadable state
-            return encode(decode_row(data)._replace(orphan=True))
+            return encode(decode_row(data)._replace(sender_deleted=True))
     return data
 
 
 def is_of_deleted(get: Callable[[bytes], bytes | None], key: str) -> bool:
     """Whether the object whose parts `get` reads has sent this message, and was deleted since. An attempt or a refusal may be older."""
     data = get(row_part(int(key.rpartition("-")[2])))
-    return data is not None and (row := decode_row(data)).orphan and row.key == key
+    return data is not None and (row := decode_row(data)).sender_deleted and row.key == key
 
 
 def row_part(number: int) -> bytes:

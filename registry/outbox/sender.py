@@ -85,7 +85,7 @@ class Sender:
             self._anchors[row.number] = anchor
         if row.key in stalled.calls and anchor is self._anchors.get(row.number):
             self._calls[row.key] = stalled.calls.pop(row.key)
-        return known._replace(arguments=row.arguments, orphan=row.orphan)
+        return known._replace(arguments=row.arguments, sender_deleted=row.sender_deleted)
 
     @property
     def is_stalled(self) -> bool:
@@ -265,7 +265,7 @@ class Sender:
     async def _attempt(self, row: Row) -> None:
         journal, number = self._journal, row.number
         if self._post.crashes and (crash := self._post.crashes.pop(row.key, None)) is not None:
-            self._failed(crash._replace(arguments=row.arguments, orphan=row.orphan))
+            self._failed(crash._replace(arguments=row.arguments, sender_deleted=row.sender_deleted))
             return
         try:
             kind, body = await (self._repeat(row) if row.attempts else self._deliver(row))
@@ -279,7 +279,7 @@ class Sender:
                 self._remove(number)
                 if kind == UNMARKED:
                     journal.save_later()
-            elif self._has_hook and not row.orphan:
+            elif self._has_hook and not row.sender_deleted:
                 await self._post.call(self._address, MAX_TIMEOUT_S, REFUSED, row.key, kind, body)
             else:
                 await self._set_aside(row, decode_answer(journal.codec, kind, body)[1])
@@ -361,7 +361,7 @@ class Sender:
         advice = "To handle refusals, mark a method of the sender with @quorate.on_refused"
         self._journal.host.warn(
             f"keeps the refused message {_named(row)} until `quorate outbox` retries or drops it. "
-            f"{'A retry may create its deleted sender again' if row.orphan else advice}. {row.error_type}: {row.error}"
+            f"{'A retry may create its deleted sender again' if row.sender_deleted else advice}. {row.error_type}: {row.error}"
         )
         with suppress(QuorateError):  # the object starts again
             await self._journal.save_apart({row_part(row.number): encode(row)})

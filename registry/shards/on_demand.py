@@ -20,7 +20,7 @@ from quorate.registry.due.waker import Wake
 from quorate.registry.errors import ClaimLost, DoesNotStart
 from quorate.registry.logs import failure_text
 from quorate.registry.outbox.protocol import CONFIRM
-from quorate.registry.outbox.rows import orphaned
+from quorate.registry.outbox.rows import after_deletion
 from quorate.registry.outbox.stored import confirms
 from quorate.registry.records.keys import PARTITIONS, partition_named
 from quorate.registry.routing.messages import DELETE, RECONCILE
@@ -191,7 +191,7 @@ class OnDemand(Keys):
         states = self.shard.states
         assert isinstance(states, StatesByKey)
         handled = activation.control and activation.control.cell.last_message()
-        edit = orphaned if getattr(handled, "method", None) == DELETE else None
+        edit = after_deletion if getattr(handled, "method", None) == DELETE else None
         await states.delete(activation.key, activation.fence)
         activation.deleted()
         await self._erase_stored(activation.key, activation.remains(), edit)
@@ -220,7 +220,7 @@ class OnDemand(Keys):
             existed = bool(await shard.reminders().of(key)) or state_in(states.record(key).last) is not None
             if not await shard.lease.persist(partial(states.delete, key, fence)):
                 raise ClaimLost(shard.describe(key), fence)
-            message.reply(await self._erase_stored(key, None, orphaned) or existed)
+            message.reply(await self._erase_stored(key, None, after_deletion) or existed)
         except QuorateError as error:
             why = "its node has lost the partition" if isinstance(error, ClaimLost) else str(error)
             text = f"{shard.describe(key)} may not have been deleted, or only in part: {why}"
