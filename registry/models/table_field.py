@@ -42,7 +42,7 @@ class _Entries(Snapshot):
     __slots__ = ()
 
     def is_intact(self) -> bool:
-        return [*self.value, *self.value.values()] == self._members
+        return [*self.value, *self.value.values()] == self.members
 
 
 class TableFields(dict[str, TableField]):
