@@ -4,7 +4,7 @@ import sys
 from collections.abc import Callable
 from datetime import datetime
 from inspect import iscoroutinefunction
-from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar, cast
 
 from quorate import lazy
 from quorate.core.runtime.program import MAIN, Origin
@@ -97,7 +97,8 @@ def only_one_class(
     title: str, base: type[S], key: object, members: dict[str, Any], name: str | None = None
 ) -> type[S]:
     """A class whose export starts the singleton `key`."""
-    return type(title, (base,), members | {"_quorate_description": Description(only_one=key)}, name=name)
+    members = members | {"_quorate_description": Description(only_one=key)}
+    return cast("type[S]", type(title, (base,), members, name=name))
 
 
 def blocking_function(kind: type) -> Callable[..., Any] | None:

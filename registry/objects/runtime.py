@@ -118,7 +118,7 @@ class Runtime:
     dormant = False  # see `outbox/mail.py`
 
     def __init__(self, server: Any, keeper: HostServices | None) -> None:
-        self.server = server
+        self.server: Any = server
         self.keeper = keeper
         self.work: Work | None = None
         self.failure: Exception | None = None
