@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from enum import Enum
 from functools import lru_cache, partial
-from inspect import isawaitable, iscoroutinefunction
+from inspect import isasyncgenfunction, isawaitable, iscoroutinefunction
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -600,6 +600,8 @@ def _checked_reminder(
     """Check the arguments of `set_reminder`."""
     keeper, kernel = server._quorate_runtime.host("set reminders"), server._quorate_cell.kernel
     called = method_name(method)
+    if isasyncgenfunction(method):
+        raise TypeError(f"a reminder cannot call the generator {called!r}; give it a method without `yield`")
     if called not in server._quorate_methods:
         raise TypeError(f"{type(server).__qualname__} has no public method {called!r}")
     if name is not None and not (isinstance(name, str) and name):

@@ -13,6 +13,7 @@ from quorate.consensus import Compare, StoreError, Watch
 from quorate.core import (
     CalleeExited,
     Caller,
+    CallError,
     EncodeError,
     Exit,
     Factory,
@@ -687,10 +688,13 @@ class Activation:
         if not is_repeated(error):
             self._report(CRASH, error)
 
-    def missed(self, method: str, error: Exception) -> None:
-        """A cast does not fit the class."""
-        self.shard.site.kernel.warn_of_dropped_cast(str(self), error)
-        self._report(CRASH, error, method if method in self.shard.description.methods else "")
+    def cast_failed(self, method: str, error: Exception) -> None:
+        """A cast does not fit the class, or has raised. An undeclared error is already in the log."""
+        if isinstance(error, NotCallable):
+            self.shard.site.kernel.warn_of_dropped_cast(str(self), error)
+            self._report(CRASH, error, method if method in self.shard.description.methods else "")
+        elif not isinstance(error, CallError):
+            self.log.debug("%s: a cast of %s failed with %s", str(self), method, type(error).__name__)
 
     def _report(self, kind: str, error: BaseException, method: str = "") -> None:
         """Count a failure for operators, unless the loss of the lease explains it."""

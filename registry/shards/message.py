@@ -2,14 +2,14 @@
 
 from typing import NamedTuple, Protocol
 
-from quorate.core import Caller, NoProcess, NotCallable, Pid, Request
+from quorate.core import Caller, NoProcess, Pid, Request
 from quorate.core.processes.calls import Ticket, ticket_of
 
 
 class Receiver(Protocol):
     def returned(self, message: "Message") -> None: ...
     def answered(self, message: "Message") -> None: ...
-    def missed(self, method: str, error: NotCallable) -> None: ...
+    def cast_failed(self, method: str, error: Exception) -> None: ...
 
 
 class Origin(NamedTuple):
@@ -67,8 +67,8 @@ class Message:
             self._activation.returned(self)
         else:
             is_cast = not self.origin.waits and self.origin.router is not None
-            if is_cast and isinstance(error, NotCallable) and self._activation is not None:
-                self._activation.missed(self.request.method, error)
+            if is_cast and self._activation is not None:
+                self._activation.cast_failed(self.request.method, error)
             self._over()
             self.caller.fail(error)
 
