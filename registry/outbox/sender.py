@@ -23,6 +23,7 @@ from quorate.registry.routing.messages import decode_answer
 from quorate.registry.states.hints import IMMEDIATELY
 from quorate.registry.states.losses import NO_PART
 from quorate.registry.transactions.journal import Journal
+from quorate.registry.transactions.way import count_as_crash
 
 from .attempts import MAX_TIMEOUT_S, Anchor, deliver, outcome_of
 from .post import SHOWN_BYTES, Post, Stalled, can_save
@@ -125,6 +126,7 @@ class Sender:
         if isinstance(error, Exception) and not isinstance(error, CallRejected):
             for row in self.find(key):
                 self._post.keep_crash(_after_failure(row, error))
+                count_as_crash(error)  # its outbox is not listed until that start
         return error
 
     async def confirm(self, stream: bytes, number: int) -> bool:

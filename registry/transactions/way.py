@@ -117,3 +117,8 @@ def asks_for_retry(error: BaseException) -> bool:
 def is_repeated(error: BaseException) -> bool:
     """Whether it has failed a reminder, or a message of an object to itself. Then operators see only the trouble of that."""
     return _LISTED in vars(error)
+
+
+def count_as_crash(error: BaseException) -> None:
+    """Have operators see it as a crash, although its message is repeated."""
+    vars(error).pop(_LISTED, None)
