@@ -1,0 +1,1 @@
+"""What each way into a method of a `Durable` does at each ending, also with a kill at each commit."""
