@@ -29,7 +29,7 @@ from .base import CLIENTS_PER_NODE, PlannedOp, Workload, draw_request_s, no_surp
 from .bursts import Bottleneck
 from .context import Outcome, RunContext
 from .stores import Database, FullDatabase, restart_with
-from .wallet_moments import CLOSING, CREDITED, DEBITED, RUSHED
+from .wallet_moments import CLEARED, CLOSING, CREDITED, DEBITED, RUSHED
 
 if TYPE_CHECKING:
     from .wallets import Wallet
@@ -57,7 +57,7 @@ class BankWorkload(Workload):
     name = "bank"
     doc = "transfers between typed wallets by after_save, with refusals, retirements and deploys"
     has_bursts = True
-    moments = (DEBITED, CREDITED, CREDITED, CLOSING, RUSHED)
+    moments = (DEBITED, CREDITED, CREDITED, CLEARED, CLOSING, RUSHED)
     moves_states = True
 
     def __init__(self) -> None:

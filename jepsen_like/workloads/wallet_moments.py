@@ -2,5 +2,6 @@
 
 DEBITED = "bank: a payment is about to be committed"
 CREDITED = "bank: a credit is about to be committed"
+CLEARED = "bank: a credit is committed, and its method still runs"
 CLOSING = "bank: a wallet retires"
 RUSHED = "bank: a call of a rush has its reply"

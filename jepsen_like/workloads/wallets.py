@@ -13,10 +13,11 @@ import quorate
 from quorate.jepsen_like.checkers.transfers import Statement
 
 from .context import RunContext
-from .wallet_moments import CLOSING, CREDITED, DEBITED
+from .wallet_moments import CLEARED, CLOSING, CREDITED, DEBITED
 
 IDLE_S = 0.5
 MIDWAY_S = 0.01  # in a message that has made its changes
+RECEIPT_S = 0.05  # in a message that has made its last commit
 AT_FIRST_S = 0.3  # for which a receiver refuses or fails
 
 
@@ -104,7 +105,7 @@ class Wallet(quorate.Durable[Model]):
         """Pay to the `singleton`, or else to an entity."""
         place = self._enter("debit", payment.id, -payment.cents)
         receiver = self.node.entity(type(self), payment.to) if singleton is None else singleton
-        receiver.after_save(type(self).credit, payment)
+        receiver.after_save(type(self).clear if payment.id % 5 < 2 else type(self).credit, payment)
         if payment.remind_s is not None:
             await self.set_reminder(
                 self.confirm, payment.id, place, after_s=payment.remind_s, name=str(payment.id)
@@ -124,6 +125,18 @@ class Wallet(quorate.Durable[Model]):
         if not payment.fate.endswith("at first") or self._context.now < payment.at_s + AT_FIRST_S:
             self._meet(payment.fate, "receiver")
         quorate.reachable(CREDITED)
+
+    @quorate.reentrant
+    @quorate.raises(Declined)
+    async def clear(self, payment: Payment) -> None:
+        """Like `credit`, but it waits for a provider before and after its commit. The provider may be busy at first."""
+        await self._context.sleep(MIDWAY_S)
+        async with quorate.transaction(last=True):
+            self.credit(payment)
+            if payment.id % 5 == 0 and quorate.delivery_attempt() == 1:
+                raise quorate.Retry("the provider is busy")
+        quorate.reachable(CLEARED)
+        await self._context.sleep(RECEIPT_S)
 
     @quorate.on_refused
     async def refund(self, refused: quorate.Refused) -> None:

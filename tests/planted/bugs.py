@@ -296,6 +296,12 @@ _ALL = (
         "bank",
     ),
     PlantedBug(
+        "mark-after-the-last-block",
+        "a message of `after_save` is recorded as handled after its last block, not with it",
+        outbox.mark_after_the_last_block,
+        "bank",
+    ),
+    PlantedBug(
         "outbox-without-a-hint",
         "an entity with unsent messages is not started until somebody calls it",
         outbox.outbox_without_a_hint,

@@ -2,12 +2,13 @@
 
 import asyncio
 from contextlib import suppress
+from dataclasses import dataclass
 from types import SimpleNamespace
 from unittest.mock import patch
 
-from quorate.core import CallError
-from quorate.registry import Durable
-from quorate.registry.outbox.receiver import Receiver
+from quorate.core import CallError, reentrant
+from quorate.registry import Durable, transaction
+from quorate.registry.outbox.receiver import MarkedDelivery, Receiver
 from quorate.registry.outbox.sender import Sender
 
 
@@ -47,9 +48,18 @@ def outbox_without_a_hint():
     return patch.object(Sender, "__init__", starting)
 
 
+def mark_after_the_last_block():
+    """A last block commits without a mark, which follows when the method returns."""
+
+    def unmarked(self):
+        self.message.before_write = None
+
+    return patch.object(MarkedDelivery, "complete", unmarked)
+
+
 class Account(Durable):
     async def pay(self, paying_s, crediting_s):
-        self.node.entity(Account, "b").after_save(Account.credit, crediting_s)
+        self.node.entity(type(self), "b").after_save(type(self).credit, crediting_s)
         await asyncio.sleep(paying_s)
 
     async def credit(self, crediting_s):
@@ -60,24 +70,44 @@ class Account(Durable):
         return self.state.get("credits", 0)
 
 
-def _credits_after_a_kill(paying_s, crediting_s):
+@dataclass
+class Credits:
+    count: int = 0
+
+
+class LingeringAccount(Durable[Credits]):
+    """Its `credit` goes on after its commit."""
+
+    pay = Account.pay
+
+    @reentrant
+    async def credit(self, crediting_s):
+        async with transaction(last=True):
+            self.state.count += 1
+        await asyncio.sleep(crediting_s)
+
+    def credits(self):
+        return self.state.count
+
+
+def _credits_after_a_kill(paying_s, crediting_s, kind=Account):
     """The node dies 0.2 s after a payment has begun. Nobody calls the sender afterwards."""
     from quorate.jepsen_like import Simulation, simulate
 
     async def call(sim, key, within_s, *args):
-        return await sim.node("n1").entity(Account, key).within(within_s).call(*args)
+        return await sim.node("n1").entity(kind, key).within(within_s).call(*args)
 
     async def main():
-        async with Simulation(seed=1, nodes=1, exports=[Account]) as sim:
+        async with Simulation(seed=1, nodes=1, exports=[kind]) as sim:
             for key in "ab":
-                await sim.start("n1", call(sim, key, 30, Account.credits))
+                await sim.start("n1", call(sim, key, 30, kind.credits))
             with suppress(CallError):
-                await sim.start("n1", call(sim, "a", 0.1, Account.pay, paying_s, crediting_s))
+                await sim.start("n1", call(sim, "a", 0.1, kind.pay, paying_s, crediting_s))
             await sim.run_for(0.1)
             sim.kill("n1")
             sim.restart("n1")
             await sim.run_for(10)
-            return await sim.start("n1", call(sim, "b", 30, Account.credits))
+            return await sim.start("n1", call(sim, "b", 30, kind.credits))
 
     return simulate(main)
 
@@ -88,6 +118,10 @@ def an_unsaved_message_has_no_effect():
 
 def a_repeated_message_has_one_effect():
     return _credits_after_a_kill(0, 0) == 1
+
+
+def a_last_block_has_one_effect():
+    return _credits_after_a_kill(0, 1, LingeringAccount) == 1
 
 
 def a_sender_is_started_for_its_message():

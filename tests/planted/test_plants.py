@@ -611,6 +611,7 @@ RIGHT: dict[str, Callable[[], bool]] = {
     "sent-before-the-commit": outbox_plants.an_unsaved_message_has_no_effect,
     "receiver-forgets-at-a-start": outbox_plants.a_repeated_message_has_one_effect,
     "read-before-its-commit": convoy_plants.a_read_waits_for_the_commit_that_it_has_seen,
+    "mark-after-the-last-block": outbox_plants.a_last_block_has_one_effect,
     "outbox-without-a-hint": outbox_plants.a_sender_is_started_for_its_message,
     "reminder-without-a-hint": reminder_plants.an_entity_is_started_for_its_reminder,
     "release-without-a-hint": reminder_plants.a_released_partition_is_started_for_its_reminder,
