@@ -230,7 +230,7 @@ def _install_table(module: Any) -> None:
 
 def _install_stored_state(module: Any) -> None:
     """`StoredState(owned, key, ...)`. Outside a `Durable`, such a state is only in memory."""
-    journal_kind, init = module.Journal, module.StoredState.__init__
+    init = module.StoredState.__init__
 
     def parts_of_state(
         owned: Any,
@@ -242,7 +242,8 @@ def _install_stored_state(module: Any) -> None:
         on_lost_change: Function = lambda _: None,
     ) -> tuple[Any, Any]:
         host = SimpleNamespace(alive=alive, refused=on_refusal, warn=on_lost_change)
-        journal = journal_kind(owned, key, codec, clock, host, typed=False)
+        policies = importlib.import_module("quorate.registry.transactions.policies")
+        journal = policies.PlainJournal(owned, key, codec, clock, host)
         journal.view = module.PlainView(codec, host)
         return journal, journal.view
 
