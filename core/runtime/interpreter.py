@@ -308,7 +308,7 @@ class Parent:
             self._owes_warning = False
             logging.getLogger("quorate.process").warning(
                 "process %d ignores a SIGTERM that its node has not sent, so that a service that is stopping can finish "
-                "its work. %s",
+                "its work. %s [advice]",
                 os.getpid(),
                 self.stop_hint,
             )

@@ -22,6 +22,7 @@ SUMMARY_S = 1.0  # before the first summary; each further one takes twice as lon
 NAMES_SHOWN = 3  # in the text of a summary
 NAMES_LIMIT = 1000  # in its facts
 EXAMPLE_LIMIT = 300  # characters of the first record that a summary repeats
+ADVICE = " [advice]"  # ends a warning that a correct program can get, so it fails no `Sandbox`
 
 FIELDS = ("quorate_node", "quorate_name", "quorate_fence", "quorate_pid")
 
@@ -227,7 +228,7 @@ class SubjectLogger(SafeLogger):
 
     def _log(self, level: int, text: str, args: tuple[object, ...], options: dict[str, Any]) -> None:
         if level >= logging.WARNING and self._subject.name is not None:
-            key = text, _origin(options.get("exc_info")), self._kind
+            key = text, _origin(options.get("exc_info")), self._kind, ADVICE in _first_line(text, args)
             if self._summaries.counted(key, self._logger.name, level, text, args, self._subject):
                 level = logging.DEBUG
         if self.is_enabled(level):
@@ -243,7 +244,8 @@ def _origin(error: object) -> Hashable:
 
 def _first_line(text: str, args: tuple[object, ...]) -> str:
     try:
-        return (text % args).partition("\n")[0][:EXAMPLE_LIMIT]
+        line, advice, _ = (text % args).partition("\n")[0].partition(ADVICE)
+        return line[:EXAMPLE_LIMIT] + advice
     except Exception:  # noqa: BLE001 -- the `__str__` of a user's exception may raise anything
         return text
 

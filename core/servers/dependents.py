@@ -514,7 +514,7 @@ class TaskFactory:
                 log.warning(
                     "the event loop's task factory was changed while objects run. Quorate has now wrapped the new one. Unless "
                     "that calls the previous factory, a task that was created in between does not stop with its owner. "
-                    "Set the factory before the node opens"
+                    "Set the factory before the node opens [advice]"
                 )
         if kernel not in factory.kernels:
             factory.kernels[kernel] = mark = _Mark()

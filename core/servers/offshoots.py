@@ -154,7 +154,7 @@ class Offshoots:
             (log.info if interrupted else log.warning)(
                 "the command %r was ended, because %s has started it, and has stopped. If other code still needs it, start it "
                 "in a task of no owner: `asyncio.create_task(start(), context=contextvars.Context())`. Otherwise you can "
-                "end it and wait for it yourself, in a `finally` block or in `terminate`",
+                "end it and wait for it yourself, in a `finally` block or in `terminate` [advice]",
                 program,
                 who,
             )
@@ -332,7 +332,7 @@ class Hooks:
         else:
             SafeLogger("quorate.process").warning(
                 "the methods of %s cannot be wrapped, so a stopping object does not wait for its threads. Use the event loop of "
-                "asyncio or uvloop",
+                "asyncio or uvloop [advice]",
                 type(loop).__name__,
             )
 

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from typing import Any, TypeVar
 
 from quorate.client import LoopThread
+from quorate.core.runtime.safe_logger import ADVICE
 
 from .errors import SimulationError, described
 from .guard import entered
@@ -25,11 +26,13 @@ _LOGGERS = [logging.getLogger(f"quorate.{name}") for name in ("process", "regist
 class _Heard(logging.Handler):
     def __init__(self, level: int) -> None:
         super().__init__(level)
-        self.texts: list[str] = []
+        self.problems: list[str] = []
+        self.advice: list[str] = []
 
     def emit(self, record: logging.LogRecord) -> None:
-        if len(self.texts) < PROBLEMS_LIMIT:
-            self.texts.append(self.format(record))
+        is_advice = record.levelno == logging.WARNING and ADVICE in record.getMessage()
+        if len(texts := self.advice if is_advice else self.problems) < PROBLEMS_LIMIT:
+            texts.append(self.format(record))
 
 
 class Steps(LoopThread):
@@ -39,6 +42,7 @@ class Steps(LoopThread):
         self.loop = RestingLoop()
         self.limit_s = limit_s
         self.problems: list[str] = []  # the warnings and errors that the nodes have logged about objects
+        self.advice: list[str] = []
         self._program = Program(self.loop)
         self._random: tuple[Any, ...] | None = None  # the state of the module `random` in the simulation
         self._unhandled: list[dict[str, Any]] = []
@@ -102,7 +106,8 @@ class Steps(LoopThread):
         finally:
             for logger in _LOGGERS:
                 logger.removeHandler(handler)
-        self.problems += handler.texts[: PROBLEMS_LIMIT - len(self.problems)]
+        self.problems += handler.problems[: PROBLEMS_LIMIT - len(self.problems)]
+        self.advice += handler.advice[: PROBLEMS_LIMIT - len(self.advice)]
 
     @contextmanager
     def _entered(self) -> Iterator[None]:

@@ -63,7 +63,7 @@ class Sandbox(SyncClient):
                 steps.run(self._quiet())
         finally:
             steps.end()
-        if kind is None and (problems := self.problems()):
+        if kind is None and (problems := steps.problems):
             raise SimulationError(
                 "the objects had problems that no call has raised. If the test expects them, assert on `box.problems()`.\n"
                 + "\n".join(list(dict.fromkeys(problems))[:SHOWN])
@@ -72,10 +72,10 @@ class Sandbox(SyncClient):
     def problems(self) -> list[str]:
         """Return and forget the warnings and errors that no call has raised, such as those of casts, reminders, loops and jobs.
 
-        If any are left at the end of the `with` block, it raises `SimulationError`.
+        If any are left at the end of the `with` block, it raises `SimulationError`, except for warnings marked `[advice]`.
         """
         steps = self._opened()
-        problems, steps.problems = steps.problems, []
+        problems, steps.problems, steps.advice = steps.problems + steps.advice, [], []
         return problems
 
     @property

@@ -15,7 +15,7 @@ from .table import Table
 
 REPLACED = (
     "has changed the former {}, which it had replaced, so that change is not saved. Read it from self.state "
-    "again, instead of keeping it. To change it only for your own use, copy it first"
+    "again, instead of keeping it. To change it only for your own use, copy it first [advice]"
 )
 
 

@@ -119,7 +119,7 @@ def _warn_of_base64(types: Types) -> None:
     for kind, name in fields_with(types, lambda part: isinstance(part, EncodedBytes | EncodedStr)):
         log.warning(
             "%s.%s can store only an empty value, because each load would decode it again. Instead of a type such as Base64Str "
-            "or Base64Bytes, declare str or bytes, which is stored as it is",
+            "or Base64Bytes, declare str or bytes, which is stored as it is [advice]",
             *(kind.__qualname__, name),
         )
 

@@ -137,7 +137,7 @@ class Sentry:
             self._warned = True
             log.warning(
                 "the block of the lock %r was left open by its task or by a generator, so a loss of the lock cannot stop it with "
-                "ClaimLost. Write `async with` in the task that does the work, and not around a `yield`. To limit the wait, pass wait_s",
+                "ClaimLost. Write `async with` in the task that does the work, and not around a `yield`. To limit the wait, pass wait_s [advice]",
                 self._claim.name,
             )
 

@@ -147,7 +147,7 @@ class Worker:
                 self._warned.add(self._lost)
                 log_about(self._node, self._server.name, self._server.fence).warning(
                     "a run of the job %s has set %s, which is gone in the next run, because each run is a new fork. "
-                    "If later runs need that, set it at import, or in each run",
+                    "If later runs need that, set it at import, or in each run [advice]",
                     self._server.name,
                     self._lost,
                 )

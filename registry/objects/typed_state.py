@@ -43,11 +43,11 @@ OUTSIDE = (
 )
 KEPT = (
     "keeps in self.{} what it has assigned to its state. The state goes on with a copy, so that attribute will not show later "
-    "changes. Read self.state in each message. If the attribute is a template, assign a copy of it"
+    "changes. Read self.state in each message. If the attribute is a template, assign a copy of it [advice]"
 )
 TEMPLATE = (
     "has assigned self.state and then changed it, which also changes the assigned object. The program still refers to that "
-    "object. If it is a template, assign copy.deepcopy(template)"
+    "object. If it is a template, assign copy.deepcopy(template) [advice]"
 )
 BESIDE_BLOCK = (
     "has a task that made a change while an inner quorate.transaction() was open, and that block has failed. The block cannot be "
@@ -60,7 +60,7 @@ LEFT_BEHIND = (
 )
 OVERTAKEN = (
     "has saved a change while self.retire() waited for its turn, and now deletes that change too. If the state decides whether "
-    "to retire, read it and retire inside one `async with quorate.transaction():`"
+    "to retire, read it and retire inside one `async with quorate.transaction():` [advice]"
 )
 IN_THREAD = (
     "cannot use self.state in this thread, because the thread belongs to no open transaction. Read the values first, and pass "
@@ -246,7 +246,7 @@ class ModelView:
             reader = self._readers.get(current_task()) if one in failed.serves else None
             if one is self._machine.holder and (changed() or (reader is not None and reader.state.changed())):
                 self._refusal = LEFT_BEHIND
-                self._host.warn(LEFT_BEHIND)
+                self._host.warn(f"{LEFT_BEHIND} [advice]")
 
         return after_step
 

@@ -496,7 +496,7 @@ class Shard:
                 if one.stage is Stage.HANDED:
                     one.log.warning(
                         "%s goes on after hand_over, because no other node can take its queued messages. If hand_over releases "
-                        "resources, acquire them in take_over, which runs again now",
+                        "resources, acquire them in take_over, which runs again now [advice]",
                         one,
                     )
                 await self.resume(SAVED)

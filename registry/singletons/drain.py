@@ -229,7 +229,7 @@ class Drain:
                 warns_at = inf
                 log.warning(
                     "%s still waits for messages or jobs, and may use its whole drain of %.0f s. Allow %.0f s between SIGTERM and "
-                    "SIGKILL, or shorten the drain. An earlier kill loses the states that are not saved yet",
+                    "SIGKILL, or shorten the drain. An earlier kill loses the states that are not saved yet [advice]",
                     *(self._site.node.name, length_s, length_s + KILL_MARGIN_S),
                 )
             await self._pause()

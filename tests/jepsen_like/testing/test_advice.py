@@ -1,0 +1,51 @@
+"""A warning that a correct program can get is shown to its test, and does not fail it."""
+
+import asyncio
+import time
+from dataclasses import dataclass
+
+import pytest
+
+import quorate
+from quorate.jepsen_like import SimulationError
+
+
+@dataclass
+class Count:
+    runs: int = 0
+
+
+class Advised(quorate.Durable[Count]):
+    @quorate.idempotent
+    async def times(self):
+        for _ in range(4):
+            await asyncio.sleep(1)
+            yield time.time()
+
+    def fail(self) -> None:
+        raise OSError("a real problem")
+
+
+def resume_a_stream(box):
+    items = iter(box.entity(Advised, 1).within(40).stream(Advised.times))
+    next(items)
+    box.restart()
+    assert len(list(items)) == 3
+
+
+def test_advice_is_logged_and_fails_no_test(caplog):
+    with quorate.Sandbox(Advised) as box:
+        resume_a_stream(box)
+    assert [one.levelname for one in caplog.records if "[advice]" in one.getMessage()] == ["WARNING"]
+
+
+def test_a_test_can_fetch_advice():
+    with quorate.Sandbox(Advised) as box:
+        resume_a_stream(box)
+        assert "may miss items" in box.problems()[0] and not box.problems()
+
+
+def test_advice_hides_no_problem():
+    with pytest.raises(SimulationError, match="a real problem"), quorate.Sandbox(Advised) as box:
+        resume_a_stream(box)
+        box.entity(Advised, 1).cast(Advised.fail)
