@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from inspect import isawaitable
+from inspect import isawaitable, iscoroutine
 from typing import Any
 
 from quorate.core import GenServer, call_method, reentrant
@@ -22,7 +22,7 @@ def unrecorded_ways(methods: dict[str, Method]) -> dict[str, Method]:
 async def remind(server: Any, due: Due) -> None:
     method = server._quorate_methods.get(due.reminder.method)
     await ReminderRun(server, server._quorate_cell.kernel, method, due).run(
-        None, partial(_call, method, server)
+        None, partial(_call, isawaitable, method, server)
     )
 
 
@@ -34,11 +34,13 @@ async def _remind_reentrantly(server: Any, due: Due) -> None:
 def _at_least_once(method: Method) -> Method:
     async def deliver(server: GenServer, /, *fields: Any, failures: int = 0) -> Any:
         delivery = Delivery(server._quorate_cell.kernel.codec, method, Attempt(*fields), failures)
-        return await delivery.run(None, partial(_call, method, server))
+        return await delivery.run(None, partial(_call, iscoroutine, method, server))
 
     return reentrant(deliver) if hasattr(method, "_quorate_reentrant") else deliver
 
 
-async def _call(method: Method, server: object, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
-    if isawaitable(result := call_method(method, server, args, kwargs)):
+async def _call(
+    awaits: Method, method: Method, server: object, args: Sequence[Any], kwargs: Mapping[str, Any]
+) -> None:
+    if awaits(result := call_method(method, server, args, kwargs)):
         await result
