@@ -167,8 +167,8 @@ class Outlet(_End):
         """Whether the consumer may still be there."""
         return self._other.node != self.kernel.name or not self.kernel.has_ended(self._other)
 
-    def put(self, item: object) -> bool:
-        """Add an item. Returns whether the producer has to `pause` now. Raises `EncodeError` and `TooLarge`."""
+    def put(self, item: object, data: bytes = b"") -> bool:
+        """Add an item, perhaps with its encoding. Returns whether the producer has to `pause` now. Raises `EncodeError` and `TooLarge`."""
         if not self._opened:  # the reply encodes it
             self._opened, me = True, self.pid
             self.position += 1
@@ -176,7 +176,7 @@ class Outlet(_End):
             return True
         kernel = self.kernel
         if self._copies:
-            item = kernel.codec.encode(item, "item")
+            item = data or kernel.codec.encode(item, "item")
             self._bytes += len(item)
         else:
             self._bytes += getsizeof(item, 0)

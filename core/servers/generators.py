@@ -13,7 +13,7 @@ their object, and a resumption names the last one:
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from contextvars import Context, ContextVar
 from functools import wraps
 from typing import Any
@@ -185,13 +185,12 @@ class Producer:
         outlet = self.outlet
         if outlet.over:
             return False
-        if outlet.resumes and not self._told:
-            self._digest(item)
+        data = self._digest(item) if outlet.resumes and not self._told else b""
         if self._repeats:
             self._repeats -= 1
             return not self._repeats % BATCH_ITEMS
         try:
-            pauses = outlet.put(item)
+            pauses = outlet.put(item, data)
         except (EncodeError, TooLarge) as error:
             text = f"item {outlet.position} of the stream of {outlet.what} cannot be sent, so the method was cancelled: {error}"
             outlet.fail(ResultLost(text))
@@ -200,15 +199,17 @@ class Producer:
             self.leave()
         return pauses
 
-    def _digest(self, item: object) -> None:
+    def _digest(self, item: object) -> bytes:
         """Keep checksums of the first 1, 2, 4, ... items and of all. So a live view is noticed long before it has caught up.
 
-        A difference alone is no error, because it may be only a timestamp.
+        A difference alone is no error, because it may be only a timestamp. Returns the encoded item.
         """
         outlet, before = self.outlet, self.outlet.position - self._repeats
-        crc = int.from_bytes(outlet.digests[-4:])
-        with suppress(EncodeError):  # an item for this node need not be encodable
-            crc = crc32(outlet.kernel.codec.encode(item, limited=False), crc)
+        try:
+            data = outlet.kernel.codec.encode(item)
+        except (EncodeError, TooLarge):  # an item for this node need not be encodable
+            data = b""
+        crc = crc32(data, int.from_bytes(outlet.digests[-4:]))
         outlet.digests = outlet.digests[: 4 * before.bit_length()] + crc.to_bytes(4)
         is_comparable = self._repeats == 1 or (self._repeats and (before + 1).bit_count() == 1)
         if is_comparable and self._had and not self._had.startswith(outlet.digests):
@@ -219,6 +220,7 @@ class Producer:
             )
         if self._repeats == 1 and not self._had:
             outlet.doubt("")
+        return data
 
     def _of_the_method(self, error: asyncio.CancelledError) -> asyncio.CancelledError:
         """Raises a cancellation that is the library's, and returns any other."""

@@ -400,3 +400,21 @@ def test_an_idempotent_stream_follows_a_name():
             assert await reading == list(range(30))
 
     simulate(main)
+
+
+def test_a_resumable_stream_encodes_each_later_item_once():
+    packed = []
+
+    class Number(int):
+        pass
+
+    class Numbers(quorate.Singleton):
+        @quorate.idempotent
+        async def count(self):
+            for number in range(4):
+                yield Number(number)
+
+    number = quorate.register_type(Number, lambda one: packed.append(one) or int(one), Number)
+    with quorate.Sandbox(Numbers, number) as box:
+        assert list(box.entity(Numbers, 1).stream(Numbers.count)) == [0, 1, 2, 3]
+    assert [one for one in packed if one] == [1, 2, 3]
