@@ -22,6 +22,7 @@ from quorate.core.values.message_types import (
     field_names_of,
     is_converted,
     is_model,
+    skips_init,
     why_not_whole,
 )
 from quorate.core.values.partly_set import PartlySet
@@ -276,6 +277,8 @@ class Encoder:
                 to_plain = _with_former_names(to_plain, former)
             if checks := enum_checks(kind):
                 to_plain = _with_checks(to_plain, checks)
+            if skips_init(kind, names):
+                to_plain = partial(self._convert, to_plain)
         elif self._messages.conversion(kind) is not None:
             code, to_plain = Code.CONVERTED, partial(self._converted, name)
         else:
@@ -283,12 +286,15 @@ class Encoder:
         known = encoders[kind] = (int(code), to_plain)
         return known
 
+    def _convert(self, to_plain: ToPlain, value: Any) -> Any:
+        self._conversions += 1
+        return to_plain(value)
+
     def _converted(self, name: str, value: Any) -> list[Any]:
         kind: Any = type(value)
         if (conversion := self._messages.conversion(kind)) is None:
             raise EncodeError(f"its type is {self._problem(kind)}")
-        self._conversions += 1
-        plain = conversion.pack(value)
+        plain = self._convert(conversion.pack, value)
         if not conversion.is_exact:
             is_equal = conversion.unpack(plain) == value
             if is_equal is False and kind.__eq__ is not object.__eq__:
@@ -345,7 +351,7 @@ class Encoder:
         """Encode an exception. If its type is not exported, or its attributes cannot be encoded, it becomes a `RemoteError`.
 
         One of an inferred type is a `RemoteError` with more fields, which a receiver ignores if it lacks any of their types.
-        So is one that has a converted value.
+        So is one that has a converted value, or a dataclass that `skips_init`, which 0.4.0 cannot read.
         """
         kind, plain = own_type(error), list(map(str, exception_parts(error)))
         if (name := self._name(kind)) is not None:

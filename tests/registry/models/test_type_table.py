@@ -137,15 +137,24 @@ def test_a_registration_keeps_its_bytes_and_reads_converted_values():
     assert Codec(exports).decode(codec_for(Fraction).encode(half)) == half
 
 
-def test_an_error_with_a_converted_value_reaches_a_node_that_lacks_its_type():
+@dataclass
+class Computed:
+    number: int = field(init=False)
+
+    def __post_init__(self):
+        self.number = 1
+
+
+@pytest.mark.parametrize("value", [Path("a"), Computed()])
+def test_an_error_with_a_converted_value_reaches_a_node_that_lacks_its_type(value):
     class Missing(Exception):
         pass
 
     (sender := Exports()).export(Missing)
     (receiver := Exports()).export(Missing)
-    sender.infer(holding(Path))
-    data = Codec(sender).encode(Missing(Path("a")))
-    assert Codec(sender).decode(data).args == (Path("a"),)
+    sender.infer(holding(type(value)))
+    data = Codec(sender).encode(Missing(value))
+    assert Codec(sender).decode(data).args == (value,)
     assert type(Codec(receiver).decode(data)) is RemoteError
 
 
