@@ -7,7 +7,7 @@ from typing import Any
 
 from quorate.core import Backoff, Pid, timeout
 from quorate.registry.logs import log_about
-from quorate.registry.records.keys import decode_name
+from quorate.registry.records.keys import decode_name, noun_of
 from quorate.registry.records.singleton_records import Missing
 from quorate.registry.routing.messages import ParkedStateOffer, ParkedStateRequest
 from quorate.registry.shards.lease import RETRY_S, Lease
@@ -98,7 +98,7 @@ class Inquiry:
                     await asyncio.wait(awaited, return_when=asyncio.FIRST_COMPLETED)
             if answer.done():
                 return answer.result()
-        text = "the singleton %r starts without the state that it may have left on %s (fence %d), because that node does not respond"
+        text = f"the {noun_of(lease.name)} %r starts without the state that it may have left on %s (fence %d), because that node does not respond"
         term = decode_name(lease.name)
         log_about(site.node, term, lease.fence).warning(text, term, node, missing.fence)
         raise TimeoutError

@@ -19,7 +19,7 @@ from quorate.core.goals import reachable
 from quorate.core.runtime.window import Window
 from quorate.registry.logs import log_about
 from quorate.registry.placement.choice import version_order
-from quorate.registry.records.keys import HISTORIES, OWNERS, WANTS, decode_name
+from quorate.registry.records.keys import HISTORIES, OWNERS, WANTS, decode_name, noun_of
 from quorate.registry.records.parking import ParkedState, Parking
 from quorate.registry.records.singleton_records import (
     CHECKPOINT_BYTES,
@@ -43,7 +43,7 @@ log = logging.getLogger("quorate.registry")
 FIRST_DELAY_S, MAX_DELAY_S = 1.0, 60.0
 REFUSALS_LIMIT = 5  # how often an owner may refuse one state, because `reconcile` raises
 FETCHES_LIMIT = 5  # how often a node asks for a singleton whose state it cannot send
-FORGOTTEN = "it has expired, or the singleton has had too many owners since"
+FORGOTTEN = "it has expired, or there were too many owners since"
 AT_ONCE = 25  # names checked in one turn of the loop
 UNDER_WAY = 100  # offers in progress that no owner has asked for, before further ones have to wait ...
 UNDER_WAY_S = 1.0  # ... for this long at most, because some owners may be busy for hours
@@ -83,9 +83,9 @@ class Keeper:
         self._write_again_at = 0.0
 
     def _log(self, level: int, text: str, name: bytes, *args: object, fence: int | None = None) -> None:
-        """`text` has the singleton's name as its first argument."""
+        """`text` has the noun and the name as its first arguments."""
         term = decode_name(name)
-        log_about(self.site.node, term, fence).log(level, text, term, *args)
+        log_about(self.site.node, term, fence).log(level, text, noun_of(name), term, *args)
 
     # For the ownerships of this node
 
@@ -214,7 +214,7 @@ class Keeper:
         try:
             return self.histories.stored(name)
         except DecodeError as error:
-            self._log(logging.ERROR, "cannot decode the history of the singleton %r: %s", name, error)
+            self._log(logging.ERROR, "cannot decode the history of the %s %r: %s", name, error)
             return None
 
     def _look_after(self, name: bytes, now: float) -> bool:
@@ -281,8 +281,8 @@ class Keeper:
             return False
         if to != site.pid and size > STATE_BYTES:
             text = (
-                "the state that the singleton %r left here (fence %d) has %d bytes, over the limit of %d for a move. "
-                "It is kept here until the singleton runs on this node again."
+                "the state that the %s %r left here (fence %d) has %d bytes, over the limit of %d for a move. "
+                "It is kept here until its owner runs on this node again."
             )
             self._log(logging.ERROR, text, parked.name, parked.fence, size, STATE_BYTES, fence=parked.fence)
             return False
@@ -303,11 +303,11 @@ class Keeper:
         try:
             where = await self.parking.set_aside(parked)
         except OSError as error:
-            text = "cannot set aside the state that the singleton %r left here (fence %d), so it stays parked: %s"
+            text = f"cannot set aside the state that the {noun_of(parked.name)} %r left here (fence %d), so it stays parked: %s"
             log.error(text, term, parked.fence, error, extra=fields)
             site.transport.submit(self._schedule, parked.name, site.now() + MAX_DELAY_S, MAX_DELAY_S)
             return
-        text = "the state that the singleton %r left on %s (fence %d) is not offered to its owner any more: %s. %s"
+        text = f"the state that the {noun_of(parked.name)} %r left on %s (fence %d) is not offered to its owner any more: %s. %s"
         lost = f"There is no disk to keep it on. It was {parked.data[:2000]!r:.2000}"
         fate = f"It is kept in {where}" if where else lost
         log.error(text, term, parked.node, parked.fence, why, fate, extra=fields)
@@ -352,7 +352,7 @@ class Keeper:
                     if (await self.site.store.txn(guards, then, urgent=True)).succeeded:
                         self.parking.remove(name, parked.fence)
         except (StoreError, DecodeError) as error:
-            self._log(logging.INFO, "cannot save the state of the singleton %r yet: %s", name, error)
+            self._log(logging.INFO, "cannot save the state of the %s %r yet: %s", name, error)
 
     async def close(self) -> None:
         """Log what is parked only in the memory of this node, which stops."""

@@ -131,6 +131,11 @@ def holds_singletons(partition: bytes) -> bool:
     return int(partition[1:5]) >= PARTITIONS
 
 
+def noun_of(name: bytes) -> str:
+    """What logs and errors call the owner of this encoded name."""
+    return "partition" if is_partition(name) else "singleton"
+
+
 def is_partition(name: bytes) -> bool:
     """Whether this encoded name is that of a partition."""
     return name[:1] == PARTITION

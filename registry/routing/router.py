@@ -54,7 +54,7 @@ from quorate.registry.errors import DoesNotStart, SingletonOverloaded
 from quorate.registry.logs import log_about
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.failures import Failures
-from quorate.registry.records.keys import PartitionName, decode_name, holds_singletons, is_partition
+from quorate.registry.records.keys import PartitionName, decode_name, holds_singletons, is_partition, noun_of
 from quorate.registry.records.singleton_records import PATIENT_TRIES, Owner, OwnerRecord
 from quorate.registry.records.statuses import PAUSED, condition
 from quorate.registry.records.troubles import CRASH, failure_in
@@ -317,7 +317,7 @@ class SingletonProxy:
 
     def __str__(self) -> str:
         """What a `CallTimeout` names as the target, at the end of that time."""
-        return f"the singleton {self.term!r}{self.why_not()}"
+        return f"the {noun_of(self.name)} {self.term!r}{self.why_not()}"
 
     def why_not(self) -> str:
         """Why it may not reply, to be put after its name."""
@@ -569,10 +569,8 @@ class SingletonProxy:
         unsent = sum(not effect.message.call for effect in effects)
         if unsent:
             log_about(self.router.node, self.term).warning(
-                "%s is stopping: %d messages to the singleton %r were not sent",
-                self.router.node.name,
-                unsent,
-                self.term,
+                "%s is stopping: %d messages to the %s %r were not sent",
+                *(self.router.node.name, unsent, noun_of(self.name), self.term),
             )
         self.perform(effects)
 
@@ -590,10 +588,8 @@ class SingletonProxy:
                 pending.caller.fail(self._unsendable(pending.content, error))
             else:
                 log_about(self.router.node, self.term, effect.owner.fence).error(
-                    "a message to the singleton %r was not sent to %s: %s",
-                    self.term,
-                    effect.owner.host.node,
-                    error,
+                    "a message to the %s %r was not sent to %s: %s",
+                    *(noun_of(self.name), self.term, effect.owner.host.node, error),
                 )
 
     def _unsendable(self, content: object, error: Exception) -> Exception:
@@ -614,10 +610,10 @@ class SingletonProxy:
         if failure is Failure.CLOSED:
             return NoProcess(f"{node} is stopping, so the call to {term!r} was not handled")
         if failure is Failure.REMOVED:
-            return NoProcess(f"the singleton {term!r} was removed, so the call was not handled")
+            return NoProcess(f"the {noun_of(self.name)} {term!r} was removed, so the call was not handled")
         if failure is Failure.FORBIDDEN:
             return NotConnected(
-                f"{self._forbidden()}, so nothing was sent to the singleton {term!r}, which runs there"
+                f"{self._forbidden()}, so nothing was sent to the {noun_of(self.name)} {term!r}, which runs there"
             )
         if failure is Failure.UNKNOWN:
             return NodeDown(
@@ -631,7 +627,7 @@ class SingletonProxy:
             )
             when = f"{why.rest_s:.0f} s, or when it is resumed"
         return DoesNotStart(
-            f"the singleton {term!r} {what} on {why.node}: {why.error} ({why.tries} tries, the next "
+            f"the {noun_of(self.name)} {term!r} {what} on {why.node}: {why.error} ({why.tries} tries, the next "
             f"one within {when}); the call was not handled"
         )
 

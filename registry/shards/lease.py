@@ -24,7 +24,7 @@ from quorate.core import QuorateError, sleep
 from quorate.core.goals import reachable
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import log_about
-from quorate.registry.records.keys import OWNERS, decode_name
+from quorate.registry.records.keys import OWNERS, decode_name, noun_of
 
 from .deadline import Deadline
 from .site import Site
@@ -101,7 +101,7 @@ class Lease:
             except StoreError as error:
                 term = decode_name(self.name)
                 log_about(self.site.node, term, fence).info(
-                    "cannot write a record of the singleton %r yet, will retry: %s", term, error
+                    "cannot write a record of the %s %r yet, will retry: %s", noun_of(self.name), term, error
                 )
                 await sleep(self.site.clock, RETRY_S)
             else:

@@ -15,7 +15,7 @@ from quorate.core import (
 )
 from quorate.core.processes.calls import Ticket
 from quorate.registry.logs import log_about
-from quorate.registry.records.keys import decode_name
+from quorate.registry.records.keys import decode_name, noun_of
 from quorate.registry.records.singleton_records import Owner
 from quorate.registry.routing import delivery_machine as d
 from quorate.registry.routing.delivery_machine import Delivery, Envelope, Flush
@@ -216,7 +216,8 @@ class Inbox:
         except (EncodeError, TooLarge) as error:
             term = decode_name(self._name)
             log_about(self.site.node, term).error(
-                "a message to the singleton %r was not forwarded to %s: %s", term, effect.to, error
+                "a message to the %s %r was not forwarded to %s: %s",
+                *(noun_of(self._name), term, effect.to, error),
             )
             if isinstance(item, Envelope):
                 text = f"{term!r} has moved, and the call was not forwarded to {effect.to.node}: {error}"

@@ -51,7 +51,7 @@ from quorate.registry.objects.versions import require_readable, version_of
 from quorate.registry.partitions.partition_machine import PartitionMachine
 from quorate.registry.partitions.releases import SOON_S, Releases, as_idle, is_idle
 from quorate.registry.placement.departures import Departures
-from quorate.registry.records.keys import FAILURES, decode_name, is_partition
+from quorate.registry.records.keys import FAILURES, decode_name, is_partition, noun_of
 from quorate.registry.records.members import decode_member, member_key
 from quorate.registry.records.parking import ParkedState
 from quorate.registry.records.singleton_records import (
@@ -175,7 +175,7 @@ class ShardOwner:
 
     @property
     def _noun(self) -> str:
-        return "partition" if is_partition(self.name) else "singleton"
+        return noun_of(self.name)
 
     def _report(self, text: str, level: int = logging.WARNING) -> None:
         self._site.report(text, self.name, self.machine.fence, level)
