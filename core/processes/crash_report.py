@@ -73,13 +73,14 @@ def report_crash(cell: Cell, error: BaseException) -> None:
     )
 
 
-def report_failure(cell: Cell, error: BaseException, method: str) -> None:
-    """Log that a message has raised `error` and was undone, so that its process goes on. A direct call has only its `method`."""
+def report_failure(cell: Cell, error: BaseException, method: str, *, saved: bool) -> None:
+    """Log that a message has raised `error`, and that its process goes on. A direct call has only its `method`."""
     reason, handled = _status(cell, error)[0].reason, getattr(CALL_CONTEXT.get(), "request", None)
     handled = handled or cell.last_message()
     cell.log().error(
-        "%s has failed in a message, which is undone: %s; message: %s",
+        "%s has failed in a message, %s: %s; message: %s",
         cell.describe(),
+        "whose last block is saved" if saved else "which is undone",
         safe_repr(reason),
         message_of(ServerStatus(message=handled), handled) if handled else method or "a call",
         exc_info=error if reason is error else None,

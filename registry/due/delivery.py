@@ -10,16 +10,18 @@ raises, or that an orderly move or stop cancels, is repeated without limit. A de
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import partial
+from hashlib import blake2b
 from typing import Any, Protocol
 
-from quorate.core import Clock, DecodeError, Exit, Request
+from quorate.core import Clock, DecodeError, Exit, Request, pack
 from quorate.core.goals import reachable
 from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.runtime.signatures import signature
 from quorate.registry.errors import Retry
+from quorate.registry.outbox.rows import is_entity
 from quorate.registry.records.failures import Failures
-from quorate.registry.records.keys import decode_name
+from quorate.registry.records.keys import decode_name, partition_named
 from quorate.registry.records.troubles import REMINDER, REPEATED, Failure, failure_in, stored_text
 from quorate.registry.routing import messages
 from quorate.registry.transactions.way import Way, running_way
@@ -121,6 +123,13 @@ class ReminderRun(Way):
             self._timers.append(later(IN_TURN_S, self.warn_once, text))
         return None
 
+    def key(self) -> str:
+        """The shard is left out, because an object may move to another."""
+        one, shard = self.reminder, self.due.deliveries._name
+        kind = partition_named(shard).kind if is_entity((shard, one.key)) else ""
+        fields = pack([kind, one.key or shard, one.title, one.method, one.arguments, one.due])
+        return blake2b(fields, digest_size=16).hexdigest()
+
     def close(self) -> None:
         self.reminder.runs = False
         while self._timers:
@@ -143,6 +152,10 @@ class ReminderRun(Way):
         await (self.failed if isinstance(end, Unsaved) else self.returned)(end)
 
     async def failed(self, error: BaseException) -> None:
+        if self.begun and isinstance(error, Retry) and not hasattr(self.method, "_quorate_idempotent"):
+            self.warn_once(
+                "repeats changes that it has saved. Save at its end, or mark it @quorate.idempotent"
+            )
         if isinstance(error, Exception | SystemExit | Exit):
             reminder, tries, text = self.reminder, self.failures + 1, stored_text(error, ERROR_CHARS)
             if tries >= REPEATED:

@@ -14,6 +14,7 @@ from quorate.hashing import hash64
 from quorate.registry.states.hints import Hint
 from quorate.registry.transactions.blocks import transaction
 from quorate.registry.transactions.journal import Journal
+from quorate.registry.transactions.transaction_machine import Transaction
 
 from .agenda import Agenda
 from .delivery import Deliveries, ReminderRun, running_reminder
@@ -31,7 +32,8 @@ class StateRun(ReminderRun):
             self._place.give(self.reminder.name)  # the last commit may not be durable yet
             return await super().admit()
 
-    def commits_midway(self) -> None:
+    def commits_midway(self, saved: Transaction) -> None:
+        self.begun |= bool(saved.edits)
         if (
             hasattr(self.method, "_quorate_reentrant")
             and self.server.reentrant_reminders

@@ -137,7 +137,7 @@ class Conversion:
             raise RuntimeError(f"self.state may or may not contain the old checkpoint. {CURE}")
         since = journal.savepoint(one)
 
-        def require_unchanged() -> None:
+        def require_unchanged(*_: object) -> None:
             if self._may_have_copied(one, since):
                 raise RuntimeError(f"take_over may have copied its checkpoint twice, and is undone. {CURE}")
 

@@ -9,13 +9,14 @@
 """
 
 from asyncio import Task
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Container, Coroutine
 from functools import partial, wraps
 from inspect import isawaitable, iscoroutinefunction
 from types import CoroutineType
-from typing import Any, Protocol
+from typing import Any, Protocol, cast
 
-from quorate.core import CallError, Request, reentrant
+from quorate.core import CallError, Pid, Request, reentrant
+from quorate.core.scheduling.call_context import CALL_CONTEXT
 from quorate.core.scheduling.task_driver import awaiting
 from quorate.core.scheduling.withheld import Withheld
 from quorate.core.servers.control import SystemTask
@@ -75,6 +76,11 @@ class DurableCell(ConvoyCell):
         self._terminated |= server._quorate_runtime.dormant
         return super()._run_terminate()
 
+    def may_serve(self, signs: Container[Pid]) -> bool:
+        """See `Journal.served`. The chain of an inline call is not known yet."""
+        request = self._current
+        return type(request) is not Request or any(pid in signs for pid in request.chain)
+
     def refuser(self) -> Callable[[CallError], None] | None:
         server: Any = self.server
         journal: Journal | None = server._quorate_runtime.journal
@@ -120,17 +126,19 @@ def _entry(method: Method, way_of: Callable[..., Way] | None = None, *, own: boo
         runtime = server._quorate_runtime
         if way_of is not None:
             return await _in_task(server, method, kind, way_of(runtime, method, *args, **kwargs))
-        journal, kept = runtime.journal or runtime.loaded(), runtime.kept
+        journal = runtime.journal or runtime.loaded()
         if journal.changes_in_place and not own:
             args, kwargs = detached_arguments(journal, args, kwargs)
         work = partial(result_of, journal, method, server, args, kwargs)
-        begun = journal.begin(kind, () if kept is None else kept.served())
+        begun = journal.begin(kind, journal.served() if journal.signs else ())
         return await handle(journal, work, told, contained=not own, begun=begun)
 
     def enter_plainly(server: Server, /, *args: Any, **kwargs: Any) -> Any:
         runtime = server._quorate_runtime
-        journal, kept = runtime.journal or runtime.loaded(), runtime.kept
-        if journal.must_wait() or (kept is not None and kept.follows()):
+        journal = runtime.journal or runtime.loaded()
+        if journal.must_wait() or (
+            journal.signs and cast(DurableCell, runtime.cell).may_serve(journal.signs)
+        ):
             return enter(server, *args, **kwargs)  # only a task can wait, and knows its callers
         if way_of is None:
             if journal.changes_in_place:
@@ -140,7 +148,7 @@ def _entry(method: Method, way_of: Callable[..., Way] | None = None, *, own: boo
             return _in_task(server, method, kind, way)
         try:
             result = handle_eagerly(journal, way.run, partial(invoke, journal, method, server))
-        except Exception as error:
+        except BaseException as error:
             if way.watch is None or (other := way.watch(error)) is error:
                 raise
             raise other from error
@@ -154,16 +162,23 @@ def _entry(method: Method, way_of: Callable[..., Way] | None = None, *, own: boo
 
 
 async def _in_task(server: Server, method: Any, kind: Kind, way: Way) -> Any:
-    journal, kept = server._quorate_runtime.loaded(), server._quorate_runtime.kept
-    one = journal.begin(kind, () if kept is None else kept.served())
-    work = partial(way.run, one, partial(invoke, journal, method, server))
-    return await _watched(way, handle(journal, work, begun=one))
+    journal = server._quorate_runtime.loaded()
+    one = journal.begin(kind, journal.served() if journal.signs else ())
+    steps = handle(journal, partial(way.run, one, partial(invoke, journal, method, server)), begun=one)
+    if kind is EXCLUSIVE or (handling := CALL_CONTEXT.get()) is None:
+        return await _watched(way, steps)
+    sign, signs = server._quorate_runtime.cell.kernel.new_pid(), journal.signs or {}
+    handling.chain, signs[sign], journal.signs = (sign, *handling.chain), one, signs
+    try:
+        return await _watched(way, steps)
+    finally:
+        del signs[sign]
 
 
 async def _watched(way: Way, steps: Coroutine[Any, Any, Any]) -> Any:
     try:
         return await steps
-    except Exception as error:
+    except BaseException as error:
         if way.watch is None or (other := way.watch(error)) is error:
             raise
         raise other from error
@@ -173,9 +188,8 @@ def _keyed_call(name: str, runtime: DurableRuntime, method: Method, /, *fields: 
     journal, kernel, (token, first), args = runtime.loaded(), runtime.cell.kernel, fields[:2], fields[2:]
     if journal.changes_in_place:
         args, kwargs = detached_arguments(journal, args, kwargs)
-    sign = None if kind_of(method) is EXCLUSIVE else kernel.new_pid()
     former = partial(former_digests, kernel.exports, method, name, args, kwargs)
-    return KeyedCall(runtime.kept or runtime.keep_replies(), method, args, kwargs, token, first, sign, former)
+    return KeyedCall(runtime.kept or runtime.keep_replies(), method, args, kwargs, token, first, former)
 
 
 def _delivery(runtime: DurableRuntime, method: Method, *fields: Any, failures: int = 0) -> Way:

@@ -14,9 +14,8 @@ from heapq import heappop, heappush
 from struct import Struct
 from typing import Any
 
-from quorate.core import CallerError, Exit, From, Pid, TooLarge, encode_value, slices
+from quorate.core import CallerError, Exit, From, TooLarge, encode_value, slices
 from quorate.core.goals import reachable
-from quorate.core.scheduling.call_context import CALL_CONTEXT, current_call_chain
 from quorate.core.servers.replies import LATER, as_raised_in_caller
 from quorate.core.values.pid import NO_REPLY
 from quorate.registry.errors import ClaimLost
@@ -41,7 +40,7 @@ Answer = tuple[int, bytes]
 
 @dataclass(eq=False)
 class KeyedCall(Way):
-    """A call with a key. If it is `@reentrant`, it may change the state by calling its own object. Its calls carry `sign` in their chain."""
+    """A call with a key."""
 
     kept: "KeptReplies"
     method: Method
@@ -49,7 +48,6 @@ class KeyedCall(Way):
     kwargs: Mapping[str, Any]
     token: bytes
     first: float | None
-    sign: Pid | None
     former_digests: Callable[[], Iterator[bytes]]
     at: float = 0.0
     answer: Answer | None = None  # see `KeyedCaller`
@@ -65,7 +63,7 @@ class KeyedCall(Way):
     def close(self) -> None:
         self.kept.release(self)
 
-    def commits_midway(self) -> None:
+    def commits_midway(self, saved: Transaction) -> None:
         self.kept.keep(self, (BEGUN, b""), apart=True)
 
     def complete(self) -> None:
@@ -126,7 +124,6 @@ class KeptReplies:
 
     __slots__ = (
         "_by_age",
-        "_calling",
         "_calls",
         "_for_s",
         "_journal",
@@ -144,7 +141,6 @@ class KeptReplies:
         self._calls: dict[Transaction, KeyedCall] = {}
         self._by_age: list[tuple[float, bytes]] = []  # a heap, with one entry for each row
         self._size_bytes = 0
-        self._calling: dict[Pid, Transaction] = {}  # by `KeyedCall.sign`
         self._running: dict[bytes, asyncio.Future[None] | None] = {}  # with what repetitions wait for
 
     @staticmethod
@@ -158,21 +154,9 @@ class KeptReplies:
                     heappush(self._by_age, (HEAD.unpack_from(data)[0], row))
                     self._size_bytes += len(data)
 
-    def follows(self) -> bool:
-        """Whether `served` needs the chain of the call."""
-        return bool(self._calling)
-
     def is_busy(self) -> bool:
         """Whether a call with a key is in progress, for which `admit` might wait."""
         return bool(self._running)
-
-    def served(self) -> tuple[Transaction, ...]:
-        """The calls with a key that wait for the running code. Its changes count as theirs too."""
-        return (
-            tuple(self._calling[pid] for pid in current_call_chain() if pid in self._calling)
-            if self._calling
-            else ()
-        )
 
     def call_of(self, message: Transaction | None) -> KeyedCall | None:
         """The call with a key that a transaction handles, or serves."""
@@ -181,7 +165,7 @@ class KeptReplies:
 
     def is_answering(self) -> bool:
         """Whether the running code belongs to a call with a key, or such a call waits for it."""
-        return self.call_of(self._journal.current()) is not None or bool(self.served())
+        return any(map(self.call_of, (self._journal.current(), *self._journal.served())))
 
     async def admit(self, call: KeyedCall) -> Answer | None:
         """Return the kept reply, or a refusal. Otherwise the call is in progress until `release`."""
@@ -215,15 +199,11 @@ class KeptReplies:
             return FULL, refusal
         assert call.message is not None
         call.at, self._calls[call.message], self._running[row] = now, call, None
-        if call.sign is not None and (handling := CALL_CONTEXT.get()) is not None:
-            handling.chain, self._calling[call.sign] = (call.sign, *handling.chain), call.message
         return None
 
     def release(self, call: KeyedCall) -> None:
         assert call.message is not None
         del self._calls[call.message]
-        if call.sign is not None:
-            del self._calling[call.sign]
         if (waited := self._running.pop(call.row)) is not None:
             waited.set_result(None)
 

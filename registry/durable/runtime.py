@@ -355,8 +355,8 @@ class DurableRuntime(Runtime):
         kind = text[:16].replace("%", "%%")
         self.cell.kernel.limited_log.warning(f"%s {kind}%s", str(self), text[16:])
 
-    def failed(self, error: BaseException) -> None:
-        report_failure(self.cell, error, failure_in(type(self.cell.server), error)[0])
+    def failed(self, error: BaseException, *, saved: bool) -> None:
+        report_failure(self.cell, error, failure_in(type(self.cell.server), error)[0], saved=saved)
         self.host().message_failed(error)
 
     async def not_retiring(self) -> None:

@@ -47,6 +47,7 @@ from quorate.registry.errors import NotASingleton
 from quorate.registry.logs import LOGGER
 from quorate.registry.outbox.delivery import Delivery
 from quorate.registry.routing.messages import DELETE, MESSAGE, RECONCILE
+from quorate.registry.transactions.way import running_way
 
 from .awaitables import Awaited, Done, WithModel, coroutine_function
 from .entry import unrecorded_ways
@@ -479,8 +480,7 @@ class Singleton(GenServer, Generic[State]):
         await self._quorate_runtime.retire()
 
     def _quorate_caller(self) -> From[Any]:
-        caller = super()._quorate_caller()
-        return Delivery.instead_of(caller) or caller
+        return way if isinstance(way := running_way(), Delivery) else super()._quorate_caller()
 
     def _quorate_process(self) -> Process:
         work = self._quorate_runtime.work

@@ -10,7 +10,7 @@ from quorate.registry.states.owned import CLAIM_ID_BYTES
 from quorate.registry.transactions.journal import Journal
 
 from .post import Post, can_save, touch
-from .protocol import BEGUN, DELIVER, DONE, TICKET, TOUCH, UNMARKED, Answer
+from .protocol import BEGUN, DELIVER, DONE, STILL_RUNNING, TICKET, TOUCH, UNMARKED, Answer
 from .rows import Address, Row
 
 FIRST_TIMEOUT_S, MAX_TIMEOUT_S = 30.0, 3600.0  # it doubles after a timeout, so that a slow method can finish
@@ -122,6 +122,8 @@ def _same_claim(ticket: bytes, other: bytes) -> bool:
 async def _call(post: Post, sender: Address, row: Row, ticket: bytes, *, again: bool) -> Answer:
     doublings = min(row.attempts, 10) if row.error_type == CallTimeout.__name__ else 0
     timeout_s = min(FIRST_TIMEOUT_S * 2**doublings, MAX_TIMEOUT_S)
+    if row.error and STILL_RUNNING in row.error:  # a receiver without marks will need that long again
+        timeout_s = min(max(timeout_s, 2 * (post.clock.wall() - row.saved_at)), MAX_TIMEOUT_S)
     attempt = row.stream, row.number, *sender, ticket, again, row.arguments
     count = {"failures": row.attempts} if row.attempts and post.counts_attempts() else {}
     kind, body = await post.call(row.to, timeout_s, row.method + DELIVER, *attempt, **count)

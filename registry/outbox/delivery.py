@@ -7,7 +7,7 @@ from quorate.core.servers.replies import as_raised_in_caller
 from quorate.registry.routing.messages import encode_failure
 from quorate.registry.transactions.way import Way, running_way
 
-from .protocol import DELIVER, UNMARKED, Answer, Attempt
+from .protocol import UNMARKED, Answer, Attempt
 from .rows import key_of
 
 if TYPE_CHECKING:
@@ -15,16 +15,17 @@ if TYPE_CHECKING:
 
 
 def delivery_key() -> str:
-    """The key of the message of `Ref.after_save` that is being handled. It is the same in each attempt, and no other message has it.
+    """The key of the message of `Ref.after_save`, or of the reminder, that is being handled. It is the same in each attempt.
 
+    No other message has it. That of a reminder follows from its object, name, call and time, so each time of a period has its own.
     Pass it to an outside service as the idempotency key. Raises `RuntimeError` in any other code.
     """
-    if (delivery := running_way()) is None or not isinstance(delivery, Delivery):
+    if (way := running_way()) is None or (key := way.key()) is None:
         raise RuntimeError(
-            "only a method that runs for ref.after_save(...) has a delivery_key(); send this message that way, or pass a key "
-            "as an argument"
+            "only a method that runs for ref.after_save(...) or a reminder has a delivery_key(); send this message that way, "
+            "or pass a key as an argument"
         )
-    return key_of(delivery.attempt.stream, delivery.attempt.number)
+    return key
 
 
 class Delivery(Way, From[Any]):
@@ -35,10 +36,8 @@ class Delivery(Way, From[Any]):
     def __init__(self, codec: Codec, method: "Method", attempt: Attempt, failures: int) -> None:
         self.codec, self.method, self.attempt, self.failures = codec, method, attempt, failures
 
-    @staticmethod
-    def instead_of(caller: From[Any]) -> "Delivery | None":
-        way = running_way()
-        return way if isinstance(way, Delivery) and caller._request.method.endswith(DELIVER) else None
+    def key(self) -> str:
+        return key_of(self.attempt.stream, self.attempt.number)
 
     @property
     def waiting(self) -> bool:
@@ -51,7 +50,7 @@ class Delivery(Way, From[Any]):
         self._error = self._error or as_raised_in_caller(CallerError(error).error)
 
     def __repr__(self) -> str:
-        return f"From(the outbox, {key_of(self.attempt.stream, self.attempt.number)})"
+        return f"From(the outbox, {self.key()})"
 
     async def admit(self) -> Answer | None:
         try:

@@ -70,13 +70,14 @@ class Post:
         self.ref = ref
         self.task = task
         self.token = node.runtime.entropy.token
-        self.backlog = Backlog(node.runtime.clock)
+        self.clock = node.runtime.clock
+        self.backlog = Backlog(self.clock)
         self.failing: dict[Address, Failing] = {}
         self.tickets: OrderedDict[Address, bytes] = OrderedDict()
         self.crashes: OrderedDict[str, Row] = (
             OrderedDict()
         )  # by key: messages that have crashed their own sender
-        self.warned: set[object] = set()  # methods that commit midway
+        self.warned: set[object] = set()  # methods, each with a text
         self._recent_ref = lru_cache(RECENT_REFS)(lambda to, timeout_s: ref(*to).within(timeout_s))
         self._store = store
         self._directory = directory

@@ -28,6 +28,8 @@ A receiver of 0.4.0 does not touch. It takes `TOUCH` for a wrong ticket, so it m
 
 from typing import NamedTuple
 
+from quorate.core import Request
+
 DELIVER = " (after a save)"  # after the name of a method
 REFUSED, CONFIRM = "(refused)", "(confirm)"
 LIST, RETRY, DROP = "(list unsent)", "(retry unsent)", "(drop unsent)"  # see `control.py`
@@ -39,6 +41,7 @@ TICKET = -3  # the body is the ticket
 BEGUN = (
     -4
 )  # the method has saved a part of its changes, and has not returned. A body names its declared error
+BY_CALL = b"-"  # the body of a mark `BEGUN` if only calls to its own object have saved. The method runs again
 
 TOUCH = b"touch"
 STILL_RUNNING = "an earlier attempt is still running"  # the text of a `NotCallable`
@@ -56,3 +59,8 @@ class Attempt(NamedTuple):
     ticket: bytes
     again: bool
     arguments: bytes
+
+
+def repeats(one: Request, other: Request | None) -> bool:
+    """Whether both are attempts at the same message."""
+    return other is not None and DELIVER in one.method == other.method and one.args[:2] == other.args[:2]

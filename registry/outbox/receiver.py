@@ -19,27 +19,36 @@ from quorate.registry.transactions.callers import undo_for
 from quorate.registry.transactions.journal import Journal
 from quorate.registry.transactions.messages import Method
 from quorate.registry.transactions.transaction_machine import Transaction
+from quorate.registry.transactions.way import running_way
 
 from .delivery import Delivery
 from .post import Post, can_save, touch
-from .protocol import BEGUN, DONE, STILL_RUNNING, TICKET, TOUCH, Answer, Attempt
+from .protocol import BEGUN, BY_CALL, DONE, STILL_RUNNING, TICKET, TOUCH, Answer, Attempt
 from .receiver_machine import ReceiverMachine, Verdict
-from .rows import MARKS, Address, Mark, decode_mark, encode, is_entity, is_of_deleted, key_of, mark_part
+from .rows import MARKS, Address, Mark, decode_mark, encode, is_entity, is_of_deleted, mark_part
 from .sender import Sender
 
 MARKS_LIMIT = 256
 ASKED_AT_ONCE = 32
 MIDWAY = (
     "lets {} commit before its message is complete. After a crash or an error there, the message is PartlyDone, and later ones wait "
-    "for an operator. Save all its changes together, at its end or in `async with quorate.transaction(last=True):`. If the "
-    "method can run again after that commit, mark it @quorate.idempotent"
+    "for an operator. {}. If the method can run again after that commit, mark it @quorate.idempotent"
+)
+CALLS_ITSELF = (
+    "sees {} save through a call to its own object. A crash or an error after that repeats the call, and a declared error makes the "
+    "message PartlyDone. {}. If the call can be repeated, mark the method @quorate.idempotent"
+)
+KEEPS = (
+    "saves changes of {}, although it refuses its message, so the sender may compensate for what has happened. Unless that is "
+    "intended, refuse without a change. In a class without a model, call self.state.discard() first"
 )
 
 
 class MarkedDelivery(Delivery):
     """A message for a `Durable`, whose mark goes with the method's last commit."""
 
-    begun = False  # this attempt or an earlier one has committed changes
+    only_calls = True  # have saved for it, in this attempt and earlier ones
+    retires = False
 
     def __init__(
         self,
@@ -59,11 +68,11 @@ class MarkedDelivery(Delivery):
             # An object sends itself its effects outside, so these do not run ahead of a commit.
             self.is_own = True
             self.must_wait |= journal.runs_ahead or journal.machine.failure is not None
-            self.watch = partial(sender.own_method_raised, key_of(attempt.stream, attempt.number))
+            self.watch = partial(sender.own_method_raised, self.key())
 
     def fail(self, error: Exception) -> None:
         super().fail(error)
-        undo_for(self._journal, self.message, error)
+        undo_for(self._journal, self._journal.writer() if running_way() is self else None, error)
 
     async def admit(self) -> Answer | None:
         if (answer := self._receiver.judge(self) or await super().admit()) is None:
@@ -73,36 +82,44 @@ class MarkedDelivery(Delivery):
     def close(self) -> None:
         del self._receiver.running[self.attempt.stream]
 
-    def commits_midway(self) -> None:
+    def commits_midway(self, saved: Transaction) -> None:
         """If that changes nothing, the message can still be repeated."""
-        journal, one, method, warned = self._journal, self.message, self.method, self._receiver._post.warned
-        if any(work.before for each, work in journal.machine.unsaved.items() if one in (each, *each.serves)):
+        if (journal := self._journal).machine.unsaved[saved].before:
             self.begun = True
-            self._receiver.keep(journal.change_apart, self.attempt, (BEGUN, b""))
-            if not (method in warned or journal.retired or hasattr(method, "_quorate_idempotent")):
-                warned.add(method)
-                journal.host.warn(MIDWAY.format(method.__name__))
+            self.only_calls &= saved is not self.message and running_way() is not self
+            self._receiver.keep(
+                journal.change_apart, self.attempt, (BEGUN, BY_CALL if self.only_calls else b"")
+            )
+            if not (journal.retired or hasattr(self.method, "_quorate_idempotent")):
+                self._warn_once(CALLS_ITSELF if self.only_calls else MIDWAY)
+
+    def _warn_once(self, text: str) -> None:
+        if (self.method, text) not in (warned := self._receiver._post.warned):
+            warned.add((self.method, text))
+            self._journal.host.warn(text.format(self.method.__name__, self._journal.one_commit))
 
     def complete(self) -> None:
         self._completion, self.completed = self._answer(self._error), True
         self._error = None
 
     def _answer(self, refusal: Exception | None) -> Answer:
-        answer = DONE, b""
-        if self.completed:
-            if refusal is not None:
-                name, kind = self.method.__name__, type(refusal).__name__
-                self._journal.host.warn(
-                    f"drops a {kind} of {name}, whose last block has completed its message"
-                )
-            return self._completion
+        journal, answer = self._journal, (DONE, b"")
         if refusal is not None:  # the sender must not compensate for a message that has had an effect
-            answer = (
-                (BEGUN, type(refusal).__name__.encode())
-                if self.begun
-                else encode_failure(self.codec, refusal)
-            )
-        return self._receiver.keep(self._journal.change, self.attempt, answer)
+            kind, retired = type(refusal).__name__, self.retires and journal.retired is not None
+            if self.completed or (retired and journal.undoes_each_error):
+                cause = "last block" if self.completed else "retirement"
+                journal.host.warn(
+                    f"drops a {kind} of {self.method.__name__}, whose {cause} has completed its message"
+                )
+            elif self.begun:
+                answer = BEGUN, kind.encode()
+            else:
+                answer = encode_failure(self.codec, refusal)
+                if retired or ((one := journal.current()) is not None and one.edits):
+                    self._warn_once(KEEPS)
+        return (
+            self._completion if self.completed else self._receiver.keep(journal.change, self.attempt, answer)
+        )
 
 
 class Receiver:
@@ -158,12 +175,12 @@ class Receiver:
             assert mark is not None
             if mark.kind != BEGUN:
                 return self._repeat((mark.kind, mark.body))
-            if not (attempt.again or (hasattr(delivery.method, "_quorate_idempotent") and not mark.body)):
+            delivery.only_calls = mark.body == BY_CALL
+            is_idempotent = hasattr(delivery.method, "_quorate_idempotent") and not mark.body
+            if not (attempt.again or delivery.only_calls or is_idempotent):
                 return mark.kind, mark.body
             delivery.begun = True
-        if attempt.entity == journal.key and is_of_deleted(
-            journal.parts.get, key_of(attempt.stream, attempt.number)
-        ):
+        if attempt.entity == journal.key and is_of_deleted(journal.parts.get, delivery.key()):
             return encode_failure(journal.codec, NotCallable("the entity was deleted after it had sent this"))
         if delivery.dormant:
             if not is_entity((journal.owned.name, journal.key)):
@@ -184,7 +201,9 @@ class Receiver:
 
     def marks_of(self, retiring: Collection[Transaction]) -> dict[bytes, bytes]:
         """A message that retires its receiver has had its effect by that, even if its method has not returned."""
-        attempts = [one.attempt for one in self.running.values() if one.message in retiring]
+        for one in self.running.values():
+            one.retires = one.message in retiring
+        attempts = [one.attempt for one in self.running.values() if one.retires]
         return {mark_part(attempt.stream): _encoded(attempt, (DONE, b"")) for attempt in attempts}
 
     def _mark(self, stream: bytes) -> Mark | None:

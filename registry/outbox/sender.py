@@ -4,7 +4,7 @@ Attempts run in tasks of the node, so they take no turn of the object, and no st
 An entity whose outbox is stalled may stop as idle. A repeated attempt goes on then, so that a slow method can finish.
 """
 
-from asyncio import Future, Task, shield
+from asyncio import CancelledError, Future, Task, current_task, shield
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
 from functools import partial
@@ -123,7 +123,9 @@ class Sender:
 
     def own_method_raised(self, key: str, error: BaseException | None) -> BaseException | None:
         """If one of its own messages crashes the object, nothing can be saved. So the node tells the next start of that failure."""
-        if isinstance(error, Exception) and not isinstance(error, CallRejected):
+        if isinstance(error, CancelledError) and (task := current_task()) is not None and task.cancelling():
+            return error  # the object stops
+        if isinstance(error, Exception | CancelledError) and not isinstance(error, CallRejected):
             for row in self.find(key):
                 self._post.keep_crash(_after_failure(row, error))
                 count_as_crash(error)  # its outbox is not listed until that start
@@ -371,7 +373,7 @@ class Sender:
             self._send(self._machine.remove(row.number))
 
 
-def _after_failure(row: Row, error: Exception) -> Row:
+def _after_failure(row: Row, error: BaseException) -> Row:
     kind, text = type(error).__name__, exception_parts(error)[1]
     if isinstance(error, RemoteError):
         kind, text = error.type_name.rpartition(".")[2], error.text

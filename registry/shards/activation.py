@@ -38,7 +38,7 @@ from quorate.registry.objects.runtime import LastSave, Runtime, attach, gated
 from quorate.registry.objects.singleton import Parked, Singleton
 from quorate.registry.objects.versions import marked, require_readable, version_of
 from quorate.registry.outbox.post import Post, can_save
-from quorate.registry.outbox.protocol import DELIVER, TOUCH, Attempt
+from quorate.registry.outbox.protocol import DELIVER, STILL_RUNNING, TOUCH, Attempt, repeats
 from quorate.registry.outbox.rows import is_entity
 from quorate.registry.records.keys import (
     CHECKPOINTS,
@@ -311,6 +311,11 @@ class Activation:
             and self._touches(message, mail)
         ):
             self.shard.site.task(self._touch(message, mail.receiver))
+        elif "failures" in message.request.kwargs and repeats(
+            message.request, self.control.cell.current_request()
+        ):
+            message.refuse(NotCallable(STILL_RUNNING))
+            self.answered(message)
         else:
             size_bytes = message.origin.size_bytes if message.origin.size_bytes >= LARGE_BYTES else 0
             self.shard.site.kernel.request(self.control.cell.pid, message.give(self), size_bytes)

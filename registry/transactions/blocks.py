@@ -36,22 +36,23 @@ async def transaction(*, last: bool = False) -> AsyncGenerator[None, None]:
     With `last=True`, the block is the last commit of its method, also of one that is not `@reentrant`. The same commit completes the
     method's reminder or its message of `Ref.after_save`, so no later error or crash repeats or refuses that. A call with a key is
     completed if it has its reply by then, from `self.caller().reply(...)`. A change after the block raises `RuntimeError`, and so does
-    such a block inside another. If the block fails, it completes nothing, and another may follow.
+    such a block inside another, or after the end of its method. If the block fails, it completes nothing, and another may follow.
 
     Raises `RuntimeError` outside of a `Durable` with a model, `CallCycle` if its wait is a deadlock, and what `commit` raises.
     """
     journal = _journal_for("transaction()")
     if not journal.has_blocks:
         raise RuntimeError(
-            f"quorate.transaction() needs a class with a model, as in Durable[Model], and {journal.host} has none. Without "
-            "one, make the changes with no await in between, and then await self.state.save()"
+            f"quorate.transaction() needs a class with a model, as in Durable[Model], and {journal.host} has none. "
+            f"{journal.one_commit}. In run, a job or a task, make them with no await in between, and then await self.state.save()"
         )
     outer, running = journal.current(), RUNNING.get()
     is_inner, end = outer is not None and outer.task is current_task() and outer is journal.writer(), None
-    if last and outer is not None and outer.kind is EXCLUSIVE and (outer.blocks or not is_inner):
+    if last and (outer := _unended(journal, outer)).kind is EXCLUSIVE and (outer.blocks or not is_inner):
         raise RuntimeError(
             f"{journal.host} cannot begin quorate.transaction(last=True) inside another block, or in a task of a method that is "
-            "not @reentrant. Put last=True on the method's outermost block"
+            "not @reentrant. Put last=True on the method's outermost block. In a reminder, @reentrant counts only if the class sets "
+            "`reentrant_reminders = True`"
         )
     if outer is not None and is_inner:
         _require_unsealed(journal, outer)
@@ -82,7 +83,7 @@ async def transaction(*, last: bool = False) -> AsyncGenerator[None, None]:
     if call is not None:
         check_cycle(current_call_chain(), journal.host.pid, lambda _: str(journal.host))
     one = journal.begin(EXCLUSIVE, () if call is None else (call, *call.serves))
-    one.blocks, way = 1, running_way()
+    one.blocks = 1
     try:
         if one.phase is Phase.WAITING:
             await (_turn if outer is call else _turn_after_parent)(journal, one)
@@ -96,12 +97,8 @@ async def transaction(*, last: bool = False) -> AsyncGenerator[None, None]:
                 end = raised
             journal.view.changes(None)
             await prepare(journal, one)
-        if last and call is not None:
-            if way is not running_way():
-                raise RuntimeError(
-                    f"{journal.host} undoes a quorate.transaction(last=True), because its method has ended. Await the block's task"
-                )
-            _seal(call)
+        if last:
+            _seal(_unended(journal, call))
     except BaseException as error:
         try:
             if isinstance(error, Exception):
@@ -118,6 +115,14 @@ async def transaction(*, last: bool = False) -> AsyncGenerator[None, None]:
     await _durable(journal, one)
     if end is not None:
         raise end
+
+
+def _unended(journal: Journal, message: Transaction | None) -> Transaction:
+    if message is None or message.returned or message.phase is Phase.OVER:
+        text = "refuses a quorate.transaction(last=True), because its method has ended, or it has none. Let a method await it"
+        journal.host.warn(text)  # `gather` and `shield` drop the error
+        raise RuntimeError(f"{journal.host} {text}")
+    return message
 
 
 def _require_unsealed(journal: Journal, message: Transaction | None) -> None:

@@ -17,7 +17,7 @@ from weakref import ref
 from quorate.core import CalleeExited, CallError, CallRejected, Clock, Codec, Pid, Timer, slices
 from quorate.core.deadlocks.awaiters import is_abandoned
 from quorate.core.processes.turns import TurnWait
-from quorate.core.scheduling.call_context import CURRENT_PID
+from quorate.core.scheduling.call_context import CURRENT_PID, current_call_chain
 from quorate.core.servers.generators import DELETED
 from quorate.registry.errors import ClaimLost
 from quorate.registry.states.hints import DUE, IMMEDIATELY, Hint, earlier
@@ -73,7 +73,7 @@ class Host(Protocol):
     def refused(self, error: Exception) -> None:
         """The store will never have what is in memory."""
 
-    def failed(self, error: BaseException) -> None:
+    def failed(self, error: BaseException, *, saved: bool) -> None:
         """A message has raised an error that it does not declare, and the object goes on."""
 
     async def retire(self) -> None: ...
@@ -133,6 +133,7 @@ class Journal(ABC):
     has_own_writes: ClassVar[bool]
     holds_outputs: ClassVar[bool]
     has_blocks: ClassVar[bool]
+    one_commit: ClassVar[str]  # advice for a method
 
     __slots__ = (
         "__weakref__",
@@ -154,6 +155,7 @@ class Journal(ABC):
         "retired",
         "runs_ahead",
         "saved_at",
+        "signs",
         "token",
         "view",
     )
@@ -173,6 +175,7 @@ class Journal(ABC):
         self.retired: ClaimLost | None = None  # nothing is saved any more
         self.saved_at: float | None = None
         self.runs_ahead = False  # see `durable/convoy.py`
+        self.signs: dict[Pid, Transaction] | None = None  # see `served`
         self.token: Loaded  # names the claim under which the state was loaded
         self._due: bytes | None = None  # the part `DUE` as of the last commit
         self._due_aside: bytes | None = None  # that of the rows aside. The store gets the earlier one
@@ -197,6 +200,11 @@ class Journal(ABC):
     def current(self) -> Transaction | None:
         journal, one = RUNNING.get()
         return None if one is None or one.phase is OVER or journal is not ref(self) else one
+
+    def served(self) -> tuple[Transaction, ...]:
+        """The reentrant ways that wait for the running code, whose changes count as theirs. Each has a sign in the chain of its calls."""
+        signs = self.signs or {}
+        return tuple(signs[pid] for pid in current_call_chain() if pid in signs)
 
     def writer(self) -> Transaction | None:
         """The current transaction, if it has the turn of a class with a model."""
@@ -394,7 +402,7 @@ class Journal(ABC):
         for each in saved:
             for call in (each, *each.serves):
                 if call.before_write is not None:
-                    call.before_write()
+                    call.before_write(each)
             if each.phase is STALLED:
                 machine.abandon()
         if not self.host.alive():  # the next process of an entity may have loaded the state

@@ -280,7 +280,7 @@ def _after_error(
     )
     if not (goes_on and isinstance(error, Exception)):
         return None
-    journal.host.failed(error)
+    journal.host.failed(error, saved=one.sealed)
     answer = RemoteError(*exception_parts(error))
     answer.__cause__ = error
     return CallRejected(answer)

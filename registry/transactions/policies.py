@@ -21,6 +21,7 @@ from quorate.core.scheduling.call_context import CURRENT_PID
 
 from .journal import EXCLUSIVE, OPEN, RUNNING, SEALED, Journal
 from .transaction_machine import Effect, IsolatedMachine, Kind, SharedMachine, Transaction
+from .way import running_way
 
 
 class ModelJournal(Journal):
@@ -29,6 +30,7 @@ class ModelJournal(Journal):
     machine_kind = IsolatedMachine
     changes_in_place = undoes_each_error = survives_errors = holds_outputs = has_blocks = True
     has_own_writes = False
+    one_commit = "Save all its changes together, in `async with quorate.transaction(last=True):`"
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
@@ -103,6 +105,7 @@ class PlainJournal(Journal):
     machine_kind = SharedMachine
     changes_in_place = undoes_each_error = survives_errors = holds_outputs = has_blocks = False
     has_own_writes = True
+    one_commit = "Let the method make all its changes after its last await; its return saves them"
 
     def begin(self, kind: Kind, serves: tuple[Transaction, ...] = ()) -> Transaction:
         RUNNING.set((ref(self), one := Transaction(kind, serves)))
@@ -147,6 +150,8 @@ class PlainJournal(Journal):
             self.write(one)
 
     def _write_all(self, one: Transaction) -> None:
+        if one.edits and (way := running_way()) is not None and way.message is None:  # a reminder
+            way.begun = True
         self.machine.read(one, None)
         self.write(one)
 

@@ -62,7 +62,8 @@ class Transaction:
     phase: Phase = Phase.OPEN
     undoable: bool = True  # no other transaction has overwritten or saved its changes
     edits: int = 0  # since its last commit, other than marks
-    before_write: Effect | None = None  # called if changes for it are saved before it is over
+    before_write: Callable[["Transaction"], object] | None = None  # see `Way.commits_midway`
+    returned: bool = False  # its method has ended, and its `Way` records that
     blocks: int = 0  # of `quorate.transaction()` that are open in it
     sealed: bool = False  # its last block has committed, so it may change nothing more
     retires: bool = False  # its commit deletes the object

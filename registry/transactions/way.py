@@ -32,6 +32,7 @@ class Way:
     repeats = True  # after a failure, without a caller
     is_own = False  # the object has sent it to itself
     failures = 0  # of earlier attempts
+    begun = False  # changes of the method are saved
     completed = False  # a last block has committed the record
     must_wait = False  # before the method, so even a `def` method needs a task
     # It gets the error that ends the transaction, and returns what to raise.
@@ -51,7 +52,7 @@ class Way:
             finally:
                 running.clear()
                 if message is not None:
-                    message.before_write = None
+                    message.before_write, message.returned = None, True
                 self.close()
         except Exit as end:
             await self.exited(end)
@@ -76,8 +77,11 @@ class Way:
 
     def close(self) -> None: ...
 
-    def commits_midway(self) -> None:
-        """Changes of the method are about to be saved while it runs."""
+    def key(self) -> str | None:
+        """See `delivery_key`."""
+
+    def commits_midway(self, saved: "Transaction") -> None:
+        """While the method runs, its transaction is about to be saved, or one that serves it."""
 
     def complete(self) -> None:
         """A last block commits now. If the record is known, add it, and set `completed`."""

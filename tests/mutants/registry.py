@@ -300,7 +300,7 @@ MUTANTS = (
     Mutant(
         "a part of a call with a key is saved without its mark",
         "transactions/journal.py",
-        "                    call.before_write()\n",
+        "                    call.before_write(each)\n",
         "                    pass\n",
         first="../contract/test_keyed_calls.py::test_a_call_goes_on_at_the_next_owner_unless_it_has_saved_a_part",
     ),

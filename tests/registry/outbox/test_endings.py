@@ -8,6 +8,7 @@ import pytest
 
 import quorate
 from quorate.jepsen_like import Simulation, simulate
+from quorate.registry.outbox import attempts
 from quorate.registry.records.keys import TROUBLES
 from quorate.registry.records.troubles import decode_troubles
 
@@ -37,6 +38,9 @@ class Methods:
     def send(self, method: str) -> None:
         self.node.entity(Sender, 1).cast(Sender.send, quorate.Ref.of(self), method)
 
+    def be_paid(self, method: str) -> None:
+        self.node.entity(Payer, 1).cast(Payer.send, quorate.Ref.of(self), method)
+
     def send_itself(self, method: str) -> None:
         quorate.Ref.of(self).after_save(getattr(Methods, method))
 
@@ -62,7 +66,18 @@ class Methods:
         await self.in_turn()
 
     def items(self) -> list[int]:
-        return self.state.items
+        return self.state.items if isinstance(self.state, Book) else self.state.get("items", [])
+
+    def put(self) -> None:
+        if isinstance(self.state, Book):
+            self.state.items.append(1)
+        else:
+            self.state["items"] = [*self.items(), 1]
+
+    @quorate.raises(Declined)
+    def fail_plainly(self) -> None:
+        self.put()
+        self.caller().fail(Declined())
 
 
 def class_with(body, base=quorate.Durable[Book], *, reentrant=True):
@@ -197,6 +212,16 @@ def test_a_delivery_that_still_runs_has_not_failed():
         assert ref.call(kind.items) == kind.runs == [1]
 
 
+@pytest.mark.parametrize(("base", "runs"), [(quorate.Durable[Book], [1]), (quorate.Singleton, [1, 2])])
+def test_nor_has_one_that_holds_up_its_receiver(base, runs, monkeypatch):
+    async def body(self):
+        await asyncio.sleep(20)
+
+    monkeypatch.setattr(attempts, "FIRST_TIMEOUT_S", 0.5)
+    with begun(kind := class_with(body, base), "send", "in_turn", 60) as (box, _):
+        assert kind.runs == runs and "cannot deliver" not in str(box.problems())
+
+
 def test_a_reentrant_reminder_holds_up_only_its_successor():
     with begun(kind := class_with(slowly), "remind", "beside") as (box, ref):
         for _ in range(2):
@@ -228,3 +253,153 @@ def test_a_reminder_is_one_transaction_unless_its_class_says_otherwise(reentrant
     with begun(kind := class_with(body, reentrant=reentrant), "remind", "beside") as (box, ref):
         assert ref.call(kind.items) == [1]
         assert ("reentrant_reminders" in str(box.problems())) == (reentrant is None)
+
+
+class Payer(Sender, name="payer"):
+    def refund(self, refused: quorate.Refused) -> None:
+        self.state.items.append(1)
+
+    items = Methods.items
+
+
+def paid(body, method, base=quorate.Durable[Book]):
+    """The receiver's items, the number of refunds, the runs and the log."""
+    with quorate.Sandbox(kind := class_with(body, base), Payer) as box:
+        payer, ref = box.entity(Payer, 1), box.entity(kind, 1)
+        ref.call(kind.be_paid, method)
+        box.advance(10)
+        return ref.call(kind.items), len(payer.call(Payer.items)), kind.runs, str(box.problems())
+
+
+@methods
+def test_failing_the_caller_undoes_a_message_and_refuses_it(method):
+    async def body(self):
+        async with quorate.transaction(last=True):
+            self.put()
+            self.caller().fail(Declined())
+
+    assert paid(body, method)[:2] == ([], 1)
+
+
+def test_a_def_method_refuses_through_its_caller():
+    assert paid(None, "fail_plainly")[:2] == ([], 1)
+
+
+@pytest.mark.parametrize("discards", [False, True])
+def test_a_refusal_that_keeps_changes_reaches_its_hook_with_a_warning(discards):
+    async def body(self):
+        self.put()
+        if discards:
+            self.state.discard()
+        raise Declined
+
+    items, refunds, _, log = paid(body, "in_turn", quorate.Durable)
+    assert refunds == 1 and len(items) == log.count("state.discard()") == (not discards)
+
+
+@methods
+def test_a_committed_retirement_completes_its_message(method):
+    async def body(self):
+        async with quorate.transaction():
+            await self.retire()
+        if method == "in_turn":
+            await quorate.commit()
+        raise Declined
+
+    _, refunds, runs, log = paid(body, method)
+    assert (refunds, runs) == (0, [1]) and "drops a Declined" in log
+
+
+@pytest.mark.parametrize("base", [quorate.Durable[Book], quorate.Durable])
+@pytest.mark.parametrize("queued", [False, True])
+def test_a_method_that_saves_by_calling_its_object_is_repeated_but_never_refused(base, queued):
+    async def body(self):
+        if len(self.runs) > 1:
+            raise Declined
+        if not queued:
+            await asyncio.sleep(1)
+        await quorate.Ref.of(self).call(Methods.put)
+        raise quorate.Retry
+
+    *outcome, log = paid(body, "beside", base)
+    assert outcome == [[1], 0, [1, 2]] and "a call to its own object" in log
+    assert ("last=True" in log) == (base is not quorate.Durable)
+
+
+@ways
+@pytest.mark.parametrize("after_s", [0, 1])
+def test_a_last_block_after_the_end_of_its_method_is_refused(way, after_s):
+    async def late(self):
+        await asyncio.sleep(after_s)
+        with suppress(RuntimeError):
+            await add(self, 2)
+
+    async def body(self):
+        if len(self.runs) == 1:
+            self.task = asyncio.create_task(late(self))
+            raise quorate.Retry
+        await add(self)
+
+    with begun(kind := class_with(body), way, "beside") as (box, ref):
+        assert ref.call(kind.items) == [1] and "its method has ended" in str(box.problems())
+
+
+@pytest.mark.parametrize("base", [quorate.Durable[Book], quorate.Durable, quorate.Singleton])
+def test_each_time_of_a_reminder_has_one_key(base):
+    keys, failing = [], True
+
+    async def body(self):
+        keys.append(quorate.delivery_key())
+        if failing:
+            raise quorate.Retry
+
+    with begun(kind := class_with(body, base), "remind", "beside", 1) as (box, _):
+        box.restart()
+        failing, failures = False, len(keys)
+        box.advance(40)
+        assert len(keys) > failures > 1 == len(set(keys))
+        for key in 1, 1, 2:
+            box.entity(kind, key).call(kind.remind, "beside")
+            box.advance(1)
+        assert len(set(keys)) == 4
+        box.problems()
+
+
+async def in_a_task(self):
+    await asyncio.gather(add(self))
+
+
+async def fails_afterwards(self):
+    await add(self)
+    raise OSError
+
+
+async def saves_and_retries(self):
+    self.put()
+    await self.state.save()
+    raise quorate.Retry
+
+
+@pytest.mark.parametrize(
+    ("body", "base", "words"),
+    [
+        (in_a_task, quorate.Durable[Book], "reentrant_reminders = True"),
+        (fails_afterwards, quorate.Durable[Book], "whose last block is saved"),
+        (saves_and_retries, quorate.Durable, "repeats changes that it has saved"),
+        (add, quorate.Durable, "after its last await"),
+    ],
+)
+def test_the_log_explains_a_mistake_in_a_reminder(body, base, words, caplog):
+    with begun(class_with(body, base, reentrant=None), "remind", "beside", 1) as (box, _):
+        assert box.problems() and words in caplog.text
+
+
+@methods
+def test_an_own_message_that_awaits_a_cancelled_future_has_failed(method):
+    async def body(self):
+        await asyncio.sleep(0.1)
+        (future := asyncio.Future()).cancel()
+        await future
+
+    with begun(kind := class_with(body), "send_itself", method, 120) as (box, _):
+        assert "CancelledError" in str(box.problems()) and kind.runs[:4] == [1, 2, 3, 4]
