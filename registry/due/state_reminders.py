@@ -41,7 +41,7 @@ class StateRun(ReminderRun):
         ):
             self.warn_once(
                 "commits before it is complete, so a crash there repeats those changes. Save them together in "
-                "`async with quorate.transaction(last=True):`, or mark the method @quorate.idempotent"
+                "`async with quorate.transaction(last=True):`, or mark the method @quorate.idempotent [advice]"
             )
 
     def complete(self) -> None:

@@ -100,7 +100,9 @@ class Conversion:
             return True
         if self._is_blank or not host.had_states_before_checkpoint():
             return False
-        self._journal.host.warn(f"takes its old checkpoint for its own, and gets it at each start. {CURE}")
+        self._journal.host.warn(
+            f"takes its old checkpoint for its own, and gets it at each start. {CURE} [advice]"
+        )
         return True
 
     async def _pass_own(self, checkpoint: object, begin: Callable[[object], Awaitable[None]]) -> None:
@@ -113,7 +115,7 @@ class Conversion:
             if self._may_have_copied(one, since):
                 journal.host.warn(
                     "changes self.state in take_over, which gets the object's own checkpoint at each start. To copy that only once, "
-                    "delete it afterwards with checkpoint(None). If the class still makes checkpoints, set own_checkpoints = True"
+                    "delete it afterwards with checkpoint(None). If the class still makes checkpoints, set own_checkpoints = True [advice]"
                 )
         finally:
             journal.machine.release(since)
@@ -158,7 +160,7 @@ class Conversion:
         else:
             self._keep_doubt()
             journal.host.warn(
-                f"has got a checkpoint in take_over that self.state may already contain. {CURE}"
+                f"has got a checkpoint in take_over that self.state may already contain. {CURE} [advice]"
             )
 
     def _keep_doubt(self) -> None:
@@ -192,7 +194,7 @@ class Conversion:
             journal.machine.change_with_next(UNCOPIED, self._digest)
             journal.host.warn(
                 f"has not copied its old checkpoint into self.state in take_over. If self.state changes and no new checkpoint "
-                f"follows, its next start may be refused, or get it again. {CURE}"
+                f"follows, its next start may be refused, or get it again. {CURE} [advice]"
             )
         else:
             journal.machine.change_with_next(MARK, INHERITED + self._digest)
@@ -219,7 +221,7 @@ class Conversion:
         if self._has_own is None:
             self._journal.host.warn(
                 "has an old checkpoint with only empty or default values, which counts as copied. After the first change of "
-                "self.state, take_over gets None. If the class makes checkpoints itself, set own_checkpoints = True"
+                "self.state, take_over gets None. If the class makes checkpoints itself, set own_checkpoints = True [advice]"
             )
 
     def _warn(self, text: str) -> None:

@@ -22,6 +22,21 @@ class Advised(quorate.Durable[Count]):
             await asyncio.sleep(1)
             yield time.time()
 
+    def begin(self) -> None:
+        quorate.Ref.of(self).after_save(Advised.poll)
+        self.set_reminder(self.poll, after_s=5)
+        self.set_reminder(self.decline, after_s=10)
+
+    @quorate.reentrant
+    async def poll(self) -> None:
+        await asyncio.sleep(3)
+        async with quorate.transaction():
+            self.state.runs += 1
+
+    @quorate.raises(LookupError)
+    def decline(self) -> None:
+        raise LookupError
+
     def fail(self) -> None:
         raise OSError("a real problem")
 
@@ -37,6 +52,14 @@ def test_advice_is_logged_and_fails_no_test(caplog):
     with quorate.Sandbox(Advised) as box:
         resume_a_stream(box)
     assert [one.levelname for one in caplog.records if "[advice]" in one.getMessage()] == ["WARNING"]
+
+
+def test_advice_about_deliveries_fails_no_test_even_as_a_summary(caplog):
+    with quorate.Sandbox(Advised) as box:
+        for key in "ab":
+            box.entity(Advised, key * 200).call(Advised.begin)
+        box.advance(15)
+    assert all(words in caplog.text for words in ("PartlyDone", "holds up", "not repeated", "like this"))
 
 
 def test_a_test_can_fetch_advice():
