@@ -17,6 +17,7 @@ class Description:
     only_one: object = None  # the name of the singleton that a loop, a job or a pool declares
     is_named: bool = False  # in its `class` line
     runs: bool = False
+    prepares: bool = False  # it has `take_over` or `run`, on which the methods of a `Durable` may rely
     hands_over: bool = False
     reconciles: bool = False
     terminates: bool = False

@@ -194,7 +194,10 @@ def _keyed_call(name: str, runtime: DurableRuntime, method: Method, /, *fields: 
 
 def _delivery(runtime: DurableRuntime, method: Method, *fields: Any, failures: int = 0) -> Way:
     mail, attempt = runtime.mail or runtime.need_mail(), Attempt(*fields)
-    return MarkedDelivery(mail.receiver, mail.sender, method, attempt, failures, dormant=runtime.dormant)
+    way = MarkedDelivery(mail.receiver, mail.sender, method, attempt, failures, dormant=runtime.dormant)
+    if way.of_deleted and not runtime.description.prepares:
+        way.dormant = False  # it needs no new life
+    return way
 
 
 @_entry

@@ -8,7 +8,7 @@ from functools import partial
 from inspect import isawaitable
 from typing import Any
 
-from quorate.core import CalleeExited, Exit, From, Request, current_log
+from quorate.core import CalleeExited, Exit, From, NotCallable, Request, current_log
 from quorate.core.processes.crash_report import report_failure
 from quorate.core.processes.turns import TurnWait
 from quorate.core.scheduling.output_gate import OUTPUT_GATE
@@ -41,6 +41,7 @@ from quorate.registry.transactions.messages import (
 from quorate.registry.transactions.outputs import GATE
 from quorate.registry.transactions.parts import VERSION
 from quorate.registry.transactions.policies import ModelJournal, PlainJournal
+from quorate.registry.transactions.way import running_way
 
 from .conversion import Conversion, make_checkpoint, mark_of, own_mark, save_mark, verbatim
 from .kept_replies import KeptReplies, KeyedCaller
@@ -193,6 +194,13 @@ class DurableRuntime(Runtime):
 
     # While it runs
 
+    def require_state(self) -> None:
+        if ((way := running_way()) is not None and way.of_deleted) or self.dormant:
+            error = NotCallable("the entity was deleted after it had sent this, so the method has no state")
+            if way is not None:
+                way.refusal = error
+            raise error
+
     def caller(self, caller: From[Any]) -> From[Any]:
         """The caller as the object sees it: its replies wait for the save."""
         journal, kept = self.loaded(), self.kept
@@ -206,6 +214,7 @@ class DurableRuntime(Runtime):
         )
 
     async def checkpoint(self, state: object, store: Callable[[object], Awaitable[None]]) -> None:
+        self.require_state()
         if self.journal is None:
             await store(state)
             return
@@ -260,6 +269,8 @@ class DurableRuntime(Runtime):
     # The end
 
     def require_may_retire(self) -> None:
+        if self.journal is not None and self.journal.parts.has_content():
+            self.require_state()
         if self.kept is not None and self.kept.is_answering():
             raise RuntimeError(
                 "a call with a key cannot retire its object, because that would delete its reply, and a repetition would run "

@@ -137,6 +137,7 @@ class Durable(Singleton[Any], Generic[Model]):
             stops_plainly=False,
             checkpoint_version=0,  # `state_version` is that of `state`
             durable=True,
+            prepares=cls._quorate_description.runs or cls.take_over is not Singleton.take_over,
             schema=schema,
         )
 
@@ -148,6 +149,8 @@ class Durable(Singleton[Any], Generic[Model]):
             runtime.conversion.state_used()
         if runtime.journal is None:
             runtime.loaded()  # raises
+        if runtime.mail is not None and runtime.mail.sender.has_deleted:
+            runtime.require_state()
         state: Any = runtime.stored if runtime.model is None else runtime.model.instance()
         found: Model = state
         return found
@@ -159,6 +162,7 @@ class Durable(Singleton[Any], Generic[Model]):
                 f"{type(self).__qualname__}.state cannot be assigned without a model; use self.state[name] = value"
             )
         runtime = self._quorate_runtime
+        runtime.require_state()
         runtime.loaded().require_writer("self.state = ...")
         assert runtime.model is not None
         if runtime.conversion is not None:

@@ -168,6 +168,9 @@ class Runtime:
 
     # While it runs
 
+    def require_state(self) -> None:
+        """Refuse a message that an entity has sent to itself before its deletion."""
+
     def state_reminders(self) -> "StateReminders | None":
         """None if the class has no model."""
         return None

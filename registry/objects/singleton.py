@@ -421,6 +421,7 @@ class Singleton(GenServer, Generic[State]):
 
         Raises `TypeError`, `ValueError`, `EncodeError`, `TooLarge` and `ClaimLost`.
         """
+        self._quorate_runtime.require_state()
         make = partial(_checked_reminder, self, method, args, after_s, at, every_s, name)
         timed = after_s is not None or at is not None
 

@@ -60,7 +60,7 @@ class Delivery(Way, From[Any]):
         return None
 
     async def returned(self, result: object) -> Answer:
-        return self._answer(self._error)
+        return self._answer(self.refusal or self._error)
 
     async def refused(self, error: Exception) -> Answer:
         return self._answer(error)

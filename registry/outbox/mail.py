@@ -1,8 +1,9 @@
 """Both sides of the outbox in one running `Durable`, and what becomes of them when it retires.
 
 Unsent messages and marks outlive a retirement or a deletion, as the *remains* of the state (`states/remains.py`). The object then
-starts *dormant*: none of its hooks or methods runs. It delivers its messages, has its marks confirmed, and ends.
+starts *dormant*: none of its hooks runs. It delivers its messages, has its marks confirmed, and ends.
 An entity that gets a message meanwhile starts anew, and takes the remains over. So does a singleton that is created again.
+A deleted entity's messages to itself get at no state. They run in the dormant object, unless its class has `take_over` or `run`.
 """
 
 from asyncio import Event

@@ -32,15 +32,15 @@ MARKS_LIMIT = 256
 ASKED_AT_ONCE = 32
 MIDWAY = (
     "lets {} commit before its message is complete. After a crash or an error there, the message is PartlyDone, and later ones wait "
-    "for an operator. {}. If the method can run again after that commit, mark it @quorate.idempotent"
+    "for an operator. {}. If the method can run again after that commit, mark it @quorate.idempotent [advice]"
 )
 CALLS_ITSELF = (
     "sees {} save through a call to its own object. A crash or an error after that repeats the call, and a declared error makes the "
-    "message PartlyDone. {}. If the call can be repeated, mark the method @quorate.idempotent"
+    "message PartlyDone. {}. If the call can be repeated, mark the method @quorate.idempotent [advice]"
 )
 KEEPS = (
     "saves changes of {}, although it refuses its message, so the sender may compensate for what has happened. Unless that is "
-    "intended, refuse without a change. In a class without a model, call self.state.discard() first"
+    "intended, refuse without a change. In a class without a model, call self.state.discard() first [advice]"
 )
 
 
@@ -67,6 +67,7 @@ class MarkedDelivery(Delivery):
         if attempt.entity == journal.key and attempt.shard == journal.owned.name:
             # An object sends itself its effects outside, so these do not run ahead of a commit.
             self.is_own = True
+            self.of_deleted = sender.has_deleted and is_of_deleted(journal.parts.get, self.key())
             self.must_wait |= journal.runs_ahead or journal.machine.failure is not None
             self.watch = partial(sender.own_method_raised, self.key())
 
@@ -109,7 +110,7 @@ class MarkedDelivery(Delivery):
             if self.completed or (retired and journal.undoes_each_error):
                 cause = "last block" if self.completed else "retirement"
                 journal.host.warn(
-                    f"drops a {kind} of {self.method.__name__}, whose {cause} has completed its message"
+                    f"drops a {kind} of {self.method.__name__}, whose {cause} has completed its message [advice]"
                 )
             elif self.begun:
                 answer = BEGUN, kind.encode()
@@ -180,8 +181,6 @@ class Receiver:
             if not (attempt.again or delivery.only_calls or is_idempotent):
                 return mark.kind, mark.body
             delivery.begun = True
-        if attempt.entity == journal.key and is_of_deleted(journal.parts.get, delivery.key()):
-            return encode_failure(journal.codec, NotCallable("the entity was deleted after it had sent this"))
         if delivery.dormant:
             if not is_entity((journal.owned.name, journal.key)):
                 raise CallRejected(NotCallable("the singleton has retired"))

@@ -23,7 +23,7 @@ from quorate.registry.routing.messages import decode_answer
 from quorate.registry.states.hints import IMMEDIATELY
 from quorate.registry.states.losses import NO_PART
 from quorate.registry.transactions.journal import Journal
-from quorate.registry.transactions.way import count_as_crash
+from quorate.registry.transactions.way import count_as_crash, running_way
 
 from .attempts import MAX_TIMEOUT_S, Anchor, deliver, outcome_of
 from .post import SHOWN_BYTES, Post, Stalled, can_save
@@ -64,7 +64,7 @@ class Sender:
         self._calls: dict[str, Future[Answer | Exception]] = {}  # of repeated attempts, by key
         self._forced: set[int] = set()  # see `Attempt.again`
         self._anchors: dict[int, Anchor] = {}
-        self._closed = False
+        self._closed = self.has_deleted = False  # whether it has loaded messages of a deleted entity
         agenda.watch(lambda: IMMEDIATELY if journal.parts.rows(ROWS) else None)
 
     async def load(self) -> None:
@@ -73,6 +73,7 @@ class Sender:
         async for some in slices(sorted(self._journal.parts.rows(ROWS).items()), AT_ONCE):
             for _, data in some:
                 row = decode_row(data)
+                self.has_deleted |= row.sender_deleted
                 self._enter(self._resumed(row, earlier) if isinstance(earlier, Stalled) else row)
         self._post.backlog.add(self._saved, self.rows)
 
@@ -155,6 +156,8 @@ class Sender:
         journal, number, now = self._journal, self._last + 1, self._journal.clock.wall()
         stream = self._start + blake2b(to[0] + to[1], digest_size=LANE_BYTES).digest()
         row = Row(stream, number, *to, method, arguments, now)
+        if self.has_deleted and (way := running_way()) is not None:
+            row = row._replace(sender_deleted=way.of_deleted)
         journal.change(row_part(number), encode(row))
         if journal.listener is not None:
             journal.listener.posts(row.key, method, arguments, to)

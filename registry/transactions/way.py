@@ -31,6 +31,8 @@ class Way:
     message: "Transaction | None" = None
     repeats = True  # after a failure, without a caller
     is_own = False  # the object has sent it to itself
+    of_deleted = False  # ... and was deleted since
+    refusal: Exception | None = None  # the library's, which replaces any error of the method
     failures = 0  # of earlier attempts
     begun = False  # changes of the method are saved
     completed = False  # a last block has committed the record
@@ -58,6 +60,8 @@ class Way:
             await self.exited(end)
             raise
         except BaseException as error:
+            if self.refusal is not None and isinstance(error, Exception):
+                return await self.refused(self.refusal)
             retry = expected_in(error, (Retry,)) if self.repeats else None
             retry = retry if isinstance(retry, Retry) else None
             told = retry or (None if isinstance(error, CallRejected) else for_the_caller(self.method, error))
