@@ -188,6 +188,9 @@ class PlainView:
     def watch_step(self, origin: Transaction) -> None:
         """Any task may make changes."""
 
+    def is_default(self, part: bytes, data: bytes | None) -> bool:
+        return False
+
     def writing(self) -> None:
         self.replaced.clear()
         if (copies := self.copies.get(None)) is not None:

@@ -190,6 +190,10 @@ class ModelView:
             self._look_in(0.0, task)
         return reader.state.instance()
 
+    def is_default(self, part: bytes, data: bytes | None) -> bool:
+        name, defaults = part.decode(errors="replace"), self._schema.defaults
+        return name in defaults and data == self._codec.encode(defaults[name], limited=False)
+
     def overtaken(self) -> int:
         """A number that grows when a commit changes the state that the running task has read."""
         return self._commits if current_task() in self._readers else 0

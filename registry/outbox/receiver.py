@@ -48,7 +48,8 @@ class MarkedDelivery(Delivery):
     """A message for a `Durable`, whose mark goes with the method's last commit."""
 
     only_calls = True  # have saved for it, in this attempt and earlier ones
-    retires = False
+    # `begun` is about earlier attempts, and these are about this one.
+    retires = _commits = _overtaken = False
 
     def __init__(
         self,
@@ -63,6 +64,7 @@ class MarkedDelivery(Delivery):
         self._receiver = receiver
         self._journal = journal = receiver._journal
         super().__init__(journal.codec, method, attempt, failures)
+        self._net: dict[bytes, tuple[bytes | None, bytes | None]] = {}  # each part, as found and as left
         self.dormant = self.must_wait = dormant
         if attempt.entity == journal.key and attempt.shard == journal.owned.name:
             # An object sends itself its effects outside, so these do not run ahead of a commit.
@@ -86,13 +88,29 @@ class MarkedDelivery(Delivery):
     def commits_midway(self, saved: Transaction) -> None:
         """If that changes nothing, the message can still be repeated."""
         if (journal := self._journal).machine.unsaved[saved].before:
-            self.begun = True
+            # Without a model, other code may save the method's changes.
+            self._commits |= saved is not self.message or running_way() is self or journal.has_blocks
+            self._add_up(saved)
             self.only_calls &= saved is not self.message and running_way() is not self
             self._receiver.keep(
                 journal.change_apart, self.attempt, (BEGUN, BY_CALL if self.only_calls else b"")
             )
             if not (journal.retired or hasattr(self.method, "_quorate_idempotent")):
                 self._warn_once(CALLS_ITSELF if self.only_calls else MIDWAY)
+
+    def _add_up(self, one: Transaction | None) -> None:
+        if one is not None and (work := self._journal.machine.unsaved.get(one)) is not None:
+            for part, before in work.before.items():
+                found, left = self._net.get(part, (before, before))
+                self._overtaken |= left != before  # so the sum of its own changes is unknown
+                self._net[part] = found, work.after[part]
+
+    def _leaves_changes(self) -> bool:
+        self._add_up(self._journal.current())
+        return self._overtaken or any(
+            found != left and not (found is None and self._journal.view.is_default(part, left))
+            for part, (found, left) in self._net.items()
+        )
 
     def _warn_once(self, text: str) -> None:
         if (self.method, text) not in (warned := self._receiver._post.warned):
@@ -112,11 +130,11 @@ class MarkedDelivery(Delivery):
                 journal.host.warn(
                     f"drops a {kind} of {self.method.__name__}, whose {cause} has completed its message [advice]"
                 )
-            elif self.begun:
+            elif self.begun or ((leaves := self._leaves_changes()) and self._commits):
                 answer = BEGUN, kind.encode()
             else:
                 answer = encode_failure(self.codec, refusal)
-                if retired or ((one := journal.current()) is not None and one.edits):
+                if retired or leaves:
                     self._warn_once(KEEPS)
         return (
             self._completion if self.completed else self._receiver.keep(journal.change, self.attempt, answer)

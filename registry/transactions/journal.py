@@ -116,6 +116,10 @@ class View(Protocol):
 
     def writing(self) -> None: ...
 
+    def is_default(self, part: bytes, data: bytes | None) -> bool:
+        """Whether it reads the same as a missing part."""
+        ...
+
     def watch_step(self, origin: Transaction) -> Callable[[], None] | None:
         """Returns what to call after a step of a task that `origin` has started."""
 

@@ -68,7 +68,7 @@ class Way:
             if told is not None and (retry is None or self.completed):
                 return await self.refused(told)
             if self.repeats and not self.completed:
-                if self.is_own:
+                if self.is_own and retry is None and isinstance(error, Exception):
                     vars(error)[_LISTED] = True
                 await self.failed(retry or error)
             if retry is None:
@@ -123,8 +123,8 @@ def asks_for_retry(error: BaseException) -> bool:
 
 
 def is_repeated(error: BaseException) -> bool:
-    """Whether it has failed a reminder, or a message of an object to itself. Then operators see only the trouble of that."""
-    return _LISTED in vars(error)
+    """Whether it has failed a reminder, or a message of an object to itself. Then operators see only the trouble of that. Ask once."""
+    return bool(vars(error).pop(_LISTED, False))
 
 
 def count_as_crash(error: BaseException) -> None:

@@ -1,7 +1,7 @@
 """Last blocks, `Retry`, and the other endings of messages and reminders."""
 
 import asyncio
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 
 import pytest
@@ -403,3 +403,42 @@ def test_an_own_message_that_awaits_a_cancelled_future_has_failed(method):
 
     with begun(kind := class_with(body), "send_itself", method, 120) as (box, _):
         assert "CancelledError" in str(box.problems()) and kind.runs[:4] == [1, 2, 3, 4]
+
+
+@methods
+@pytest.mark.parametrize("base", [quorate.Durable[Book], quorate.Durable])
+def test_a_method_that_has_taken_its_commit_back_may_refuse(method, base):
+    async def body(self):
+        for step in (
+            self.put,
+            lambda: self.state.pop("items") if base is quorate.Durable else self.items().pop(),
+        ):
+            async with nullcontext() if base is quorate.Durable else quorate.transaction():
+                step()
+            await quorate.commit()
+        raise Declined
+
+    assert paid(body, method, base)[:3] == ([], 1, [1])
+
+
+def test_a_save_by_another_caller_does_not_prevent_a_refusal():
+    async def body(self):
+        self.put()
+        quorate.Ref.of(self).cast(Methods.items)
+        await asyncio.sleep(1)
+        raise Declined
+
+    _, refunds, _, log = paid(body, "beside", quorate.Durable)
+    assert refunds == 1 and "although it refuses" in log
+
+
+@pytest.mark.parametrize("base", [quorate.Durable[Book], quorate.Durable])
+@pytest.mark.parametrize("way", ["send_itself", "remind"])
+def test_an_error_is_left_as_it_was_raised(base, way):
+    async def body(self):
+        raise error
+
+    for error in OSError(), quorate.Retry():
+        with begun(class_with(body, base), way, "in_turn", 1) as (box, _):
+            box.problems()
+        assert set(vars(error)) <= {"__notes__"}  # `Retry` points to the manual
