@@ -72,11 +72,6 @@ def _address(kind: str, key: object) -> tuple[bytes, bytes]:
     return name, encoded
 
 
-_recent_address = lru_cache(maxsize=1024)(
-    _address
-)  # not for tuples: `(1,) == (True,)`, but they are two keys
-
-
 class Singletons:
     """The singletons of the cluster: it finds, starts, moves, pauses and removes them, and reports their status.
 
@@ -136,9 +131,10 @@ class Singletons:
         self.survey = Survey(parts.host, parts.controller, parts.router.demand)
         self.catalog = parts.catalog  # for the operations on entities
         self.stories = parts.stories  # for `quorate trace`, and the reports of tests
-        self._entity_classes: dict[
-            type, tuple[str, int]
-        ] = {}  # its name, and `Exports.revision` at its check
+        # For each class: its name, and `Exports.revision` at its check.
+        self._entity_classes: dict[type, tuple[str, int]] = {}
+        # Not for tuples: `(1,) == (True,)`, but they are two keys.
+        self._recent_address = lru_cache(maxsize=1024)(_address)
         self._found = 0  # how often `get` had nothing to wait for
 
     async def start(self) -> None:
@@ -235,7 +231,7 @@ class Singletons:
         if revision != exports.revision:
             self._check_entity(kind)
             name, _ = self._entity_classes[kind] = exports.known_as(kind), exports.revision
-        partition, encoded = (_recent_address if type(key) in (str, int, bytes) else _address)(name, key)
+        partition, encoded = (self._recent_address if type(key) in (str, int, bytes) else _address)(name, key)
         if partition not in self._directory.owners:  # none starts under a wrong name
             self._identity_of(kind)  # raises `SingletonConflict`; the router finds the partition
         return self._router.entity(partition, encoded)
