@@ -340,7 +340,7 @@ def test_a_read_raises_if_only_stale_and_empty_replicas_are_left() -> None:
             await writer.write(5)
             await sim.run_for(1)
             sim.crash("n3")
-            await writer.write(2 * LIMIT)
+            await writer.write(10 * LIMIT)  # so many that n3 cannot catch up from the log
             for short in ("n1", "n2"):
                 sim.crash(short)
                 sim.disk(short).database().executescript(
