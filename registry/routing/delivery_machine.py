@@ -148,9 +148,8 @@ class Delivery:
         self._followed: dict[Pid, dict[Pid, int]] = {}
         # The latest router of each node. Earlier ones are forgotten.
         self._routers: dict[str, Pid] = {}
-        self._returned: dict[
-            object, int
-        ] = {}  # by the `_key` of a router: the last sequence that was answered or returned
+        # By the `_key` of a router: the last sequence that was answered or returned.
+        self._returned: dict[object, int] = {}
         self._torn: dict[Pid, int] = {}  # by router: replies up to this sequence may be lost
 
     def senders(self) -> list[Pid]:

@@ -108,7 +108,7 @@ class Host:
         return bool(self.mailbox or self.cut_off or self.leaving or 0 < self.fence <= self.lapsed)
 
     def holds_items(self) -> bool:
-        return self.machine.waiting
+        return bool(self.machine.waiting)
 
     def revision(self) -> int:
         return self.knows
