@@ -2,6 +2,7 @@
 
 import inspect
 from collections.abc import Callable
+from contextvars import ContextVar
 from typing import Any, Protocol, TypeVar
 
 from quorate.core.processes.calls import Request
@@ -13,6 +14,7 @@ from quorate.core.scheduling.task_driver import Steps, TaskDriver
 from quorate.core.values.pid import Pid
 
 F = TypeVar("F", bound=Callable[..., Any])
+BLOCK: ContextVar[object] = ContextVar("quorate_block", default=None)
 
 
 def reentrant(method: F) -> F:
@@ -58,9 +60,10 @@ class ReentrantCall(CallContext):
     """A reentrant call in progress. See `DrivenProcess`.
 
     Its `chain` holds its callers, but not its server: the server stays free, so a call back to it is no cycle.
+    While a `block` occupies the server, the chain holds that too, but only for the code whose `BLOCK` it is.
     """
 
-    __slots__ = ("begun", "cell", "driver", "request")
+    __slots__ = ("_callers", "begun", "block", "cell", "driver", "request")
 
     def __init__(self, cell: Concurrent, request: Request) -> None:
         super().__init__(request.chain)
@@ -68,6 +71,18 @@ class ReentrantCall(CallContext):
         self.request = request
         self.begun = False
         self.driver: TaskDriver | None = None
+        self.block: Pid | None = None
+
+    @property
+    def chain(self) -> tuple[Pid, ...]:
+        if self.block is None:
+            return self._callers
+        # The block may await another task, and the search for deadlocks sees only calls that have a chain.
+        return (*self._callers, self.pid) if self.block is BLOCK.get() else self._callers or (self.block,)
+
+    @chain.setter
+    def chain(self, callers: tuple[Pid, ...]) -> None:  # pyright: ignore[reportIncompatibleVariableOverride]
+        self._callers = callers
 
     @property
     def process(self) -> Pid:

@@ -9,7 +9,8 @@ from quorate.core import CallCycle, CallRejected, Exit, Pid, Timer, timeout
 from quorate.core.deadlocks.awaiters import tasks_awaiting
 from quorate.core.processes.turns import TurnWait
 from quorate.core.scheduling.call_context import CALL_CONTEXT, CallContext, check_cycle, current_call_chain
-from quorate.core.servers.reentrancy import ReentrantCall
+from quorate.core.scheduling.task_driver import TaskDriver
+from quorate.core.servers.reentrancy import BLOCK, ReentrantCall
 
 from .journal import EXCLUSIVE, RUNNING, SEALED, Journal, running_journal
 from .messages import prepare
@@ -18,6 +19,7 @@ from .way import running_way
 
 WARN_S, PARENT_S = 2.0, 30.0  # for a task that waits for the end of the transaction that has started it
 LOOK_S = 0.25  # between two looks whether that transaction awaits the task
+AWAITED = "has a transaction that awaits a task whose quorate.transaction() waits for its end. Await that task outside of it"
 
 
 @asynccontextmanager
@@ -174,13 +176,28 @@ def _journal_for(what: str) -> Journal:
     return journal
 
 
-async def _turn(journal: Journal, one: Transaction) -> None:
-    wait = TurnWait(current_task(), partial(_holder, journal), partial(journal.refuse_turn, one))
+async def _turn(journal: Journal, one: Transaction, text: str = AWAITED) -> None:
+    task = current_task()
+    timer: Timer | None
+
+    def look() -> None:
+        nonlocal timer
+        if task is not None and any(waiting is _holder(journal) for waiting in tasks_awaiting(task)):
+            journal.refuse_turn(one, CallCycle(f"{journal.host} {text}", (journal.host.pid,) * 2))
+        else:
+            timer = journal.clock.call_later(LOOK_S, look)
+
+    is_handler = task is not None and isinstance(task.get_coro(), TaskDriver) and text is AWAITED
+    timer = None if is_handler else journal.clock.call_later(LOOK_S, look)
+    wait = TurnWait(task, partial(_holder, journal), partial(journal.refuse_turn, one))
     try:
         with journal.host.awaited_by(wait):
             await journal.turn(one)
     except CallRejected as refusal:  # the block has not begun, but the call that it serves has
         raise refusal.answer from None
+    finally:
+        if timer is not None:
+            timer.cancel()
 
 
 def _holder(journal: Journal) -> object:
@@ -192,27 +209,14 @@ async def _turn_after_parent(journal: Journal, one: Transaction) -> None:
         "has a task whose quorate.transaction() waits for the end of the message that has started it. If the message awaits that "
         "task, as gather and wait_for do, neither can go on: leave the block out, because the task is a part of the message"
     )
-
-    task = current_task()
-    timer: Timer
-
-    def look() -> None:
-        nonlocal timer
-        if task is not None and any(waiting is _holder(journal) for waiting in tasks_awaiting(task)):
-            journal.refuse_turn(one, CallCycle(f"{journal.host} {text}", (journal.host.pid,) * 2))
-        else:
-            timer = journal.clock.call_later(LOOK_S, look)
-
-    timer = journal.clock.call_later(LOOK_S, look)
     warning = journal.clock.call_later(WARN_S, journal.host.warn, text)
     try:
         async with timeout(journal.clock, PARENT_S):
-            await _turn(journal, one)
+            await _turn(journal, one, text)
     except TimeoutError:
         raise RuntimeError(f"{journal.host} {text}") from None
     finally:
         warning.cancel()
-        timer.cancel()
 
 
 @contextmanager
@@ -220,11 +224,12 @@ def _occupying(pid: Pid) -> Generator[None, None, None]:
     """The object waits for the calls that the block makes, so they carry it in their chain."""
     outer, chain = CALL_CONTEXT.get(), current_call_chain()
     if type(outer) is ReentrantCall and not outer.done:
-        outer.chain = (*chain, pid)
+        outer.block = outer.cell.kernel.new_pid()
+        BLOCK.set(outer.block)
         try:
             yield
         finally:
-            outer.chain = chain
+            outer.block = None
         return
     CALL_CONTEXT.set(inner := CallContext(chain if pid in chain else (pid, *chain)))
     try:

@@ -54,6 +54,19 @@ class Counter(quorate.Durable[Count]):
         async with quorate.transaction():
             return await self.ask(other, method)
 
+    @quorate.reentrant
+    async def add_beside_block(self, how, awaits):
+        async def sibling():
+            await is_open.wait()
+            await (quorate.Ref.of(self).call(getattr(Counter, how)) if how else self.add_in_block())
+
+        is_open, task = asyncio.Event(), asyncio.create_task(sibling())
+        async with quorate.transaction():
+            is_open.set()
+            self.add()
+            await (task if awaits else self.nap())
+        await task
+
 
 def with_counters(story, nodes=1):
     async def main():
@@ -89,6 +102,17 @@ def test_a_block_waits_for_a_message_that_has_begun_after_its_method():
         await asyncio.sleep(0.2)
         assert (await b.within(1).call(Counter.ask, a, "add")).startswith("CallCycle")
         assert await first is None
+
+    with_counters(story)
+
+
+@pytest.mark.parametrize("how", [None, "add", "add_in_block"])
+def test_another_task_of_the_call_is_in_a_cycle_only_if_the_block_awaits_it(how):
+    async def story(a, *_):
+        await a.call(Counter.add_beside_block, how, awaits=False)
+        with pytest.raises(quorate.RemoteError, match="CallCycle"):
+            await a.within(1).call(Counter.add_beside_block, how, awaits=True)
+        assert await a.call(Counter.read) == 2
 
     with_counters(story)
 
