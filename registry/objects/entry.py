@@ -5,9 +5,9 @@ from functools import partial
 from inspect import isawaitable, iscoroutine
 from typing import Any
 
-from quorate.core import GenServer, call_method, reentrant
+from quorate.core import call_method, reentrant
 from quorate.registry.due.delivery import REENTRANT_REMINDER, Due, ReminderRun
-from quorate.registry.outbox.delivery import Delivery
+from quorate.registry.outbox.delivery import UnmarkedDelivery
 from quorate.registry.outbox.protocol import DELIVER, Attempt
 from quorate.registry.routing.messages import REMINDER
 
@@ -32,8 +32,9 @@ async def _remind_reentrantly(server: Any, due: Due) -> None:
 
 
 def _at_least_once(method: Method) -> Method:
-    async def deliver(server: GenServer, /, *fields: Any, failures: int = 0) -> Any:
-        delivery = Delivery(server._quorate_cell.kernel.codec, method, Attempt(*fields), failures)
+    async def deliver(server: Any, /, *fields: Any, failures: int = 0) -> Any:
+        post, codec = server._quorate_runtime.host().post(), server._quorate_cell.kernel.codec
+        delivery = UnmarkedDelivery(post, codec, method, Attempt(*fields), failures)
         return await delivery.run(None, partial(_call, iscoroutine, method, server))
 
     return reentrant(deliver) if hasattr(method, "_quorate_reentrant") else deliver

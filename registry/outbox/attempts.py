@@ -122,7 +122,7 @@ def _same_claim(ticket: bytes, other: bytes) -> bool:
 async def _call(post: Post, sender: Address, row: Row, ticket: bytes, *, again: bool) -> Answer:
     doublings = min(row.attempts, 10) if row.error_type == CallTimeout.__name__ else 0
     timeout_s = min(FIRST_TIMEOUT_S * 2**doublings, MAX_TIMEOUT_S)
-    if row.error and STILL_RUNNING in row.error:  # a receiver without marks will need that long again
+    if row.error and STILL_RUNNING in row.error:  # a receiver without marks may need that long again
         timeout_s = min(max(timeout_s, 2 * (post.clock.wall() - row.saved_at)), MAX_TIMEOUT_S)
     attempt = row.stream, row.number, *sender, ticket, again, row.arguments
     count = {"failures": row.attempts} if row.attempts and post.counts_attempts() else {}

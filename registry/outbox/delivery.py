@@ -7,11 +7,14 @@ from quorate.core.servers.replies import as_raised_in_caller
 from quorate.registry.routing.messages import encode_failure
 from quorate.registry.transactions.way import Way, running_way
 
-from .protocol import UNMARKED, Answer, Attempt
+from .post import Post
+from .protocol import STILL_RUNNING, UNMARKED, Answer, Attempt
 from .rows import key_of
 
 if TYPE_CHECKING:
     from quorate.registry.transactions.messages import Method
+
+ANSWERS_LIMIT, ANSWER_BYTES = 10_000, 4096
 
 
 def delivery_key() -> str:
@@ -66,4 +69,33 @@ class Delivery(Way, From[Any]):
         return self._answer(error)
 
     def _answer(self, refusal: Exception | None) -> Answer:
-        return (UNMARKED, b"") if refusal is None else encode_failure(self.codec, refusal)
+        raise NotImplementedError
+
+
+class UnmarkedDelivery(Delivery):
+    """A message for a class without a stored state. In place of marks, its node remembers recent answers."""
+
+    def __init__(self, post: Post, codec: Codec, method: "Method", attempt: Attempt, failures: int) -> None:
+        super().__init__(codec, method, attempt, failures)
+        self._running, self._answers = post.running, post.answers
+
+    async def admit(self) -> Answer | None:
+        if self.key() in self._running:
+            raise CallRejected(NotCallable(STILL_RUNNING))
+        if (last := self._answers.get(self.attempt.stream)) and last[0] == self.attempt.number:
+            return last[1]
+        await super().admit()
+        self._running.add(self.key())
+        return None
+
+    def close(self) -> None:
+        self._running.remove(self.key())
+
+    def _answer(self, refusal: Exception | None) -> Answer:
+        answer = (UNMARKED, b"") if refusal is None else encode_failure(self.codec, refusal)
+        if len(answer[1]) <= ANSWER_BYTES:
+            self._answers[self.attempt.stream] = self.attempt.number, answer
+            self._answers.move_to_end(self.attempt.stream)
+            if len(self._answers) > ANSWERS_LIMIT:
+                self._answers.popitem(last=False)
+        return answer

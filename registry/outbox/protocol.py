@@ -36,11 +36,9 @@ LIST, RETRY, DROP = "(list unsent)", "(retry unsent)", "(drop unsent)"  # see `c
 
 # Marks store these numbers.
 DONE = -1
-UNMARKED = -2  # done, by a receiver that would do it again
+UNMARKED = -2  # done, by a receiver that might do it again
 TICKET = -3  # the body is the ticket
-BEGUN = (
-    -4
-)  # the method has saved a part of its changes, and has not returned. A body names its declared error
+BEGUN = -4  # the method has saved a part of its changes, and has not returned. `rows.py` has its bodies
 BY_CALL = b"-"  # the body of a mark `BEGUN` if only calls to its own object have saved. The method runs again
 
 TOUCH = b"touch"

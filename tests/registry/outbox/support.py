@@ -70,6 +70,8 @@ class Methods:
     @quorate.reentrant
     async def receive_slowly(self, item):
         self.world.attempts.append((item, quorate.delivery_key()))
+        if item in self.world.broken and quorate.delivery_attempt() == 1:
+            raise quorate.Retry
         await asyncio.sleep(item)
 
     def attempt(self):

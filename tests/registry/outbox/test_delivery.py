@@ -141,6 +141,18 @@ async def test_a_class_without_state_gets_each_message_at_least_once(pair):
     assert await pair.operator("unsent") == []
 
 
+@pytest.mark.parametrize("kind", ["entity", "singleton"])
+@pytest.mark.parametrize(("limit", "runs"), [(1, 1), (0, 2)])
+@with_pair(receiver=Plain)
+async def test_a_node_keeps_some_answers_of_a_class_without_state(pair, kind, limit, runs, monkeypatch):
+    monkeypatch.setattr(attempts, "FIRST_TIMEOUT_S", 1)
+    monkeypatch.setattr("quorate.registry.outbox.delivery.ANSWERS_LIMIT", limit)
+    for seconds in (3, 0):
+        await pair.call(pair.a, "send_by", pair.to, "receive_slowly", seconds)
+    await pair.sim.run_for(10)
+    assert pair.seen.tried == [3] * runs + [0] and await pair.operator("unsent") == []
+
+
 @with_pair()
 async def test_a_slow_reentrant_effect_blocks_nothing_and_runs_once(pair, monkeypatch):
     monkeypatch.setattr(attempts, "FIRST_TIMEOUT_S", 1)

@@ -212,14 +212,15 @@ def test_a_delivery_that_still_runs_has_not_failed():
         assert ref.call(kind.items) == kind.runs == [1]
 
 
-@pytest.mark.parametrize(("base", "runs"), [(quorate.Durable[Book], [1]), (quorate.Singleton, [1, 2])])
-def test_nor_has_one_that_holds_up_its_receiver(base, runs, monkeypatch):
+@methods
+@pytest.mark.parametrize("base", [quorate.Durable[Book], quorate.Singleton])
+def test_nor_has_one_that_outlasts_many_attempts(base, method, monkeypatch):
     async def body(self):
         await asyncio.sleep(20)
 
     monkeypatch.setattr(attempts, "FIRST_TIMEOUT_S", 0.5)
-    with begun(kind := class_with(body, base), "send", "in_turn", 60) as (box, _):
-        assert kind.runs == runs and "cannot deliver" not in str(box.problems())
+    with begun(kind := class_with(body, base), "send", method, 60) as (box, _):
+        assert kind.runs == [1] and "cannot deliver" not in str(box.problems())
 
 
 def test_a_reentrant_reminder_holds_up_only_its_successor():

@@ -6,7 +6,7 @@ from itertools import count, islice
 import pytest
 
 from quorate.operations.outbox import failing_here
-from quorate.registry.outbox import attempts, receiver
+from quorate.registry.outbox import receiver
 from quorate.registry.outbox.rows import MARKS
 from quorate.registry.records.keys import encode_name
 from tests.contract.stage import CLIENT, FIRST
@@ -99,13 +99,13 @@ async def test_a_refused_message_delays_no_reminder(pair):
 
 
 @with_pair(receiver=Plain, idle_after_s=1)
-async def test_a_long_attempt_goes_on_while_its_sender_is_stopped(pair, monkeypatch):
-    monkeypatch.setattr(attempts, "FIRST_TIMEOUT_S", 10)
-    await pair.call(pair.a, "send_by", pair.to, "receive_slowly", 15)
+async def test_a_long_attempt_goes_on_while_its_sender_is_stopped(pair):
+    pair.seen.broken.add(25)
+    await pair.call(pair.a, "send_by", pair.to, "receive_slowly", 25)
     await pair.sim.run_for(20)
-    assert not runs(pair, pair.a.key) and listed(pair) == [("failing", [15])]
+    assert not runs(pair, pair.a.key) and listed(pair) == [("failing", [25])]
     await pair.sim.run_for(8)
-    assert listed(pair) == [] and pair.seen.tried == [15, 15]
+    assert listed(pair) == [] and pair.seen.tried == [25, 25]
 
 
 @with_pair(running_limit=1)
