@@ -33,6 +33,7 @@ from .rows import (
     sessions,
     simulation,
     sql,
+    views,
     web,
     writes,
 )
@@ -62,6 +63,7 @@ GROUPS: dict[str, Callable[[], list[Row]]] = {
     "members": members.rows,
     "jobs": jobs.rows,
     "web": web.rows,
+    "views": views.rows,
 }
 LARGE = (
     "reminders",
@@ -70,6 +72,7 @@ LARGE = (
     "members",
     "jobs",
     "web",
+    "views",
 )  # groups that take minutes, and run only if they are named
 COUNTS = "calls"  # not rows: they have neither a peer nor rounds
 

@@ -15,6 +15,7 @@ from quorate.operations.local_client import Client
 from . import connect, output
 from .failures import UNREACHABLE, CommandFailed, exit_code, one_line
 from .options import ACCESS, Access, At, Json, with_options
+from .views import views
 
 BEGIN_S, ASK_S = 150.0, 10.0
 LOOK_S = 0.5
@@ -26,8 +27,11 @@ GOES_ON = (
 Status = Mapping[str, Any]
 
 states_app = typer.Typer(
-    name="states", help="Move the stored states to another state store.", no_args_is_help=True
+    name="states",
+    help="Move the stored states to another state store, or read them in SQL.",
+    no_args_is_help=True,
 )
+states_app.command()(views)
 
 
 @states_app.command()

@@ -79,11 +79,11 @@ class Types:
         self.definitions: list[Node] = node.get("definitions", [])
         self._by_ref = {one["ref"]: one for one in self.definitions}
         self._visited: set[tuple[str, bool]] = set()
-        self.root = self._resolved(node.get("schema", node)["items_schema"])
+        self.root = self.resolved(node.get("schema", node)["items_schema"])
         self.record = self._below(self.root, "model", "dataclass")
         node = self.root
         while node["type"] in ("function-after", "model", "dataclass") and not node.get("custom_init"):
-            node = self._resolved(node["schema"])
+            node = self.resolved(node["schema"])
         self.sees_unknown_fields = "fields" not in node  # a validator of the model does
         self._visit_record(
             self.record, model.__qualname__, is_root=True, entangled=self.root is not self.record
@@ -103,31 +103,40 @@ class Types:
 
     def members(self, nodes: list[Node], key: str) -> list[Node]:
         """The schemas for one key of a stored dict, which `nodes` describe or contain in lists. Empty for an unknown field."""
-        found, waiting, seen = list[Node](), list(nodes), set[int]()
-        while waiting:
-            node = waiting.pop()
-            if id(node) in seen:
-                continue
-            seen.add(id(node))
-            if (kind := node.get("type")) == "definition-ref":
-                waiting.append(self._resolved(node))
-            elif kind in ("model", "dataclass") and node["cls"] in self.records:
+        found = list[Node]()
+        for node in self.choices(nodes):
+            if (kind := node.get("type")) in ("model", "dataclass"):
                 declared = self.records[node["cls"]].values()
                 found += [one.node for one in declared if any(path[0] == key for path in one.paths)]
             elif kind == "typed-dict":
                 found += [node["fields"][key]] if key in node["fields"] else []
             elif kind == "any" or "values_schema" in node:
                 found.append(node.get("values_schema", node))
-            else:
-                waiting += _inner(node)
         return list({id(one): one for one in found}.values())
 
-    def _resolved(self, node: Node) -> Node:
+    def choices(self, nodes: list[Node]) -> list[Node]:
+        """The schemas of the records, dicts and simple values that `nodes` describe or contain in lists."""
+        found, waiting, seen = list[Node](), list(nodes), set[int]()
+        while waiting:
+            node = waiting.pop()
+            if id(node) in seen:
+                continue
+            seen.add(id(node))
+            is_record = (kind := node.get("type")) in ("model", "dataclass") and node["cls"] in self.records
+            if kind == "definition-ref":
+                waiting.append(self.resolved(node))
+            elif is_record or kind == "typed-dict" or "values_schema" in node or not any(_inner(node)):
+                found.append(node)
+            else:
+                waiting += _inner(node)
+        return found
+
+    def resolved(self, node: Node) -> Node:
         return self._by_ref[node["schema_ref"]] if node["type"] == "definition-ref" else node
 
     def _below(self, node: Node, *kinds: str) -> Node:
         """Skip the defaults and validators around a schema."""
-        while (node := self._resolved(node))["type"] not in kinds and not _is_table(node):
+        while (node := self.resolved(node))["type"] not in kinds and not _is_table(node):
             if node["type"] not in ("default", "function-before", "function-after", "function-wrap"):
                 break
             self.reads_other_fields |= node.get("function", {}).get("type") == "with-info"
@@ -194,7 +203,7 @@ class Types:
         if kind == "definition-ref":
             if (visit := (node["schema_ref"], entangled)) not in self._visited:
                 self._visited.add(visit)
-                self._visit(self._resolved(node), path, entangled, in_dict=in_dict)
+                self._visit(self.resolved(node), path, entangled, in_dict=in_dict)
         elif cls in ATOMS:
             return
         elif kind in ("model", "dataclass"):

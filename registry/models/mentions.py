@@ -16,14 +16,15 @@ def without_repr(kind: Any) -> set[str]:
     return {name for name, field in found.items() if not field.repr}
 
 
+def secret_fields(types: Types) -> set[tuple[type, str]]:
+    hidden = {(kind, name) for kind in types.records for name in without_repr(kind)}
+    return hidden.union(fields_with(types, is_secret))
+
+
 @lru_cache(maxsize=64)
 def secret_names(types: Types) -> frozenset[str]:
     """The stored names of the fields, at any depth, whose content a `repr` of the state would hide."""
-    fields = [
-        *fields_with(types, is_secret),
-        *((kind, name) for kind in types.records for name in without_repr(kind)),
-    ]
-    declared = (types.records[kind].get(name) for kind, name in fields)
+    declared = (types.records[kind].get(name) for kind, name in secret_fields(types))
     return frozenset(path[0] for one in declared if one is not None for path in one.paths)
 
 

@@ -1,0 +1,1 @@
+"""Read-only views of the states in PostgreSQL, for `quorate states views`. No node uses them."""

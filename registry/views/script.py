@@ -1,0 +1,198 @@
+"""The SQL that creates or drops the views. They decode the parts of `models/layout.py` with `functions.sql`.
+
+It is one statement, so it is atomic and each driver takes it. It has no backslash, percent sign or `:name` for a tool to interpret.
+All of it lies in the schema of the tables, so a dump has it. Each view selects from a subquery, so nothing can write through it.
+"""
+
+import json
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from hashlib import sha256
+from importlib.resources import files
+
+from quorate.registry.models.declared import Declared, Node, Types
+from quorate.registry.models.layout import ORDERS, row_part
+from quorate.registry.records.keys import encode_name, singletons_partition
+from quorate.registry.states.hints import DUE
+from quorate.registry.states.remains import LEFT, MAIL
+from quorate.registry.transactions.parts import VERSION
+
+from .columns import Columns
+
+NOTE = "Made by quorate states views for "  # begins the comment by which a later script knows a view
+NAME_BYTES = 63
+_FUNCTIONS = files(__package__).joinpath("functions.sql")
+_NO_TABLES = "has no tables of states. Start a node first, or give the schema of its URL as --schema"
+_EMPTY = "has no rows yet. For a singleton, give module:Class=NAME. For a renamed class, give its Exports with `formerly`"
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """The entities of a class, or one `singleton` of it. The first of the class's `names` is the present one."""
+
+    names: Sequence[str]
+    types: Types
+    version: int
+    singleton: object = None
+
+
+def creation(schema: str, sources: Sequence[Source]) -> str:
+    home = _name(schema)
+    steps = [
+        f"IF to_regclass({_path(schema, 'quorate_parts')}) IS NULL THEN",
+        f"    RAISE USING MESSAGE = {_text(f'the schema {schema} {_NO_TABLES}')};\nEND IF;",
+        _FUNCTIONS.read_text().replace("@", home),
+        _for_functions(schema, "'GRANT EXECUTE ON FUNCTION ' || one || ' TO PUBLIC'"),
+    ]
+    for source in sources:
+        steps += _Views(schema, source).steps()
+    return _block(steps)
+
+
+def removal(schema: str) -> str:
+    views = _drop_views(schema, f"starts_with(note, {_text(NOTE)})")
+    return _block([views, _for_functions(schema, "'DROP FUNCTION ' || one")])
+
+
+class _Views:
+    def __init__(self, schema: str, source: Source) -> None:
+        self._schema, self._home, self._source = schema, _name(schema), source
+        self._columns = Columns(source.types)
+        if source.singleton is None:
+            self._titles, key = source.names, "key"
+            owners = f"{self._home}.quorate_owners({', '.join(map(_text, source.names))})"
+            where = f"sha256(owner) = ANY ({owners}) AND key >= 's'"
+        else:
+            self._titles = [f"{one}/{source.singleton}" for one in source.names]
+            key = _bytes(name := encode_name(source.singleton))
+            places = [(name, b""), *((singletons_partition(one, name), name) for one in source.names)]
+            pairs = ", ".join(f"(sha256({_bytes(owner)}), sha256({_bytes(one)}))" for owner, one in places)
+            where = f"(sha256(owner), sha256(key)) IN ({pairs})"
+        self._parts = f"(SELECT * FROM {self._home}.quorate_parts WHERE {where}) AS parts"
+        self._keys = {"key": f"{self._home}.quorate_key({key})", "key_hash": f"sha256({key})"}
+
+    def steps(self) -> Iterator[str]:
+        types, title = self._source.types, self._titles[0]
+        fields = self._columns.fields(types.record) or []
+        views = {title: self._states([one for one in fields if one.name not in types.tables])}
+        views |= {f"{title}.{one.name}": self._table(one) for one in fields if one.name in types.tables}
+        notes, kept = [_text(NOTE + one) for one in self._titles], ", ".join(map(_text, map(_short, views)))
+        yield _drop_views(self._schema, f"note IN ({', '.join(notes)}) AND relname NOT IN ({kept})")
+        for name, query in views.items():
+            yield f"PERFORM {self._home}.quorate_view({_path(self._schema, name)}, {notes[0]}, $$\n{query}\n$$);"
+        yield f"IF NOT EXISTS (SELECT FROM {self._parts}) THEN RAISE NOTICE USING MESSAGE = {_text(f'{title} {_EMPTY}')}; END IF;\n"
+
+    def _states(self, fields: Sequence[Declared]) -> str:
+        present = self._source.version
+        stored = f"min(encode(value, 'escape')::bigint) FILTER (WHERE part = {_bytes(VERSION)})"
+        version = (
+            f"coalesce({stored}, CASE WHEN bool_or(part >= decode('01', 'hex')) THEN 0 ELSE {present} END)"
+        )
+        values = {}
+        for field in fields:
+            own = f"FILTER (WHERE {_is_part_of(field)})"
+            if self._columns.type_of(field.node) == "jsonb":
+                data = f"{self._home}.quorate_join(array_agg(part) {own}, array_agg(value) {own})"
+            else:  # this needs less memory for each entity; the rows of a former dict give no value
+                data = f"decode(max(CASE WHEN part IN ({_listed(field)}) THEN encode(value, 'hex') ELSE '' END) {own}, 'hex')"
+            if default := self._columns.default(field):  # in another version, `upgrade` may supply the value
+                data = f"coalesce({data},\n        CASE {version} WHEN {present} THEN {_bytes(default)} END)"
+            values[field.name] = self._typed(self._json(data, field.node), field.node)
+        lives = f"part NOT IN ({_bytes(LEFT)}, {_bytes(DUE)}) AND NOT {_begins(MAIL)}"
+        return f"{self._select({'state_version': version}, values)}\nWHERE {lives} GROUP BY parts.key, owner"
+
+    def _table(self, field: Declared) -> str:
+        table = self._source.types.tables[field.name]
+        keys, row = table["keys_schema"], table["values_schema"]
+        if (fields := self._columns.fields(row)) is None:
+            values = {"value": self._typed("content", row)}
+        else:
+            values = {one.name: self._typed(f"content -> {_text(one.name)}", one.node) for one in fields}
+        key = (
+            "name"
+            if self._columns.type_of(keys) in ("text", "jsonb")
+            else self._typed("to_jsonb(name)", keys)
+        )
+        # A former dict may be stored as one part, and a former list has no rows.
+        stored = self._json(f"{self._home}.quorate_join(ARRAY[part], ARRAY[value])", table)
+        rows = f"""jsonb_each(jsonb_path_query_first({stored}, 'strict $ ? (@.type() == "object")'))"""
+        return f"{self._select({'row_key': key}, values)},\n    {rows} AS rows (name, content)\nWHERE {_is_part_of(field)}"
+
+    def _select(self, own: dict[str, str], values: dict[str, str]) -> str:
+        columns = self._keys | own
+        for field, value in values.items():
+            name = field
+            while name in columns or (name != field and name in values):
+                name += "_"
+            columns[name] = value
+        listed = ",\n    ".join(f"{value} AS {_name(name)}" for name, value in columns.items())
+        return f"SELECT {listed}\nFROM {self._parts}"
+
+    def _json(self, data: str, node: Node) -> str:
+        shapes = json.dumps(self._columns.shapes(node), ensure_ascii=False)
+        return f"{self._home}.quorate_json({data}, {_text(shapes)})"
+
+    def _typed(self, value: str, node: Node) -> str:
+        kind = self._columns.type_of(node)
+        return (
+            f"nullif({value}, 'null')"
+            if kind == "jsonb"
+            else f"{self._home}.quorate_as({value}, NULL::{kind})"
+        )
+
+
+def _block(steps: Sequence[str]) -> str:
+    return "\n".join(["DO $quorate$ DECLARE one text; BEGIN", *steps, "END $quorate$;"])
+
+
+def _drop_views(schema: str, condition: str) -> str:
+    return (
+        "FOR one IN SELECT oid::regclass FROM pg_class, obj_description(oid, 'pg_class') AS note WHERE relkind = 'v'\n"
+        f"    AND relnamespace = ({_path(schema)})::regnamespace AND {condition}\nLOOP EXECUTE 'DROP VIEW ' || one; END LOOP;"
+    )
+
+
+def _for_functions(schema: str, command: str) -> str:
+    names = ", ".join(dict.fromkeys(map(_text, re.findall(r"FUNCTION @\.(\w+)", _FUNCTIONS.read_text()))))
+    return (
+        f"FOR one IN SELECT oid::regprocedure FROM pg_proc WHERE pronamespace = ({_path(schema)})::regnamespace\n"
+        f"    AND proname IN ({names})\nLOOP EXECUTE {command}; END LOOP;\n"
+    )
+
+
+def _is_part_of(field: Declared) -> str:
+    rows = " OR ".join(_begins(row_part(one.encode(), b"")) for one in field.names)
+    return f"part IN ({_listed(field)}, {_listed(field, row_part(ORDERS, b''))}) OR {rows}"
+
+
+def _listed(field: Declared, prefix: bytes = b"") -> str:
+    return ", ".join(_bytes(prefix + one.encode()) for one in field.names)
+
+
+def _begins(prefix: bytes) -> str:
+    return f"substr(part, 1, {len(prefix)}) = {_bytes(prefix)}"
+
+
+def _bytes(data: bytes) -> str:
+    return f"'{data.decode()}'::bytea" if re.fullmatch(rb"\w*", data) else f"decode('{data.hex()}', 'hex')"
+
+
+def _text(text: str, quote: str = "'") -> str:
+    escaped = re.sub(rf"[\x00-\x1f\x7f!$%\\{quote}]|:(?! )", lambda found: f"!{ord(found[0]):04x}", text)
+    return f"{quote}{text}{quote}" if escaped == text else f"U&{quote}{escaped}{quote} UESCAPE '!'"
+
+
+def _short(name: str) -> str:
+    """PostgreSQL would cut two long names to the same one."""
+    if len(data := name.encode()) <= NAME_BYTES:
+        return name
+    return f"{data[: NAME_BYTES - 9].decode(errors='ignore')}_{sha256(data).hexdigest()[:8]}"
+
+
+def _name(name: str) -> str:
+    return _text(_short(name), '"')
+
+
+def _path(*names: str) -> str:
+    return " || '.' || ".join(f"quote_ident({_text(_short(one))})" for one in names)
