@@ -168,6 +168,8 @@ def _print_entity(found: dict[str, Any] | None, kind: str, key: str, json: bool)
         facts["running"] = {True: f"yes, with the fence {found['fence']}", False: "no"}.get(
             found["running"], "unknown"
         )
+        if also := found.get("also_stored"):
+            facts["also stored"] = ", ".join(f"{kind}: {count:,}" for kind, count in also.items())
         reminders = [_reminder(one) for one in found["reminders"]]
         output.print_facts([*facts.items(), ("reminders", reminders), ("state_version", found["version"])])
         lines = json_module.dumps(found["state"], indent=2, ensure_ascii=False).split("\n")

@@ -138,6 +138,7 @@ class EntityOperations:
             "state": state,
             "version": version,
             "omitted": look.omitted,
+            "also_stored": look.also_stored,
             "missing": _by_reason(coverage.missing),
             "reminders": [dict(zip(fields, one, strict=False)) for one in sorted(look.reminders, key=_due)],
         }

@@ -15,7 +15,7 @@ from math import floor, log2
 from struct import Struct
 
 from quorate.core import slices
-from quorate.registry.states.hints import FLUSHED, HINT_BYTES, Front, Hint
+from quorate.registry.states.hints import EXPIRING, FLUSHED, HINT_BYTES, Front, Hint
 from quorate.registry.states.owned import Owned
 
 FAR_S = 600.0
@@ -26,7 +26,7 @@ _SPAN = Struct(">QQ")
 
 
 def is_page(key: bytes) -> bool:
-    return key.startswith(PAGE)
+    return key.startswith(PAGE) and not key.startswith(EXPIRING)
 
 
 def _page_for(at: float, now: float) -> bytes:

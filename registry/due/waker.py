@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from math import inf
 
 from quorate.core import Backlog, Clock, QuorateError, Timer, backoff_s
-from quorate.registry.states.hints import DUE, Hint
+from quorate.registry.states.hints import DUE, EXPIRING, Hint
 from quorate.registry.states.owned import Owned, Stores
 
 from .timetable import Budget, Timetable
@@ -140,6 +140,7 @@ class Waker:
 
     def gone(self, key: bytes) -> None:
         """An object has stopped, and its timers with it."""
+        self._forget_if_paged(EXPIRING + key)
         wake = self._wakes.get(key)
         if wake is None or not self._timetable.waits(wake):
             return
@@ -168,7 +169,7 @@ class Waker:
         elif is_page(wake.key):
             self._near.append(wake)
             self.open()
-        elif wake.certain:
+        elif wake.certain or wake.key.startswith(EXPIRING):
             self._deliver(wake)
         else:
             self._stores.task(self._verify(wake))

@@ -4,13 +4,17 @@ A reply is a part of the state, so one write has both the changes of a call and 
 returned, a mark goes with them. So a state never has a change of a call without a record of its key.
 
     \\0once<digest of the key>    when the call began, the kind of its reply or BEGUN, the digest of its arguments; then the reply
+
+The part `EXPIRY` says when the owner next removes expired replies. Their digests stay for as long again: a call that began just before the
+expiry may be repeated until then, and must not run twice.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from heapq import heappop, heappush
+from math import inf
 from struct import Struct
 from typing import Any
 
@@ -19,13 +23,15 @@ from quorate.core.goals import reachable
 from quorate.core.servers.replies import LATER, as_raised_in_caller
 from quorate.core.values.pid import NO_REPLY
 from quorate.registry.errors import ClaimLost
+from quorate.registry.outbox.post import can_save
 from quorate.registry.routing.messages import encode_failure
 from quorate.registry.routing.once import BEGUN, DIGEST_BYTES, FORGOTTEN, FULL, REUSED
 from quorate.registry.states.buckets import REPLY
+from quorate.registry.states.hints import AHEAD_S, EXPIRY, Hint
 from quorate.registry.transactions.callers import undo_for
 from quorate.registry.transactions.journal import Journal
 from quorate.registry.transactions.messages import Method, Unsaved
-from quorate.registry.transactions.parts import AT_ONCE
+from quorate.registry.transactions.parts import AT_ONCE, VERSION, Changes
 from quorate.registry.transactions.transaction_machine import Phase, Transaction
 from quorate.registry.transactions.way import Way
 
@@ -34,6 +40,9 @@ HEAD = Struct(f">dh{DIGEST_BYTES}s")
 EXPIRED_AT_ONCE = 2  # more than a call adds
 BYTES_A_KEY, LEAST_BYTES = 160, 16 * 1024 * 1024  # what the replies may take together
 NEARLY_FULL = 0.8
+DAY_S = 86_400.0
+LATE = 1 / 24  # of `once_for_s`: replies that expire within that time share a write
+TOO_LATE = FORGOTTEN, b"was first made more than once_for_s ago, so its outcome is unknown"
 
 Answer = tuple[int, bytes]
 
@@ -125,6 +134,7 @@ class KeptReplies:
     __slots__ = (
         "_by_age",
         "_calls",
+        "_expiry",
         "_for_s",
         "_journal",
         "_limit",
@@ -138,6 +148,7 @@ class KeptReplies:
         self.codec = journal.codec
         self._for_s = for_s
         self._limit = limit
+        self._expiry = inf  # the time in the part `EXPIRY`
         self._calls: dict[Transaction, KeyedCall] = {}
         self._by_age: list[tuple[float, bytes]] = []  # a heap, with one entry for each row
         self._size_bytes = 0
@@ -153,6 +164,39 @@ class KeptReplies:
                 if row.startswith(ROW):
                     heappush(self._by_age, (HEAD.unpack_from(data)[0], row))
                     self._size_bytes += len(data)
+        if (hint := self._journal.parts.get(EXPIRY)) is not None:
+            self._expiry = Hint.decode(hint).at
+        elif self._journal.token.parts is None:  # of an earlier release; a visitor must not write
+            self._expire_at(self._by_age[0][0] + self._for_s)
+
+    def _expire_at(self, at: float) -> None:
+        self._expiry = at
+        self._journal.change_apart(EXPIRY, None if at == inf else Hint(at).encode())
+
+    async def expire(self) -> None:
+        """Remove what has expired, beside the object's messages. Raises as `Journal.written`."""
+        journal, by_age, following = self._journal, self._by_age, inf
+        now, self._expiry = journal.clock.wall(), inf
+        async for some in slices(list(journal.parts.rows(b"")), AT_ONCE):
+            rows, changes = journal.parts.rows(b""), Changes()
+            for row in some:
+                if row.startswith(ROW) and (data := rows.get(row)):
+                    left, at = _aged(data, now, self._for_s, in_use=row in self._running)
+                    following = min(following, at)
+                    if left != data:
+                        changes[b"\0" + row] = left
+                        self._size_bytes -= len(data) - len(left or b"")
+            if changes and can_save(journal):
+                await journal.save_apart(changes)
+            if not can_save(journal):
+                return
+        async for turn in slices(range(len(by_age)), AT_ONCE):
+            for _ in turn:
+                if by_age and by_age[0][1] not in journal.parts.rows(b""):
+                    heappop(by_age)
+        if can_save(journal):
+            self._expire_at(min(following, self._expiry))
+            await journal.save_apart({})
 
     def is_busy(self) -> bool:
         """Whether a call with a key is in progress, for which `admit` might wait."""
@@ -182,6 +226,8 @@ class KeptReplies:
                         REUSED,
                         b"was refused: an earlier call with that key was carried out, with another method or other arguments. This one has changed nothing",
                     )
+                if kind == FORGOTTEN:
+                    return TOO_LATE
                 if kind != BEGUN:
                     reachable("keys: a repeated call gets the kept reply")
                     if journal.listener is not None:
@@ -194,7 +240,7 @@ class KeptReplies:
                         b"state, then decide; if the method can go on from there, mark it @idempotent"
                     )
         elif first is not None and now >= first + self._for_s:
-            return FORGOTTEN, b"was first made more than once_for_s ago, so its outcome is unknown"
+            return TOO_LATE
         elif (refusal := self._make_room(now)) is not None:
             return FULL, refusal
         assert call.message is not None
@@ -212,6 +258,8 @@ class KeptReplies:
         if (before := journal.parts.rows(b"").get(call.row)) is None:
             heappush(self._by_age, (call.at, call.row))
         self._size_bytes += len(data) - len(before or b"")
+        if (expiry := call.at + self._for_s * (1 + LATE)) < self._expiry:
+            self._expire_at(expiry)
         (journal.change_apart if apart else journal.change)(b"\0" + call.row, data)
         return answer
 
@@ -255,3 +303,28 @@ class KeptReplies:
         )
         self._journal.host.warn(kept)
         return None if share < 1 else f"was refused, and nothing happened. The object {kept}".encode()
+
+
+def _aged(data: bytes, now: float, for_s: float, *, in_use: bool = False) -> tuple[bytes | None, float]:
+    """What is left of a row now, and when to look at it again."""
+    at, _, digest = HEAD.unpack_from(data)
+    if in_use or now < at + for_s:
+        return data, max(at + for_s, now) + for_s * LATE
+    if now >= (end := at + 2 * for_s + AHEAD_S):
+        return None, inf
+    return HEAD.pack(at, FORGOTTEN, digest) if len(data) > HEAD.size else data, end + for_s * LATE
+
+
+async def expire_stored(now: float, for_s: float, parts: Mapping[bytes, bytes]) -> AsyncIterator[Changes]:
+    """The writes that do the same as `KeptReplies.expire` for an object that does not run."""
+    following, has_more = inf, False
+    async for some in slices(parts, AT_ONCE):
+        aged = {part: _aged(parts[part], now, for_s) for part in some if part.startswith(REPLY)}
+        following = min([following, *(at for _, at in aged.values())])
+        has_more = has_more or not {*some} <= {*aged, EXPIRY, VERSION}
+        if changes := {part: left for part, (left, _) in aged.items() if left != parts[part]}:
+            yield changes
+    if following < inf:
+        yield {EXPIRY: Hint(following).encode()}
+    else:
+        yield {EXPIRY: None} if has_more else {EXPIRY: None, VERSION: None}

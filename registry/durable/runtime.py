@@ -39,7 +39,7 @@ from quorate.registry.transactions.messages import (
     handle,
 )
 from quorate.registry.transactions.outputs import GATE
-from quorate.registry.transactions.parts import VERSION
+from quorate.registry.transactions.parts import FORMER, VERSION
 from quorate.registry.transactions.policies import ModelJournal, PlainJournal
 from quorate.registry.transactions.way import running_way
 
@@ -142,6 +142,10 @@ class DurableRuntime(Runtime):
         if self.listener is not None:
             journal.listener = self.listener
             journal.listener.loaded(journal.parts)
+        if journal.parts.own_tables and journal.parts.get(FORMER):
+            from . import way_back
+
+            await way_back.load(journal, self.server.state_version, upgrades=hasattr(self.server, "upgrade"))
         if schema is None:
             journal.view = view = PlainView(kernel.codec, journal.host)
             self.stored = StoredState(journal, view)
@@ -173,10 +177,19 @@ class DurableRuntime(Runtime):
     async def _upgrade(self, journal: Journal) -> None:
         version, upgrade = journal.parts.version(), getattr(self.server, "upgrade", None)
         require_readable(type(self.server), version or 0)
+        is_final = not journal.key  # the version of a singleton moves with it, see `hand_over`
 
         async def upgraded(old: object) -> object:
+            from .way_back import Outputs
+
+            nonlocal is_final
             assert upgrade is not None and version is not None
-            result = upgrade(Versioned(old, version))
+            OUTPUT_GATE.set(outputs := Outputs())
+            try:
+                result = upgrade(Versioned(old, version))
+            finally:
+                OUTPUT_GATE.set(outputs.gate)
+            is_final |= outputs.seen or isawaitable(result)
             result = await result if isawaitable(result) else result
             return old if result is None else result
 
@@ -191,6 +204,10 @@ class DurableRuntime(Runtime):
             journal.machine.change_with_next(VERSION, b"%d" % self.server.state_version)
         elif self.server.state_version > (version or 0):
             journal.change(VERSION, b"%d" % self.server.state_version)
+            if not is_final and journal.parts.has_content():
+                from . import way_back
+
+                await way_back.keep(journal, version or 0)
 
     # While it runs
 
@@ -252,6 +269,9 @@ class DurableRuntime(Runtime):
     def keep_replies(self) -> KeptReplies:
         self.kept = KeptReplies(self.loaded(), self.server.once_for_s, self.server.once_limit)
         return self.kept
+
+    async def expire_replies(self) -> None:
+        await (self.kept or self.keep_replies()).expire()
 
     async def save(self) -> None:
         journal = self.loaded()

@@ -20,6 +20,7 @@ from quorate.core import RemoteError, Request, exception_parts, slices, timeout,
 from quorate.registry.description import description_of
 from quorate.registry.due.reminder import Reminder
 from quorate.registry.errors import SingletonError, StateUnavailable
+from quorate.registry.outbox.rows import MARKS, ROWS
 from quorate.registry.records.keys import (
     OWNERS,
     PARTITIONS,
@@ -35,6 +36,7 @@ from quorate.registry.shards.ledger import waits_for
 from quorate.registry.shards.lifecycle import MAY_SAVE, Stage
 from quorate.registry.shards.shard import Shard
 from quorate.registry.shards.site import Site
+from quorate.registry.states.buckets import REPLY
 from quorate.registry.states.owned import LOAD_S, reminders_of
 from quorate.registry.states.records import Stored
 from quorate.registry.states.remains import only_remains
@@ -73,6 +75,7 @@ class Look(NamedTuple):
     reminders: Sequence[Sequence[Any]]  # name, method, due, every_s, tries, error
     problem: str
     dicts: Sequence[bytes] = ()  # the names of such fields of a model, because an empty one has no parts
+    also_stored: dict[str, int] | None = None  # see `EntityInfo`
 
 
 class Lowest:
@@ -193,6 +196,7 @@ class Catalog:
         fence = 0 if shard is None else _fence_of(shard, key)
         exists = bool(fence or checkpoint or (parts and not only_remains(parts)) or reminders)
         shown, omitted, dicts = await _users_parts(parts, limit_bytes)
+        also = await _also_stored(parts, reminders=len(own), checkpoint=int(checkpoint is not None))
         if checkpoint is not None and len(checkpoint) > limit_bytes:
             checkpoint, omitted = None, omitted + 1
         owner, version = self.site.directory.owners.get(name), int(parts.get(VERSION, 0))
@@ -207,6 +211,7 @@ class Catalog:
             reminders,
             problem,
             [] if omitted else dicts,
+            also,
         )
 
     # The sources
@@ -329,6 +334,17 @@ async def _reminders_of(
             if of == key:
                 found[name] = Reminder.decode(part, data)
     return list(found.values())
+
+
+async def _also_stored(parts: Mapping[bytes, bytes], **counts: int) -> dict[str, int]:
+    from quorate.registry.transactions.parts import FORMER
+
+    kinds = {"replies": REPLY, "outbox": ROWS + b"\0", "marks": MARKS, "before_upgrade": FORMER}
+    async for some in slices(parts, 4 * AT_ONCE):
+        own = [part for part in some if not part[0]]
+        for kind, prefix in kinds.items():
+            counts[kind] = counts.get(kind, 0) + sum(part.startswith(prefix) for part in own)
+    return {kind: count for kind, count in counts.items() if count}
 
 
 async def _users_parts(parts: Mapping[bytes, bytes], room_bytes: int) -> tuple[list[bytes], int, list[bytes]]:

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import aclosing, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, cast, overload
 
@@ -63,7 +63,8 @@ class EntityInfo:
     the `state_version` in `version`: the checkpoint, or a dict with the values and tables of a `Durable`. Beyond 4 MiB, `omitted` counts
     the values and rows that are left out. If this node cannot decode the state, `error` says why, and `state` has only values that JSON has.
     A model is shown as it is stored: as plain data by the names of its fields, without empty tables.
-    `reminders` has the next time of each one, by name.
+    `reminders` has the next time of each one, by name. `also_stored` counts its "replies", "outbox", "marks", "reminders",
+    "checkpoint" and "before_upgrade", where it has any. It is None if a node of 0.4.0 has answered.
     """
 
     key: Any
@@ -76,6 +77,7 @@ class EntityInfo:
     reminders: dict[str, datetime]
     omitted: int = 0
     error: str | None = None
+    also_stored: dict[str, int] | None = field(default=None, compare=False)
 
 
 class ExistingRef(EntityRef[Any]):
@@ -102,7 +104,7 @@ class Entities(Generic[S]):
     * If a partition has not answered for `timeout_s` seconds, a listing goes on with the others, and raises `IncompleteListing` at its end.
       Without a quorum, it raises `NoQuorum`.
 
-    Saved replies to `Ref.once` count as a state, even after they have expired: only a later call with a key removes them. A
+    Saved replies to `Ref.once` count as a state for about twice `once_for_s`. A
     prefix matches only `str` keys. While its partition moves or is overloaded, a deleted entity may be listed until its outbox is done.
 
     If a `StateStore` lacks `entity_keys`, recording a key costs a write at an entity's first save and at its deletion. A
@@ -179,9 +181,8 @@ class Entities(Generic[S]):
             (state, version), why = await plain_state(look), str(error)
         reminders = {name: datetime.fromtimestamp(due, UTC) for name, _, due, *_ in look.reminders}
         number, fence = partition_of(coverage.kind, encoded).number, look.fence or None
-        return EntityInfo(
-            key, number, look.owner, fence is not None, fence, state, version, reminders, look.omitted, why
-        )
+        stored = state, version, reminders, look.omitted, why, look.also_stored
+        return EntityInfo(key, number, look.owner, fence is not None, fence, *stored)
 
     async def delete(self, key: object) -> bool:
         """Delete the state and the reminders of an entity, and stop it. Returns False if there was no such entity.

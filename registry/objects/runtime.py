@@ -184,6 +184,9 @@ class Runtime:
         fence: int = (self.host() if self.server is None else self.server).fence
         return fence
 
+    async def expire_replies(self) -> None:
+        """See `durable/kept_replies.py`."""
+
     async def save(self) -> None:
         """Wait until the state store has what was changed so far. Raises if it never will."""
 

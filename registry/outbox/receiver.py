@@ -1,6 +1,7 @@
 """The marks of one running `Durable`, by which it handles each message of an outbox once. The shell of `receiver_machine.py`.
 
 It keeps about `MARKS_LIMIT` marks. Beyond those, it has one only while the sender may repeat its message, or cannot be asked.
+The same holds for the mark of a refusal, because that has the user's data.
 """
 
 from asyncio import Task
@@ -8,6 +9,7 @@ from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from functools import partial
+from itertools import islice
 
 from quorate.core import CallRejected, Exit, NotCallable, QuorateError, Timer
 from quorate.core.servers.repeats import STORED
@@ -30,6 +32,7 @@ from .sender import Sender
 
 MARKS_LIMIT = 256
 ASKED_AT_ONCE = 32
+REFUSAL_S = 1.0  # after which the sender is asked whether it still needs a refusal
 MIDWAY = (
     "lets {} commit before its message is complete. After a crash or an error there, the message is PartlyDone, and later ones wait "
     "for an operator. {}. If the method can run again after that commit, mark it @quorate.idempotent [advice]"
@@ -163,9 +166,14 @@ class Receiver:
         self._asking: dict[bytes, Task[None]] = {}
         self._confirmed: set[bytes] = set()  # streams without an attempt since their sender was last asked
         self._resting: dict[bytes, Timer] = {}
+        self._timer: Timer | None = None
+        if self._unasked:
+            self._review_later()
 
     def close(self) -> None:
         self._unasked.clear()
+        if self._timer is not None:
+            self._timer.cancel()
         while self._asking:
             self._asking.popitem()[1].cancel()
         while self._resting:
@@ -229,6 +237,8 @@ class Receiver:
 
     def keep(self, change: Callable[[bytes, bytes], object], attempt: Attempt, answer: Answer) -> Answer:
         change(mark_part(stream := attempt.stream), _encoded(attempt, answer))
+        if answer[1]:
+            self._review_later()
         if stream not in self._asking and stream not in self._resting:
             self._unasked[stream] = 0
             self._unasked.move_to_end(stream)
@@ -241,6 +251,18 @@ class Receiver:
         """From now on, keep no mark for longer than its sender needs it."""
         self._limit = 0
         self._ask_some()
+
+    def _review_later(self) -> None:
+        self._timer = self._timer or self._journal.clock.call_later(REFUSAL_S, self._ask_about_refusals)
+
+    def _ask_about_refusals(self) -> None:
+        self._timer = None
+        for stream in list(islice(self._unasked, MARKS_LIMIT)):
+            if (mark := self._mark(stream)) is not None and mark.kind not in (DONE, BEGUN):
+                if len(self._asking) >= ASKED_AT_ONCE:
+                    self._review_later()
+                    return
+                self._asking[stream] = self._post.task(self._ask(stream, self._unasked.pop(stream)))
 
     def _ask_some(self) -> None:
         while len(self._unasked) > self._limit and len(self._asking) < ASKED_AT_ONCE:
@@ -255,6 +277,8 @@ class Receiver:
                 mark = self._mark(stream) if can_save(journal) else None
                 if mark is not None and self._machine.forget(stream, asked.number, mark.number):
                     journal.change_apart(mark_part(stream), None)
+                    if mark.body:
+                        journal.save_later()
         del self._asking[stream]
         self._confirmed.discard(stream)
         if stream in journal.parts.rows(MARKS):
@@ -277,6 +301,7 @@ class Receiver:
     def _rested(self, stream: bytes, failures: int) -> None:
         del self._resting[stream]
         self._unasked[stream] = failures
+        self._review_later()
         self._ask_some()
 
 

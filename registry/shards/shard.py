@@ -44,6 +44,7 @@ from quorate.registry.objects.singleton import Singleton
 from quorate.registry.records.keys import STORED, decode_name
 from quorate.registry.routing.messages import IF_EXISTS
 from quorate.registry.routing.route_machine import HELD_LIMIT, HELD_LIMIT_BYTES
+from quorate.registry.states.hints import EXPIRING
 from quorate.registry.states.owned import Owned
 from quorate.registry.states.records import Stored
 
@@ -603,8 +604,25 @@ class Shard:
         if wake.in_vain:
             text = "the state of %s has unsent messages, which wait until the class is a Durable again"
             self.site.report(text, wake.key or self.lease.name, self.lease.fence)
+        elif wake.key.startswith(EXPIRING):
+            self.site.task(self._expire_replies(wake))
         elif not self.over:
             self.deliver(wake.key, Request(WAKE, (), {}, wake))
+
+    async def _expire_replies(self, wake: Wake) -> None:
+        """This is no message, so it neither starts the object nor keeps it running. It is repeated while the hint stays."""
+        from quorate.registry.durable.kept_replies import DAY_S, expire_stored
+
+        one = self.active.get(key := wake.key.removeprefix(EXPIRING))
+        with suppress(QuorateError, RuntimeError):  # the object or `Owned` reports why it cannot save
+            if self.is_open and (one is None or not self.description.durable):
+                writes = partial(
+                    expire_stored, self.site.clock.wall(), getattr(self.kind, "once_for_s", DAY_S)
+                )
+                await self.stored().revise(key, writes).result()
+            elif self.is_open and one is not None and one.runtime and one.stage is Stage.RUNNING:
+                await one.runtime.expire_replies()
+        wake.waker.again(wake, wake.next_delay_s())
 
     def _moves(self) -> bool:
         return not (self.is_open or self.over) and self.lease.valid()

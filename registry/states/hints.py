@@ -6,6 +6,9 @@ Far hints leave the front for pages (`due/pages.py`).
 
 Invariant: if a stored state has the part `DUE`, a hint for its key is stored, and is not later. So a hint is made earlier with the
 state, or before it. It is made later, or deleted, at any time after the state.
+
+The part `EXPIRY` says when kept replies have to go, which starts no entity. It has a hint of its own, under `EXPIRING` and the key.
+Release 0.4.0 takes that name for an empty page, and deletes the hint at its time.
 """
 
 from collections.abc import Iterable, Mapping
@@ -17,6 +20,9 @@ from typing import NamedTuple, Protocol
 from .port import Changes
 
 DUE = b"\0due"
+EXPIRY = b"\0expiry"
+EXPIRING = b"\0page1" + bytes(16)
+HINTED = ((DUE, b""), (EXPIRY, EXPIRING))  # each part, and what precedes the key in the name of its hint
 FRONT = b""
 FLUSH: Changes = {b"\0": None}  # changes nothing; a save of this in the front takes the `wanted` hints along
 RESTORED = (
@@ -88,12 +94,13 @@ class Front:
     def before(self, states: Mapping[bytes, Changes]) -> Changes:
         """The changes of the front that have to be written with these changes of states, or before them."""
         hints: dict[bytes, bytes | None] = {}
-        for key, changes in states.items():
-            if due := changes.get(DUE):
-                stored = self.stored.get(key)
-                hint = self.wanted[key] = min(due, stored or due, self.wanted.get(key) or due)
-                if hint != stored:
-                    hints[key] = hint
+        for entity, changes in states.items():
+            for part, prefix in HINTED:
+                if part in changes and (due := changes[part]):
+                    stored = self.stored.get(key := prefix + entity)
+                    hint = self.wanted[key] = min(due, stored or due, self.wanted.get(key) or due)
+                    if hint != stored:
+                        hints[key] = hint
         if FRONT in states:
             hints.update(islice(self.wanted.items(), FLUSHED))
         for key in hints:

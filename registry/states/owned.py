@@ -67,7 +67,7 @@ from .availability import Availability, Obstacle
 from .checked import Adapted, CheckedStore
 from .concurrency import both
 from .coordination import REMINDERS, CoordinationStates
-from .hints import DUE, FLUSH, FLUSHED, FRONT, Front, Watcher
+from .hints import DUE, EXPIRING, EXPIRY, FLUSH, FLUSHED, FRONT, HINTED, Front, Watcher
 from .homes import Home, Homes, States
 from .losses import Losses, history_of
 from .port import Changes, Fence, SaveAll, StateStore, StateWrite
@@ -413,6 +413,18 @@ class Owned:
 
         return self.run(attempt)
 
+    def revise(
+        self, key: bytes, writes: Callable[[dict[bytes, bytes]], AsyncIterator[Changes]]
+    ) -> Pending[None]:
+        """Load and change the state of an object that does not run. A start or a deletion waits for all `writes`."""
+
+        async def attempt() -> None:
+            token, parts = await self._load(key)
+            async for changes in writes(parts):
+                await self._save(key, token, changes)
+
+        return self.run(attempt, patience_s=LOAD_S)
+
     def overwrite(self, key: bytes, changes: Changes) -> Pending[None]:
         """Change parts that do not depend on the rest of their state, so that it need not be loaded."""
 
@@ -458,7 +470,9 @@ class Owned:
         token = save.token
         if token.claim != self._claims or token.parts is not None or token.refusal is not None or save.alone:
             return False
-        return not (self.front is None and DUE in save.changes and self.keeps_hints)
+        return not (
+            self.front is None and (DUE in save.changes or EXPIRY in save.changes) and self.keeps_hints
+        )
 
     def _merge(self, suits: Callable[[Save], bool]) -> tuple[tuple[Save, ...], dict[bytes, Changes], int]:
         """The saves at the head of the queue that fit into one write, their changes by key, and about their size."""
@@ -530,7 +544,7 @@ class Owned:
                     "another cluster has changed this state after it was loaded, so nothing was stored"
                 )
             token.claim, token.claim_id, token.parts = again.claim, again.claim_id, None
-        if self.keeps_hints and (DUE in changes or key == FRONT):
+        if self.keeps_hints and (DUE in changes or EXPIRY in changes or key == FRONT):
             front = self.front or await self._load_front()
             if hints := front.before({key: changes}):
                 await self._store(FRONT, token, hints)
@@ -573,8 +587,9 @@ class Owned:
         if self.front is not None and FRONT in states:
             self.front.written(states[FRONT])
         for key in states:
-            if DUE in states[key]:
-                self._saw(key, states[key][DUE])
+            for part, prefix in HINTED:
+                if part in states[key]:
+                    self._saw(prefix + key, states[key][part])
         if self._home.tenancy is None:
             return
         if self._recent is None:
@@ -619,6 +634,8 @@ class Owned:
             if parts is not None and self._epoch == self._stores.losses.epoch and self._is_in_history():
                 if DUE in parts or (self.front is not None and key in self.front.stored):
                     self._saw(key, parts.get(DUE))
+                if EXPIRY in parts:
+                    self._saw(EXPIRING + key, parts[EXPIRY])
                 return Loaded(self._claims, claim_id=self._claim_id), parts
             self._confirmed = None
 

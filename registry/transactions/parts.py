@@ -13,13 +13,16 @@ from typing import Protocol
 
 from quorate.registry.records.key_order import SortedKeys, position
 from quorate.registry.states.buckets import REPLY
-from quorate.registry.states.hints import DUE
+from quorate.registry.states.hints import DUE, EXPIRY
+from quorate.registry.states.remains import MAIL
 
 AT_ONCE = 500  # parts that are handled in one turn of the loop
 VERSION = b"\0version"
 LIFE = b"\0life"  # the identity of a state, for streams that go on. It lasts until the state is deleted, or saved empty
 FEW_ROWS = 250  # whose keys can be decoded in one turn of the loop
 REMINDERS = b"\0reminder"  # a table
+FORMER = b"\0former1"  # see `durable/way_back.py`; the digit is the version
+BESIDE_STATE = (DUE, EXPIRY, FORMER, LIFE, MAIL, REMINDERS, REPLY)  # prefixes of what `self.state` lacks
 NO_ROWS: Mapping[bytes, bytes] = MappingProxyType({})
 
 Changes = dict[bytes, bytes | None]  # None: the part does not exist

@@ -356,6 +356,7 @@ def test_a_state_is_upgraded_once_and_an_older_class_does_not_touch_it(
                 {"names": []},
             ]
             assert Converted.upgrades == [0]
+            await ref.call(Converted.put, "names", ["c"])
             await deploy(sim, exports=[Jobs])
             with pytest.raises(DoesNotStart, match="has version 2"):
                 await ref.call(Jobs.read)
