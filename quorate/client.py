@@ -220,6 +220,18 @@ class SyncEntities(Generic[One]):
         """Delete an entity. Returns False if there was none. See `Entities.delete`."""
         return self._run(lambda entities: entities.delete(key))
 
+    def export_state(self, key: object) -> dict[str, Any] | None:
+        """One entity as a line of an export, or None. See `Entities.export_state`."""
+        return self._run(lambda entities: entities.export_state(key))
+
+    def import_state(
+        self, line: dict[str, Any], *, overwrite: bool = False, create: bool = False, dry_run: bool = False
+    ) -> str:
+        """Give an entity the state in such a line. See `Entities.import_state`."""
+        return self._run(
+            lambda them: them.import_state(line, overwrite=overwrite, create=create, dry_run=dry_run)
+        )
+
     @overload
     def each(
         self,

@@ -1,4 +1,4 @@
-"""`quorate entities`: counts, lists, shows, exports and deletes entities.
+"""`quorate entities`: counts, lists, shows, exports, imports and deletes entities.
 
 Keys and states are the users' text, so nothing is printed that a terminal would interpret.
 """
@@ -28,6 +28,7 @@ PAGE_KEYS = 10_000
 STATE_BYTES = 1024 * 1024
 TRIED_NODES = 3
 EXPORTED_AT_ONCE = 16
+EXPORTED = ("key", "state", "version", "reminders", "omitted", "class", "lacks", "digest", "types")
 NEED_A_NODE = {
     "delete_entity": "nothing was deleted",
     "outbox": "the outbox was not read",
@@ -54,13 +55,24 @@ def entities(
         bool,
         typer.Option(
             "--export",
-            help="Print each entity of CLASS with its state and its reminders, as JSON Lines. This leaves out the arguments "
+            help="Print each entity of CLASS with its state and its reminders, as JSON Lines; with --show, only that one. This leaves out the arguments "
             "of reminders, outboxes, and the kept replies of `once`. To keep everything, use `quorate backup`, and back up a "
             "separate state store too.",
         ),
     ] = False,
+    source: Annotated[
+        typer.FileBinaryRead | None,
+        typer.Option(
+            "--import", help="Give entities of CLASS the states in this export. - is stdin.", metavar="FILE"
+        ),
+    ] = None,
+    dry_run: Annotated[bool, typer.Option("--dry-run", help="Check an import, and change nothing.")] = False,
+    overwrite: Annotated[
+        bool, typer.Option("--overwrite", help="Also import over states that have changed since the export.")
+    ] = False,
+    create: Annotated[bool, typer.Option("--create", help="Also import entities that do not exist.")] = False,
 ) -> None:
-    """Count the entities of each class, list or export those of one, or show or delete an entity.
+    """Count the entities of each class, list, export or import those of one, or show or delete an entity.
 
     Give a KEY as it is listed: user-7, 7, '7', ('a', 1) or UUID('...'). Exit code 3 if an answer is incomplete.
 
@@ -72,13 +84,22 @@ def entities(
         raise typer.BadParameter("give --show or --delete, not both")
     if key is not None and (kind is None or prefix):
         raise typer.BadParameter("--show and --delete need a CLASS, and no PREFIX")
-    if export and (kind is None or key is not None):
-        raise typer.BadParameter("--export needs a CLASS, and neither --show nor --delete")
+    if export and (kind is None or delete is not None):
+        raise typer.BadParameter("--export needs a CLASS, and no --delete")
+    options = {"dry_run": dry_run, "overwrite": overwrite, "create": create}
+    if source is None and any(options.values()):
+        raise typer.BadParameter("--dry-run, --overwrite and --create need --import")
+    if source is not None and (kind is None or prefix or export or key is not None or source.isatty()):
+        raise typer.BadParameter(
+            "--import needs a CLASS and a file or pipe, and no PREFIX, --export, --show or --delete"
+        )
     node = connect.chosen_node(at, access)
     if kind is None:
         _print_classes(run_command(ask(node, access, "entity_classes", True)), json)
+    elif source is not None:
+        _import(node, access, kind, source, options, json)
     elif export:
-        _require_complete(run_command(_export(node, access, kind, prefix)))
+        _require_complete(run_command(_export(node, access, kind, prefix, show)))
     elif key is None:
         _require_complete(run_command(_print_keys(node, access, kind, prefix, json)))
     elif show is not None:
@@ -129,7 +150,35 @@ async def _key_pages(client: Client, kind: str, prefix: str) -> AsyncIterator[di
             return
 
 
-async def _export(node: str | None, access: Access, kind: str, prefix: str) -> list[Any]:
+def _import(
+    node: str | None, access: Access, kind: str, file: object, options: dict[str, bool], json: bool
+) -> None:
+    from .entity_import import Import
+
+    async def run() -> None:
+        async with any_client(node, access) as (client, unreached):
+            if unreached:
+                raise LinkError(
+                    f"nothing was imported, because that needs a link with a running node: {unreached}"
+                )
+            await request(client, "import_entities", [kind, [], options])  # fails for an unknown class
+            await job.run(file, lambda lines: request(client, "import_entities", [kind, lines, options]))
+
+    job = Import(dry_run=options["dry_run"])
+    try:
+        run_command(run())
+    except BaseException:
+        if any(job.counts.values()):
+            output.say(f"stopped after {job.summary()}. To go on, import the same file again", err=True)
+        raise
+    if json:
+        output.print_json(job.counts)
+    else:
+        output.say(job.summary())
+    raise typer.Exit(job.exit_code())
+
+
+async def _export(node: str | None, access: Access, kind: str, prefix: str, only: str | None) -> list[Any]:
     """Returns what is missing."""
     missing: dict[str, set[int]] = {}
 
@@ -139,9 +188,15 @@ async def _export(node: str | None, access: Access, kind: str, prefix: str) -> l
 
     async def export(client: Client, keys: Iterator[str]) -> None:
         for key in keys:
-            if (found := await request(client, "entity", [kind, key, STATE_BYTES])) is None:
+            try:
+                found = await request(client, "export_entity", [kind, key, STATE_BYTES])
+            except ConfigError:  # a node of 0.4.0
+                found = await request(client, "entity", [kind, key, STATE_BYTES])
+            if found is None and only is not None:
+                raise CommandFailed(_no_entity(kind, key))
+            if found is None:
                 continue  # it was deleted meanwhile
-            line = {name: found[name] for name in ("key", "state", "version", "reminders", "omitted")}
+            line = {name: found[name] for name in EXPORTED if name in found}
             sys.stdout.write(json_text(line) + "\n")
             note(found["missing"])
             if found["omitted"]:
@@ -150,10 +205,13 @@ async def _export(node: str | None, access: Access, kind: str, prefix: str) -> l
                 )
 
     async with any_client(node, access) as (client, _):
-        async for page in _key_pages(client, kind, prefix):
-            note(page["missing"])
-            keys = iter(page["keys"])
-            await asyncio.gather(*(export(client, keys) for _ in range(EXPORTED_AT_ONCE)))
+        if only is not None:
+            await export(client, iter([only]))
+        else:
+            async for page in _key_pages(client, kind, prefix):
+                note(page["missing"])
+                keys = iter(page["keys"])
+                await asyncio.gather(*(export(client, keys) for _ in range(EXPORTED_AT_ONCE)))
     return [{"why": why, "partitions": sorted(numbers)} for why, numbers in missing.items()]
 
 

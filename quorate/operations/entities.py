@@ -1,5 +1,7 @@
 """What a node does for `quorate entities` and for the operator's page. Classes are given by name, and keys as text (`literals.py`)."""
 
+import asyncio
+import json
 from collections.abc import Callable, Mapping
 from contextlib import aclosing, suppress
 from math import inf
@@ -14,6 +16,7 @@ from quorate.registry.records.keys import decode_name, encode_prefix, partition_
 
 PAGE_KEYS, PAGE_CHARACTERS = 10_000, 512 * 1024  # in one reply
 STATE_BYTES = 1024 * 1024
+IMPORT_S = 60.0  # for one entity, which may have to finish its work and stop
 COUNTED_S = 5.0  # between two counts for the page, at least
 PARTITION_S, KEY_S = 0.01, 0.0005  # of that pause, for each that was counted: some 40 times its cost
 NUMBER_BYTES = 2  # of the partition in a cursor
@@ -32,6 +35,8 @@ class EntityOperations:
         node.admin.add("entity_keys", self._keys)
         node.admin.add("entity", self._show)
         node.admin.add("delete_entity", self._delete)
+        node.admin.add("export_entity", self._export)
+        node.admin.add("import_entities", self._import)
 
     def last_counts(self) -> list[dict[str, Any]] | None:
         """The classes as they were last counted, or None before that. If the counts are old, this begins to count again."""
@@ -142,6 +147,33 @@ class EntityOperations:
             "missing": _by_reason(coverage.missing),
             "reminders": [dict(zip(fields, one, strict=False)) for one in sorted(look.reminders, key=_due)],
         }
+
+    async def _export(self, args: Any) -> object:
+        from quorate.registry.entities.lines import line_of
+        from quorate.registry.entities.literals import key_in
+
+        kind, text, limit_bytes = args
+        coverage, key = await self._coverage(kind), key_in(str(text))
+        if (look := await coverage.look(key, min(int(limit_bytes), STATE_BYTES))) is None:
+            return None
+        more = {"partition": partition_of(coverage.kind, key).number, "missing": _by_reason(coverage.missing)}
+        return await line_of(coverage.kind, key, look) | more
+
+    async def _import(self, args: Any) -> object:
+        """The outcome of each line, and a remark."""
+        kind, texts, options = args
+        entities = self._singletons().entities_named(await self.identity(kind), IMPORT_S)
+
+        async def one(line: Any) -> list[str]:
+            try:
+                outcome = await entities.import_state(line, **options)
+            except (QuorateError, ValueError) as error:
+                is_certain = options["dry_run"] or getattr(error, "outcome", "no") == "no"
+                return ["refused" if is_certain else "unknown", f"{line['key']}: {error}"]
+            lacks = outcome == "created" and line.get("reminders")
+            return [outcome, f"{line['key']}: its reminders are not imported" if lacks else ""]
+
+        return await asyncio.gather(*(one(json.loads(text)) for text in texts))
 
     async def _delete(self, args: Any) -> object:
         from quorate.registry.entities.literals import key_in

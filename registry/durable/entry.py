@@ -28,7 +28,7 @@ from quorate.registry.objects.former_arguments import former_digests
 from quorate.registry.outbox.mail import has_mail
 from quorate.registry.outbox.protocol import DELIVER, Attempt
 from quorate.registry.outbox.receiver import MarkedDelivery
-from quorate.registry.routing.messages import DELETE, RECONCILE, REMINDER
+from quorate.registry.routing.messages import DELETE, IMPORT, RECONCILE, REMINDER
 from quorate.registry.routing.once import ONCE
 from quorate.registry.transactions.journal import EXCLUSIVE, Journal
 from quorate.registry.transactions.messages import (
@@ -115,7 +115,11 @@ def ways_in(raw: dict[str, Method], hook: Method | None) -> dict[str, Method]:
         await reminder(server, due, Kind.REENTRANT)
 
     own: dict[str, Method] = {REMINDER: reminder, REENTRANT_REMINDER: reentrant_reminder, WAKE: _wake}
-    return methods | own | methods_for(hook)
+    return methods | own | {IMPORT: _import} | methods_for(hook)
+
+
+async def _import(server: Server, *order: Any) -> object:
+    return await server._quorate_runtime.host().meet_import(*order)
 
 
 def _entry(method: Method, way_of: Callable[..., Way] | None = None, *, own: bool = False) -> Method:

@@ -1,4 +1,4 @@
-"""What a node answers about the entities of one partition. Read only: it starts neither an entity nor a partition.
+"""What a node answers about the entities of one partition. An answer starts neither an entity nor a partition.
 
 An entity exists while it runs, or has a checkpoint, a stored state or a reminder. Only the owner of a partition knows which ones run.
 For a partition without an owner, any node with the right state store can answer. `coverage.py` asks.
@@ -76,6 +76,7 @@ class Look(NamedTuple):
     problem: str
     dicts: Sequence[bytes] = ()  # the names of such fields of a model, because an empty one has no parts
     also_stored: dict[str, int] | None = None  # see `EntityInfo`
+    marks: dict[bytes, bytes] | None = None  # the parts in `LAYOUT_MARKS`; 0.4.0 sends none
 
 
 class Lowest:
@@ -112,6 +113,7 @@ class Catalog:
         self._shards = shards
         self._stores = site.stores
         self._has_warned = False
+        site.import_with(_import)
         self._questions: dict[str, Callable[..., Awaitable[Sequence[Any]]]] = {
             "partitions": self._partitions,
             "keys": self._keys,
@@ -195,7 +197,7 @@ class Catalog:
         reminders = [[one.title, one.method, one.due, one.every_s, one.tries, one.error] for one in own]
         fence = 0 if shard is None else _fence_of(shard, key)
         exists = bool(fence or checkpoint or (parts and not only_remains(parts)) or reminders)
-        shown, omitted, dicts = await _users_parts(parts, limit_bytes)
+        shown, omitted, dicts, marks = await _users_parts(parts, limit_bytes)
         also = await _also_stored(parts, reminders=len(own), checkpoint=int(checkpoint is not None))
         if checkpoint is not None and len(checkpoint) > limit_bytes:
             checkpoint, omitted = None, omitted + 1
@@ -212,6 +214,7 @@ class Catalog:
             problem,
             [] if omitted else dicts,
             also,
+            None if omitted else marks,
         )
 
     # The sources
@@ -310,6 +313,12 @@ class Catalog:
         return found is None or description_of(found).durable
 
 
+async def _import(shard: Shard, key: bytes, args: tuple[Any, ...], *, runs: bool) -> object:
+    from .imports import carry_out
+
+    return await carry_out(shard, key, args, runs=runs)
+
+
 def _fence_of(shard: Shard, key: bytes) -> int:
     """The fence of an entity that runs, or 0."""
     one = shard.active.get(key)
@@ -347,16 +356,21 @@ async def _also_stored(parts: Mapping[bytes, bytes], **counts: int) -> dict[str,
     return {kind: count for kind, count in counts.items() if count}
 
 
-async def _users_parts(parts: Mapping[bytes, bytes], room_bytes: int) -> tuple[list[bytes], int, list[bytes]]:
-    """The names and values of the parts that fit, the number of the others, and `Look.dicts`."""
+async def _users_parts(
+    parts: Mapping[bytes, bytes], room_bytes: int
+) -> tuple[list[bytes], int, list[bytes], dict[bytes, bytes]]:
+    """The names and values of the parts that fit, the number of the others, `Look.dicts` and `Look.marks`."""
+    marks: dict[bytes, bytes] = {}
     dicts: list[bytes] = []
     shown: list[bytes] = []
     omitted = 0
     async for some in slices(parts.items(), 10 * AT_ONCE):
         for part, value in some:
             if part.startswith(b"\0"):
-                from quorate.registry.models.layout import ORDERS
+                from quorate.registry.models.layout import LAYOUT_MARKS, ORDERS
 
+                if part.startswith(LAYOUT_MARKS):
+                    marks[part] = value
                 if part.startswith(order := ORDERS + b"\0"):
                     dicts.append(part.removeprefix(order))
                 continue
@@ -365,4 +379,4 @@ async def _users_parts(parts: Mapping[bytes, bytes], room_bytes: int) -> tuple[l
                 room_bytes -= size_bytes
             else:
                 omitted += 1
-    return shown, omitted, dicts
+    return shown, omitted, dicts, marks

@@ -1,7 +1,8 @@
 """`Entities`: all entities of one class, as `node.entities(Class)` returns them."""
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine
+import json
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import aclosing, nullcontext
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -11,6 +12,7 @@ from quorate.core import ConfigError, DecodeError, NotCallable, method_name
 from quorate.core.scheduling.output_gate import OUTPUT_GATE
 from quorate.registry.errors import NotASingleton
 from quorate.registry.objects.singleton import Singleton
+from quorate.registry.records.capabilities import IMPORTS
 from quorate.registry.records.keys import (
     decode_name,
     encode_name,
@@ -19,7 +21,7 @@ from quorate.registry.records.keys import (
     entity_key,
     partition_of,
 )
-from quorate.registry.routing.messages import DELETE, ENTITY, IF_EXISTS
+from quorate.registry.routing.messages import DELETE, ENTITY, IF_EXISTS, IMPORT
 from quorate.registry.routing.router import EntityRef, Router
 
 from .catalog import AT_ONCE, Catalog
@@ -99,7 +101,7 @@ class Entities(Generic[S]):
         async for key in chats.keys(prefix="user-"):
             print(key, await chats.show(key))
 
-    * Only `each` starts entities, and nothing creates one. This node need not export the class.
+    * Only `each` starts entities, and only `import_state` creates one. This node need not export the class.
     * A listing is no snapshot. It has each entity once that exists from its beginning to its end, in no particular order.
     * If a partition has not answered for `timeout_s` seconds, a listing goes on with the others, and raises `IncompleteListing` at its end.
       Without a quorum, it raises `NoQuorum`.
@@ -203,6 +205,58 @@ class Entities(Generic[S]):
             gate.calling(ref, self.delete, (), {})
         # Not `Ref.call`, whose direct way would start the entity.
         return bool(await self._kernel.ask(ref.pid, ENTITY, (encoded, DELETE, (), {}), {}, self._timeout_s))
+
+    async def export_state(self, key: object) -> dict[str, Any] | None:
+        """The line that `quorate entities --export` prints for an entity, or None if there is none. Raises `IncompleteListing`."""
+        from .lines import STATE_BYTES, line_of
+
+        encoded, coverage = encode_name(key), await self._coverage()
+        look = await coverage.look(encoded, STATE_BYTES)
+        coverage.require_complete(1)
+        return None if look is None else await line_of(coverage.kind, encoded, look)
+
+    async def import_state(
+        self, line: Mapping[str, Any], *, overwrite: bool = False, create: bool = False, dry_run: bool = False
+    ) -> str:
+        """Give a `Durable` entity the state in a line of an export, in one write. Returns "changed", "created" or "unchanged".
+
+        A running entity is stopped for that. Its reminders, outbox and kept replies stay. A `dry_run` only checks.
+        A state that has changed since the export needs `overwrite`, and an entity that does not exist needs `create`.
+
+        Raises `ValueError` if the line is refused, which changes nothing. Also raises `NotASingleton` as `delete` does, and the errors of
+        a call. If their outcome is unknown, import the line again.
+        """
+        from .lines import LINE_CHARACTERS, key_of
+
+        kind, encoded, text = self._identity(), key_of(line), json.dumps(line, ensure_ascii=False)
+        entity_key(name := entities_partition(kind, encoded), encoded)  # raises `TooLarge`
+        if (its := str(line.get("class", kind))) != kind and await self._confirm(its) != await self._confirm(
+            kind
+        ):
+            raise ValueError(
+                f'it is from the class {its:.200}, not {kind}. If that is intended, change its "class"'
+            )
+        if len(text) > LINE_CHARACTERS:
+            raise ValueError("it is over 8 MiB. Change such a state with a method")
+        self._require_importers(kind)
+        ref, order = self._router.entity(name, encoded), (text, overwrite, create, dry_run)
+        if (gate := OUTPUT_GATE.get()) is not None:
+            gate.calling(ref, self.import_state, (), {})
+        outcome, why = await self._kernel.ask(
+            ref.pid, ENTITY, (encoded, IMPORT, order, {}), {}, self._timeout_s
+        )
+        if why:
+            raise ValueError(why)
+        return str(outcome)
+
+    def _require_importers(self, kind: str) -> None:
+        if self._directory.up_to_date and not self._directory.is_exported(kind):
+            raise NotASingleton(f"no running node exports {kind}, so nothing was imported")
+        for member in self._directory.members.values():
+            if not member.can(IMPORTS) and member.suits(kind):
+                raise ValueError(
+                    f"{member.node} runs a release of Quorate that cannot import. Upgrade it first"
+                )
 
     @overload
     def each(

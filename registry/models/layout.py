@@ -29,6 +29,7 @@ from .unstorable import NOT_SAVED, StateEncodeError, StateTooLarge
 ORDERS = b"\0order"
 UNSET = b"\0unset"
 FORMAT_PART = b"\0layout"
+LAYOUT_MARKS = (ORDERS + b"\0", UNSET + b"\0", FORMAT_PART)  # prefixes of parts
 FORMAT = b"1"  # also that of a state without the part
 
 _EXACT_KEYS = frozenset({str, int})  # as a name, another key may lose something, such as its time zone

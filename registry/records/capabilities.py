@@ -10,11 +10,12 @@ ISOLATION = "isolate"  # it heeds the complaints of callers that cannot reach it
 STATE_MOVES = "move"  # it follows `quorate states move`
 DECLARATIONS = "declare"  # it records what it exports, so that renames are noticed
 COUNT_ATTEMPTS = "count"  # it can be told how often a message of an outbox has failed
+IMPORTS = "import"  # it imports the states of its entities
 
 UNSTATED = frozenset({APPOINTMENTS, EXODUS, ISOLATION, STATE_MOVES, DECLARATIONS})
 """The capabilities of 0.4.0, whose record has no list of them."""
 
-OWN = UNSTATED | {COUNT_ATTEMPTS}
+OWN = UNSTATED | {IMPORTS, COUNT_ATTEMPTS}
 REQUIRED = UNSTATED
 
 BARRED = "barred"

@@ -37,6 +37,7 @@ from .route_machine import RoutedMessage
 MESSAGE = "(message)"  # the method that handles a plain message, in its turn
 RECONCILE = "(reconcile)"  # the one that offers parked state
 REMINDER = "(reminder)"  # the one that handles a reminder
+IMPORT = "(import)"  # the method that replaces the state of an entity
 DELETE = "(delete)"  # the one that deletes an entity
 ENTITY = "(entity)"  # the one that passes (key, method, args, kwargs) on to an entity
 IF_EXISTS = " (if it exists)"  # after the name of a method: the call must not create its entity

@@ -14,6 +14,7 @@ from quorate.core import (
     CalleeExited,
     Caller,
     CallError,
+    CallRejected,
     EncodeError,
     Exit,
     Factory,
@@ -655,6 +656,15 @@ class Activation:
         self.has_former_state = False
         return True
 
+    async def meet_import(self, *order: Any) -> object:
+        """Answer an import, or stop and return the message to the shard. See `entities/imports.py`."""
+        if reply := await self.shard.site.importer(self.shard, self.key, order, runs=True):
+            return reply
+        self.hold()
+        if self.stage is Stage.RUNNING and self.shard.is_open:
+            self.shard.stop(self, self.shard.stop_alone(self, saves=True))
+        raise CallRejected(NoProcess(f"{self} stops for an import"))
+
     def post(self) -> Post:
         return self.shard.site.post
 
@@ -846,6 +856,8 @@ class Home(Protocol):
     def gone(self, one: Activation) -> None: ...
     def exists(self, one: Activation) -> Sequence[Compare]: ...
     async def erase(self, one: Activation) -> None: ...
+    def stop(self, one: Activation, steps: Coroutine[Any, Any, object]) -> None: ...
+    async def stop_alone(self, one: Activation, *, saves: bool) -> None: ...
     def end_retired(self, one: Activation) -> None: ...
     def may_have_stored(self) -> bool: ...
     def stored(self) -> Owned: ...

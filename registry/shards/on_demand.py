@@ -2,7 +2,7 @@
 
 A deletion is a message. An entity that runs handles it by retiring. For any other, the shard carries it out without starting the entity,
 and later messages wait meanwhile. They also wait while the shard looks an entity up, for a call that must not create it.
-The shard also answers a receiver's `CONFIRM` without a start.
+The shard also answers a receiver's `CONFIRM` without a start, and imports a state (`entities/imports.py`).
 
 A shard in which nothing has run for a while reports that, so that its owner can release it.
 """
@@ -23,7 +23,7 @@ from quorate.registry.outbox.protocol import CONFIRM
 from quorate.registry.outbox.rows import after_deletion
 from quorate.registry.outbox.stored import confirms
 from quorate.registry.records.keys import PARTITIONS, partition_named
-from quorate.registry.routing.messages import DELETE, RECONCILE
+from quorate.registry.routing.messages import DELETE, IMPORT, RECONCILE
 from quorate.registry.states.remains import Edit
 
 from .activation import Activation, HandOverTooSlow
@@ -51,7 +51,7 @@ class OnDemand(Keys):
         self._timer: Timer | None = None
         self._rest: Timer | None = None
         self._needed_at = self._now()  # the last message to a key that does not run now
-        self._deleting: set[bytes] = set()
+        self._deleting: set[bytes] = set()  # or importing
         self._looking_up: set[bytes] = set()
         self._found: set[bytes] = set()  # that exist, until their next start or deletion
         self._sleepers = Sleepers(shard.site.clock, shard.site.post, shard.site.stops)
@@ -90,6 +90,11 @@ class OnDemand(Keys):
             if key not in self._deleting:
                 self._looking_up.add(key)
                 self.shard.site.task(self._look_up(first))
+        elif first.request.method == IMPORT:
+            if key not in self._deleting:
+                self._deleting.add(key)
+                self.shard.take(key, lambda message: message is first)
+                self.shard.site.task(self._import(first))
         elif first.request.method != DELETE:
             self._start(key)
         elif fence := self._fence_for(key):
@@ -169,7 +174,7 @@ class OnDemand(Keys):
             self._sleepers.began(activation.key)
 
     def gone(self, activation: Activation) -> None:
-        """Messages that wait start it again, unless they would always find it exiting. A deletion may cure that."""
+        """Messages that wait start it again, unless they would always find it exiting. A deletion or an import may cure that."""
         shard, key, error = self.shard, activation.key, activation.error
         self._needed_at = max(self._needed_at, self._used.pop(key))
         if not self._used:
@@ -178,7 +183,9 @@ class OnDemand(Keys):
         if activation.stage is Stage.FAILED and not shard.over and shard.lease.valid():
             reachable("entities: a start has failed")
             text = f"{activation} does not start on {shard.site.node.name}: {failure_text(error)}"
-            deletions = (one.number for one in shard.waiting.get(key, ()) if one.request.method == DELETE)
+            deletions = (
+                one.number for one in shard.waiting.get(key, ()) if one.request.method in (DELETE, IMPORT)
+            )
             until = next(deletions, inf)
             count = shard.refuse(
                 key, lambda: DoesNotStart(f"{text}; the call was not handled"), lambda one: one.number < until
@@ -230,6 +237,18 @@ class OnDemand(Keys):
         self._fences.stopped(key, fence, tidy=shard.is_open)
         shard.answered(message)
         shard.settle(key)
+
+    async def _import(self, message: Message) -> None:
+        try:
+            message.reply(
+                await self.shard.site.importer(self.shard, message.key, message.request.args, runs=False)
+            )
+        except CalleeExited as error:
+            message.fail(error)
+        finally:
+            self._deleting.remove(message.key)
+        self.shard.answered(message)
+        self.shard.settle(message.key)
 
     # An idle partition
 

@@ -2,7 +2,7 @@
 
 import logging
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
@@ -97,6 +97,7 @@ class Site:
         self.post = Post(node, store, directory, ref, transport.task)
         self.failures = Failures(self.class_of)
         self.listener: ShardListener | None = None
+        self.importer: Callable[..., Awaitable[object]]  # see `entities/imports.py`
         self.starts = Backlog(self.clock, STARTS_AT_ONCE)
         self.due = Budget(self.clock, self.starts)
         self.wakes = wakes_of_node(self.clock, self.due)
@@ -125,6 +126,9 @@ class Site:
     def deadline(self) -> Deadline | None:
         """While this node drains: the times of the drain that ends first."""
         return min(self.drains, key=lambda one: one.ends_at) if self.drains else None
+
+    def import_with(self, importer: Callable[..., Awaitable[object]]) -> None:
+        self.importer = importer
 
     def listen(self, listener: ShardListener | None) -> None:
         self.listener = listener

@@ -246,11 +246,13 @@ class Singletons:
         known = partial(self._identity_of, kind)
         return Entities(self.catalog, self._router, known, self.confirmed_identity, concurrency, timeout_s)
 
-    def entities_named(self, identity: str) -> "quorate.Entities[Any]":
+    def entities_named(self, identity: str, timeout_s: float = 10.0) -> "quorate.Entities[Any]":
         """`entities` for the command line, with the name under which the entities of a class are stored."""
         from quorate.registry.entities.entities import Entities
 
-        return Entities(self.catalog, self._router, lambda: identity, self.confirmed_identity)
+        return Entities(
+            self.catalog, self._router, lambda: identity, self.confirmed_identity, timeout_s=timeout_s
+        )
 
     async def confirmed_identity(self, name: str) -> str:
         """The name under which the entities of the class `name` are stored, even if this node has just started. Raises `NoQuorum`."""

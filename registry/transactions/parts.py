@@ -11,6 +11,7 @@ from functools import lru_cache
 from types import MappingProxyType
 from typing import Protocol
 
+from quorate.core import slices
 from quorate.registry.records.key_order import SortedKeys, position
 from quorate.registry.states.buckets import REPLY
 from quorate.registry.states.hints import DUE, EXPIRY
@@ -59,6 +60,14 @@ class Parts:
         self.tables: dict[bytes, dict[bytes, bytes]] = {}
         self.own_tables: dict[bytes, dict[bytes, bytes]] = {}
         self._orders: dict[bytes, SortedKeys] = {}  # of the tables that are large, or were iterated
+
+    @classmethod
+    async def of(cls, stored: Mapping[bytes, bytes]) -> "Parts":
+        new = cls()
+        async for some in slices(stored.items(), AT_ONCE):
+            for part, data in some:
+                new.set(part, data)
+        return new
 
     def copy(self) -> "Parts":
         new = Parts()

@@ -1,0 +1,283 @@
+"""An exported state can be edited and imported."""
+
+import asyncio
+import json
+from base64 import b64decode
+from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta
+from decimal import Decimal
+from enum import Enum
+from typing import Any
+from zoneinfo import ZoneInfo
+
+import pydantic
+import pytest
+from hypothesis import Phase, given, settings
+from hypothesis import strategies as st
+
+import quorate
+from quorate.cli.json_text import json_text
+from quorate.jepsen_like import Simulation, simulate
+from quorate.registry.entities.mask import STARS
+
+
+class Size(Enum):
+    SMALL = 1
+    LARGE = 2
+
+
+class Item(pydantic.BaseModel):
+    price: Decimal = Decimal(0)
+    size: Size = Size.SMALL
+    lasts: timedelta = timedelta(days=1)
+    at: datetime | None = None
+
+
+@dataclass
+class State:
+    rows: quorate.Table[int, Item]
+    cents: int = 0
+    items: list[Item] = field(default_factory=list)
+    secret: pydantic.SecretStr | None = None
+    anything: Any = None
+
+
+class Order(quorate.Durable[State], name="order"):
+    def take_over(self, state):
+        assert self.state.cents >= 0
+        self.cached = self.state.cents
+
+    def put(self, **fields):
+        for name, value in fields.items():
+            setattr(self.state, name, value)
+
+    def fill(self, items: list[Item]):
+        self.put(items=items, secret=pydantic.SecretStr("hidden"))
+        self.state.rows.update({at: one.model_copy() for at, one in enumerate(items)})
+
+    def add(self):
+        self.state.cents += 1
+        return self.state.cents
+
+    async def add_later(self):
+        await self.set_reminder(Order.add, after_s=20)
+
+    def read(self):
+        state = self.state
+        items = [(one, sorted(one.model_fields_set)) for one in [*state.items, *state.rows.values()]]
+        return [state.cents, state.secret and state.secret.get_secret_value(), state.anything, repr(items)]
+
+    def start(self):
+        return self.cached, self.fence
+
+
+class Plain(quorate.Durable, name="plain"):
+    def put(self, anything, items: list[Item]):
+        self.state["value"] = [anything, items]
+        self.state["rows"][1, "a"] = anything
+
+    def read(self):
+        return [self.state["value"], dict(self.state["rows"])]
+
+
+@dataclass
+class Total:
+    total: int = 0
+
+
+class Newer(quorate.Durable[Total], name="newer"):
+    state_version = 1
+
+    def upgrade(self, old):
+        old.state["total"] = old.state.pop("cents")
+
+    def read(self):
+        return self.state.total
+
+
+def run(steps, nodes=2):
+    async def main():
+        async with Simulation(seed=1, nodes=nodes, store="sql", exports=[Order, Plain, Newer]) as sim:
+            await sim.start("n1", steps(sim.node("n1")))
+
+    simulate(main)
+
+
+async def edited(entities, key, **fields):
+    line = json.loads(json_text(await entities.export_state(key)))
+    return line | {"state": line["state"] | fields}
+
+
+ZONES = [None, UTC, ZoneInfo("Europe/Berlin")]
+TIMES = st.datetimes(datetime(1990, 1, 1), datetime(2090, 1, 1), timezones=st.sampled_from(ZONES))
+TEXTS = st.text(max_size=5) | st.sampled_from(["1", "nan", "$bytes", "$type", STARS])
+KEYS = st.one_of(
+    TEXTS, st.integers(), st.uuids(), st.dates(), st.binary(max_size=3), st.tuples(st.integers(), TEXTS)
+)
+PRICES = st.decimals(allow_nan=False, allow_infinity=False)
+VALUES = st.recursive(
+    st.one_of(
+        KEYS, st.none(), st.booleans(), st.floats(), PRICES, TIMES, st.timedeltas(), st.sets(KEYS, max_size=1)
+    ),
+    lambda inner: st.lists(inner) | st.tuples(inner, inner) | st.dictionaries(KEYS, inner),
+    max_leaves=8,
+)
+ITEMS = st.fixed_dictionaries({}, optional={"price": PRICES, "size": st.sampled_from(Size), "at": TIMES})
+
+
+@pytest.mark.long
+@settings(max_examples=40, deadline=None, phases=[Phase.generate])
+@given(KEYS, VALUES, st.lists(ITEMS.map(Item.model_validate), max_size=3))
+def test_an_export_and_an_import_give_equal_states(key, anything, items):
+    async def steps(node):
+        await node.entity(Order, key).call(Order.fill, items)
+        await node.entity(Order, key).call(Order.put, anything=anything)
+        await node.entity(Plain, key).call(Plain.put, [anything, {1: b"", "1": ()}], items)
+        for kind in (Order, Plain):
+            them, ref = node.entities(kind), node.entity(kind, key)
+            line, before = await edited(them, key), await ref.call(kind.read)
+            assert await them.import_state(line) == "unchanged"
+            await them.delete(key)
+            assert await them.import_state(line, create=True) == "created"
+            assert repr(await ref.call(kind.read)) == repr(before)
+            assert (await them.export_state(key))["digest"] == line["digest"]
+
+    run(steps, nodes=1)
+
+
+def test_an_import_restarts_the_entity_and_keeps_what_else_it_stores():
+    async def steps(node):
+        orders, ref = node.entities(Order), node.entity(Order, 1)
+        await ref.call(Order.fill, [Item(), Item(size=Size.LARGE)])
+        await ref.once("k").call(Order.add)
+        await ref.call(Order.add_later)
+        line, start = await edited(orders, 1, cents=50), await ref.call(Order.start)
+        assert b"hidden" not in b64decode(line["types"][2:])
+        line["state"]["rows"]["7"] = {"price": 1.5, "at": "2030-01-01T00:00:00Z"}
+        line["state"]["rows"]["0"]["lasts"] = "2 days, 0:00:00"
+        del line["state"]["items"][0]
+        assert await orders.import_state(line, dry_run=True) == "changed"
+        assert await ref.call(Order.start) == start
+        reads = [ref.call(Order.read) for _ in range(6)]
+        assert "changed" in await asyncio.gather(*reads[:3], orders.import_state(line), *reads[3:])
+        assert await orders.import_state(line) == "unchanged"
+        assert (await ref.call(Order.start))[0] == 50
+        assert await orders.import_state(await edited(orders, 1, secret=STARS)) == "unchanged"
+        assert await ref.once("k").call(Order.add) == 1
+        await asyncio.sleep(30)
+        assert (await ref.call(Order.read))[:2] == [51, "hidden"]
+        assert (await orders.show(1)).state["rows"][7]["price"] == Decimal("1.5")
+
+    run(steps)
+
+
+def test_a_write_that_races_with_an_import_is_never_lost():
+    async def steps(node):
+        async def add(key):
+            await asyncio.sleep(key / 2000)
+            await node.entity(Order, key).call(Order.add)
+
+        orders = node.entities(Order)
+        for key in range(20):
+            await add(key)
+            line = await edited(orders, key, cents=100)
+            added, outcome = await asyncio.gather(add(key), orders.import_state(line), return_exceptions=True)
+            assert added is None
+            assert (await orders.show(key)).state["cents"] == (101 if outcome == "changed" else 2)
+
+    run(steps)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("fault", ["crash", "drain"])
+def test_an_import_is_whole_and_can_be_repeated_when_its_owner_goes(fault):
+    async def one(node, key):
+        orders, ref = node.entities(Order, timeout_s=60), node.entity(Order, key).within(60)
+        await ref.call(Order.add)
+        line = await edited(orders, key, cents=5, anything=5)
+        await barrier.wait()
+        await asyncio.sleep(key / 500)
+        try:
+            outcome = await orders.import_state(line)
+        except quorate.QuorateError as error:
+            outcome = error.outcome
+        await asyncio.sleep(30)
+        found = (await ref.call(Order.read))[::2]
+        assert found in {"changed": [[5, 5]], "no": [[1, None]], "unknown": [[5, 5], [1, None]]}[outcome]
+        assert await orders.import_state(line) == ("unchanged" if found == [5, 5] else "changed")
+
+    async def drain(node):
+        await node.drain()
+
+    async def main():
+        async with Simulation(seed=1, nodes=2, store="sql", exports=[Order]) as sim:
+            imports = [sim.start("n1", one(sim.node("n1"), key)) for key in range(30)]
+            await barrier.wait()
+            await sim.run_for(0.03)
+            if fault == "crash":
+                sim.crash("n2")
+            else:
+                await sim.start("n2", drain(sim.node("n2")))
+            await asyncio.gather(*imports)
+
+    barrier = asyncio.Barrier(31)
+    simulate(main)
+
+
+def test_a_refused_line_changes_nothing():
+    async def steps(node):
+        orders, ref = node.entities(Order), node.entity(Order, 1)
+        await ref.call(Order.add)
+        stale = await edited(orders, 1)
+        await ref.call(Order.put, cents=2**60 + 1)
+        good = await edited(orders, 1)
+        for line, why in [
+            (stale, "has changed since"),
+            (await edited(orders, 1, cnets=1), "no field 'cnets'"),
+            (await edited(orders, 1, items=[{"prise": 1}]), "Item has no field 'prise'"),
+            (await edited(orders, 1, rows={"1": {"size": 3}}), r"state.rows\[1\].size"),
+            (await edited(orders, 1, rows={"x": {}}), "valid integer"),
+            (await edited(orders, 1, cents="many"), "state.cents"),
+            (await edited(orders, 1, cents=2**60), "rounded"),
+            (await edited(orders, 1, secret=STARS), "masked"),
+            (good | {"state": None}, "delete"),
+            (good | {"version": 1}, "state_version 0"),
+            (good | {"class": "plain"}, "class plain"),
+            (good | {"omitted": 1}, "over 1 MiB"),
+            (good | {"key": "2"}, "no such entity"),
+            (stale | {"types": "2:"}, "later release"),
+            ({"key": "1", "state": {"cents": 1}, "version": 0}, "--overwrite"),
+        ]:
+            with pytest.raises(ValueError, match=why):
+                await orders.import_state(line)
+        assert (await edited(orders, 1), await orders.count()) == (good, 1)
+        assert await orders.import_state(stale, overwrite=True) == "changed"
+
+    run(steps)
+
+
+def test_an_import_mends_an_entity_that_does_not_start(caplog):
+    async def steps(node):
+        orders, ref = node.entities(Order), node.entity(Order, 1)
+        await orders.import_state({"key": 1, "state": {"cents": -1}, "version": 0}, create=True)
+        line = await edited(orders, 1, cents=1)
+        with pytest.raises(quorate.QuorateError, match="does not start"):
+            await ref.call(Order.add)
+        assert "changed" in await asyncio.gather(
+            ref.call(Order.read), orders.import_state(line), return_exceptions=True
+        )
+        assert await ref.call(Order.add) == 2
+
+    run(steps)
+
+
+def test_an_older_state_has_to_survive_its_upgrade():
+    async def steps(node):
+        line, them = {"key": "a", "state": {"cents": 3}, "version": 0}, node.entities(Newer)
+        for state, why in [({"cnets": 3}, "upgrade raised"), ({"cents": "x"}, "state.total")]:
+            with pytest.raises(ValueError, match=why):
+                await them.import_state(line | {"state": state}, create=True)
+        await them.import_state(line, create=True)
+        assert await node.entity(Newer, "a").call(Newer.read) == 3
+
+    run(steps)
