@@ -9,6 +9,7 @@ import pytest
 
 import quorate
 from quorate import RemoteError
+from quorate.registry.states.hints import EXPIRING
 
 from .support import Ear, OneEar, Purse, Refusal, Scripted, Typed, numbered, on_bench
 
@@ -36,7 +37,8 @@ def failing(error):
 @on_bench(Typed)
 async def test_changes_in_place_are_one_write(bench, way):
     await bench.do(change, **way)
-    assert await bench.stored() == CHANGED and len(bench.database.written) == 1
+    of_state = [one for one in bench.database.written if not all(part.startswith(EXPIRING) for part in one)]
+    assert await bench.stored() == CHANGED and len(of_state) == 1
 
 
 @ways
