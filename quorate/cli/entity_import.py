@@ -54,7 +54,7 @@ class Import:
     """One run. A line counts as unknown from when it is sent until its answer, so the counts also hold after Ctrl-C."""
 
     def __init__(self, *, dry_run: bool) -> None:
-        self.counts = dict.fromkeys(OUTCOMES, 0)
+        self.counts: dict[str, int] = dict.fromkeys(OUTCOMES, 0)
         self._dry_run = dry_run
         self._reported = 0
 

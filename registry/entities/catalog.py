@@ -113,7 +113,6 @@ class Catalog:
         self._shards = shards
         self._stores = site.stores
         self._has_warned = False
-        site.import_with(_import)
         self._questions: dict[str, Callable[..., Awaitable[Sequence[Any]]]] = {
             "partitions": self._partitions,
             "keys": self._keys,
@@ -311,12 +310,6 @@ class Catalog:
     def _may_be_durable(self, kind: str) -> bool:
         found = self.site.runnable(kind)
         return found is None or description_of(found).durable
-
-
-async def _import(shard: Shard, key: bytes, args: tuple[Any, ...], *, runs: bool) -> object:
-    from .imports import carry_out
-
-    return await carry_out(shard, key, args, runs=runs)
 
 
 def _fence_of(shard: Shard, key: bytes) -> int:

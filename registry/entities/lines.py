@@ -10,9 +10,7 @@ from collections.abc import Mapping
 from hashlib import blake2b
 from typing import Any, NamedTuple
 
-from msgpack import packb
-
-from quorate.core import Codec, slices
+from quorate.core import Codec, pack, slices
 from quorate.registry.description import description_of
 from quorate.registry.models.layout import LAYOUT_MARKS, ORDERS, UNSET, require_format, row_part
 from quorate.registry.states.remains import LEFT, only_remains
@@ -54,17 +52,17 @@ async def line_of(kind: str, key: bytes, look: Look) -> dict[str, Any]:
     _set_version(content, look.version)
     try:
         async for some in slices(content.items(), AT_ONCE):
-            types.update({part: packb(outline(raw(data))) if part[0] else data for part, data in some})
+            types.update({part: pack(outline(raw(data))) if part[0] else data for part, data in some})
     except (ValueError, TypeError, RecursionError):
         return line | {"lacks": "a stored value is damaged"}
-    return line | {"digest": await _digest(content), "types": FORMAT + b64encode(packb(types)).decode()}
+    return line | {"digest": await _digest(content), "types": FORMAT + b64encode(pack(types)).decode()}
 
 
 def key_of(line: Any) -> bytes:
     """The encoded key. Raises `ValueError` unless the line has the form of an export, with a whole state."""
     if not isinstance(line, Mapping):
         raise ValueError("it is no JSON object. Split an array into lines with jq -c '.[]'")  # noqa: TRY004 -- input
-    if why := line.get("lacks") or (line.get("omitted") and "it is over 1 MiB"):
+    if why := line.get("lacks") or (line.get("omitted") not in (None, 0, "0") and "it is over 1 MiB"):
         raise ValueError(f"the export could not carry this state: {why}. Change it with a method")
     for name, kinds, what in (
         ("key", (str, int), "a text"),
@@ -136,7 +134,7 @@ async def _content(
             if isinstance(given, dict) and (had_rows or is_table):
                 content |= await _rows(name, given, templates, restorer)
             else:
-                content[name] = packb(restorer.value(given, raw(templates.get(name))))
+                content[name] = pack(restorer.value(given, raw(templates.get(name))))
         except ValueError as error:
             raise ValueError(f"state.{field}: {error}") from None
     for name, data in templates.rows(UNSET).items():
@@ -168,10 +166,10 @@ async def _rows(
         for text, row in some:
             if (key := key_in(text)) in rows:
                 raise ValueError(f"it has the key {text} twice")
-            rows[key] = packb(restorer.value(row, raw(known[key]) if key in known else other))
+            rows[key] = pack(restorer.value(row, raw(known[key]) if key in known else other))
     content = {row_part(name, key): data for key, data in rows.items()}
     if (order := templates.rows(ORDERS).get(name)) is not None:
-        content[row_part(ORDERS, name)] = packb(
+        content[row_part(ORDERS, name)] = pack(
             [key for key in dict.fromkeys(raw(order)) | rows if key in rows]
         )
     return content
@@ -187,5 +185,5 @@ async def _digest(content: Mapping[bytes, bytes]) -> str:
     total = 0
     async for some in slices(content.items(), AT_ONCE):
         for pair in some:
-            total ^= int.from_bytes(blake2b(packb(pair), digest_size=12).digest())
+            total ^= int.from_bytes(blake2b(pack(pair), digest_size=12).digest())
     return f"{total:024x}"

@@ -11,9 +11,9 @@ from datetime import date, datetime, time
 from decimal import Decimal
 from typing import Any
 
-from msgpack import ExtType, packb, unpackb
+from msgpack import ExtType, unpackb
 
-from quorate.core import Code, Codec
+from quorate.core import Code, Codec, pack
 from quorate.core.runtime.real import UUID
 
 from .contents import plain_value
@@ -41,13 +41,11 @@ def outline(value: Any) -> Any:
     """A value without the texts, bytes and numbers that JSON carries, so that an export has no hidden copy of them."""
     match value:
         case ExtType(code, data) if code in _SEQUENCES:
-            return ExtType(code, packb(outline(raw(data))))
+            return ExtType(code, pack(outline(raw(data))))
         case ExtType(code, data) if code in _NAMED:
             name, body, *rest = raw(data)
             defaults = {one: body[one] for one in _unset(body, rest)} if code == Code.MESSAGE else {}
-            return ExtType(
-                code, packb([name, outline(body) | defaults if defaults else outline(body), *rest])
-            )
+            return ExtType(code, pack([name, outline(body) | defaults if defaults else outline(body), *rest]))
         case list():
             return list(map(outline, value))
         case dict():
@@ -74,9 +72,9 @@ class Restorer:
             return template
         match template, given:
             case ExtType(code, data), list() if code in _SEQUENCES:
-                return ExtType(code, packb(self._list(given, raw(data))))
+                return ExtType(code, pack(self._list(given, raw(data))))
             case ExtType(code, data), dict() if code in _NAMED:
-                return ExtType(code, packb(self._named(code, given, *raw(data))))
+                return ExtType(code, pack(self._named(code, given, *raw(data))))
             case dict(), dict():
                 keys = {_key_text(key): key for key in template}
                 keys = {text: key for text, key in keys.items() if text in given} | {
@@ -118,9 +116,7 @@ class Restorer:
         fields = self.value(given, body)
         if name and not self._has_model and (new := fields.keys() - body.keys()):
             raise ValueError(f"the stored {name} has no field {min(new)!r}")
-        unset = [
-            one for one in _unset(body, rest) if one in fields and packb(fields[one]) == packb(body[one])
-        ]
+        unset = [one for one in _unset(body, rest) if one in fields and pack(fields[one]) == pack(body[one])]
         marks = unset if name else [list(fields).index(one) for one in unset]
         return [name, fields, marks, *rest[1:]] if rest else [name, fields]
 
@@ -144,10 +140,10 @@ class Restorer:
 
 def _like(template: ExtType, text: str) -> Any:
     if template.code == Code.ENUM:
-        return ExtType(template.code, packb(text.rsplit(".", 1)))
+        return ExtType(template.code, pack(text.rsplit(".", 1)))
     new = _PARSERS[template.code](text)
     if isinstance(new, datetime) and new.tzinfo:
-        former: Any = _CODEC.decode(packb(template))
+        former: Any = _CODEC.decode(pack(template))
         if former.tzinfo and (zoned := new.astimezone(former.tzinfo)).utcoffset() == new.utcoffset():
             new = zoned
     return raw(_CODEC.encode(new))
@@ -160,7 +156,7 @@ def _unset(fields: dict[str, Any], rest: Any) -> list[str]:
 
 
 def _shown(value: object) -> object:
-    return plain_value(packb(value))
+    return plain_value(pack(value))
 
 
 def _text(shown: object) -> str:

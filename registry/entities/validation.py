@@ -4,9 +4,7 @@ from collections.abc import Mapping
 from inspect import iscoroutinefunction
 from typing import Any
 
-from msgpack import packb
-
-from quorate.core import Codec, slices
+from quorate.core import Codec, pack, slices
 from quorate.registry.models.flattener import flatten
 from quorate.registry.models.layout import ORDERS, UNSET, Layout, has_field, parts_of, row_part
 from quorate.registry.models.rows import encode_key
@@ -36,7 +34,7 @@ async def conformed(
         unknown.collect(plain, value)
         plain, snapshot = flatten(value, unknown)
         for kind, names in snapshot.census:
-            if new := [name for name in names if packb(name) not in former]:
+            if new := [name for name in names if pack(name) not in former]:
                 raise _no_field(kind, new[0])
         return plain
 

@@ -39,6 +39,7 @@ from quorate.registry.routing.messages import Probe, ProbeReply
 from quorate.registry.routing.probes import Probes
 from quorate.registry.routing.router import Router
 from quorate.registry.routing.transport import REPLIES, SingletonTransport
+from quorate.registry.shards.shard import Shard
 from quorate.registry.shards.site import HostConfig, Site
 from quorate.registry.states.mover import Mover
 from quorate.registry.states.owned import Owned
@@ -64,6 +65,12 @@ SCAN = 1000  # singletons that are looked at in one turn of the loop
 MANY = 10_000  # singletons with an owner each, of which the log warns
 
 Get = Callable[[Name[Any]], Awaitable[object]]
+
+
+async def _import(shard: Shard, key: bytes, args: tuple[object, ...], *, runs: bool) -> object:
+    from quorate.registry.entities.imports import carry_out
+
+    return await carry_out(shard, key, args, runs=runs)
 
 
 class Parts:
@@ -108,6 +115,7 @@ class Parts:
         self._hint_search = HintSearch(partitions, site.stores, site.starts, self.host.shards, start)
         self._old_nodes = OldNodes(node, store, directory, transport)
         self._released = Released(partitions, store, self._clock, transport, site.due, start)
+        site.import_with(_import)
         self.catalog = Catalog(site, self.host.shards)
         self.stories = Stories(node, self.host.shards, site.listen)
         self._troubles = TroubleRecord(site)

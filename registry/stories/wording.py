@@ -20,7 +20,7 @@ from quorate.registry.outbox import protocol
 from quorate.registry.outbox.rows import describe, key_of
 from quorate.registry.records.troubles import failure_in
 from quorate.registry.routing import once
-from quorate.registry.routing.messages import DELETE, MESSAGE, RECONCILE, REMINDER
+from quorate.registry.routing.messages import DELETE, IMPORT, MESSAGE, RECONCILE, REMINDER
 from quorate.registry.transactions.parts import Parts
 
 VALUE_CHARS = 200
@@ -33,6 +33,7 @@ NEEDS_TICKET = "has not run yet: the sender first gets a ticket"
 
 _OWN = {
     DELETE: "deletion",
+    IMPORT: "import",
     protocol.REFUSED: "refusal of one of its messages",
     protocol.LIST: "listing of its outbox",
     protocol.RETRY: "operator's retry of its messages",
