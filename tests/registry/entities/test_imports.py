@@ -67,6 +67,9 @@ class Order(quorate.Durable[State], name="order"):
         items = [(one, sorted(one.model_fields_set)) for one in [*state.items, *state.rows.values()]]
         return [state.cents, state.secret and state.secret.get_secret_value(), state.anything, repr(items)]
 
+    def send(self, to):
+        self.node.entity(Order, to).after_save(Order.add)
+
     def start(self):
         return self.cached, self.fence
 
@@ -267,6 +270,27 @@ def test_an_import_mends_an_entity_that_does_not_start(caplog):
             ref.call(Order.read), orders.import_state(line), return_exceptions=True
         )
         assert await ref.call(Order.add) == 2
+
+    run(steps)
+
+
+@pytest.mark.parametrize("deleted", [False, True])
+def test_an_unfinished_outbox_survives_an_import(deleted):
+    async def steps(node):
+        orders, ref = node.entities(Order), node.entity(Order, 1)
+        await orders.import_state({"key": 2, "state": {"cents": -1}, "version": 0}, create=True)
+        await ref.call(Order.add)
+        await ref.call(Order.send, 2)
+        line = await edited(orders, 1, cents=7)
+        if deleted:
+            await orders.delete(1)
+            await asyncio.sleep(2)
+            await orders.import_state(line, create=True, dry_run=True)
+            assert await orders.show(1) is None
+        assert await orders.import_state(line, create=True) == ("created" if deleted else "changed")
+        await orders.import_state(await edited(orders, 2, cents=0))
+        await asyncio.sleep(60)
+        assert [(await orders.show(key)).state["cents"] for key in (1, 2)] == [7, 1]
 
     run(steps)
 
