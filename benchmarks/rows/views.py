@@ -54,7 +54,7 @@ async def _output(site: Site, *arguments: object) -> str:
 async def _orders(site: Site, count: int = ENTITIES) -> tuple[str, Any]:
     """Returns the name of the node, and a connection to its database."""
     url = await postgres.start(site)
-    node = await site.node([Order], store=url, preset=site.size.preset)
+    node = await site.node([Order], store=url, preset="wan")  # its session outlasts a stall of the filling
     await node.run(fill, site.size.of(count))
     database = await asyncpg.connect(url)
     site.stack.push_async_callback(database.close)
