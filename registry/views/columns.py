@@ -39,7 +39,7 @@ class Columns:
 
     def type_of(self, node: Node) -> str:
         node = self._bare(node)
-        values = [getattr(one, "value", one) for one in node.get("members", node.get("expected", ()))]
+        values = [getattr(one, "value", one) for one in node.get("members") or node.get("expected", ())]
         kinds = {type(one).__name__.lower() for one in values if one is not None} or {node["type"]}
         if node.get("tz_constraint") == "naive" and kinds == {"datetime"}:
             return "timestamp"
@@ -68,7 +68,7 @@ class Columns:
             if (identity := frozenset(map(id, nodes))) in numbers:
                 return numbers[identity]
             numbers[identity] = len(shapes)
-            shapes.append(shape := {})
+            shapes.append(shape := dict[str, Any]())
             choices, names, others = self._types.choices(nodes), dict[str, str | None](), list[Node]()
             for one in choices:
                 for name, field in self._types.records.get(one.get("cls", object), {}).items():
