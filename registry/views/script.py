@@ -1,4 +1,4 @@
-"""The SQL that creates or drops the views. They decode the parts of `models/layout.py` with `functions.sql`.
+"""The SQL that creates or drops the views. They decode the parts of `models/layout.py` with `functions.py`.
 
 It is one statement, so it is atomic and each driver takes it. It has no backslash, percent sign or `:name` for a tool to interpret.
 All of it lies in the schema of the tables, so a dump has it. Each view selects from a subquery, so nothing can write through it.
@@ -9,7 +9,6 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
-from importlib.resources import files
 
 from quorate.registry.models.declared import Declared, Node, Types
 from quorate.registry.models.layout import ORDERS, row_part
@@ -19,10 +18,10 @@ from quorate.registry.states.remains import LEFT, MAIL
 from quorate.registry.transactions.parts import VERSION
 
 from .columns import Columns
+from .functions import FUNCTIONS
 
 NOTE = "Made by quorate states views for "  # begins the comment by which a later script knows a view
 NAME_BYTES = 63
-_FUNCTIONS = files(__package__).joinpath("functions.sql")
 _NO_TABLES = "has no tables of states. Start a node first, or give the schema of its URL as --schema"
 _EMPTY = "has no rows yet. For a singleton, give module:Class=NAME. For a renamed class, give its Exports with `formerly`"
 
@@ -42,7 +41,7 @@ def creation(schema: str, sources: Sequence[Source]) -> str:
     steps = [
         f"IF to_regclass({_path(schema, 'quorate_parts')}) IS NULL THEN",
         f"    RAISE USING MESSAGE = {_text(f'the schema {schema} {_NO_TABLES}')};\nEND IF;",
-        _FUNCTIONS.read_text().replace("@", home),
+        FUNCTIONS.replace("@", home),
         _for_functions(schema, "'GRANT EXECUTE ON FUNCTION ' || one || ' TO PUBLIC'"),
     ]
     for source in sources:
@@ -154,7 +153,7 @@ def _drop_views(schema: str, condition: str) -> str:
 
 
 def _for_functions(schema: str, command: str) -> str:
-    names = ", ".join(dict.fromkeys(map(_text, re.findall(r"FUNCTION @\.(\w+)", _FUNCTIONS.read_text()))))
+    names = ", ".join(dict.fromkeys(map(_text, re.findall(r"FUNCTION @\.(\w+)", FUNCTIONS))))
     return (
         f"FOR one IN SELECT oid::regprocedure FROM pg_proc WHERE pronamespace = ({_path(schema)})::regnamespace\n"
         f"    AND proname IN ({names})\nLOOP EXECUTE {command}; END LOOP;\n"

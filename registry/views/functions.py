@@ -1,3 +1,6 @@
+"""The SQL functions of the views. `@` stands for their schema. The codes of extensions are those of `Code`."""
+
+FUNCTIONS = """
 -- These functions read no table. Those that a view calls set their search path, so that a reader cannot intercept their arguments.
 -- The others qualify the types of their variables, because a session keeps those from its first call.
 
@@ -155,3 +158,4 @@ BEGIN
     END;
     EXECUTE 'COMMENT ON VIEW ' || name || ' IS ' || quote_literal(note);
 END $$;
+"""
