@@ -19,9 +19,8 @@ from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.runtime.signatures import signature
 from quorate.registry.errors import Retry
-from quorate.registry.outbox.rows import is_entity
 from quorate.registry.records.failures import Failures
-from quorate.registry.records.keys import decode_name, partition_named
+from quorate.registry.records.keys import decode_name, holds_singletons, partition_named
 from quorate.registry.records.troubles import REMINDER, REPEATED, Failure, failure_in, stored_text
 from quorate.registry.routing import messages
 from quorate.registry.transactions.way import Way, running_way
@@ -126,7 +125,7 @@ class ReminderRun(Way):
     def key(self) -> str:
         """The shard is left out, because an object may move to another."""
         one, shard = self.reminder, self.due.deliveries._name
-        kind = partition_named(shard).kind if is_entity((shard, one.key)) else ""
+        kind = partition_named(shard).kind if one.key and not holds_singletons(shard) else ""
         fields = pack([kind, one.key or shard, one.title, one.method, one.arguments, one.due])
         return blake2b(fields, digest_size=16).hexdigest()
 
