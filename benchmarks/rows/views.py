@@ -3,6 +3,7 @@
 import asyncio
 import json
 import time
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
 from statistics import median
@@ -62,7 +63,7 @@ async def _orders(site: Site, count: int = ENTITIES) -> tuple[str, Any]:
     return node.name, database
 
 
-async def _sum(site: Site, *, exported: bool = False) -> Round:
+async def _sum(site: Site, *, exported: bool) -> Callable[[], Awaitable[float]]:
     node, database = await site.shared(_orders)
     count, cookie = site.size.of(ENTITIES), site.folder() / "cookie"
     cookie.touch(0o600)
@@ -83,8 +84,9 @@ async def _sum(site: Site, *, exported: bool = False) -> Round:
     return one_round
 
 
-async def _lookup(site: Site, count: int = ENTITIES) -> Round:
-    _, database = await _orders(site, count)
+async def _queries(site: Site, *, peer: bool = False) -> Round:
+    summed = await _sum(site, exported=peer)
+    _, database = await (_orders(site, FEWER) if peer else site.shared(_orders))
 
     async def lookup_ms(number: int) -> float:
         began = time.perf_counter()
@@ -92,8 +94,8 @@ async def _lookup(site: Site, count: int = ENTITIES) -> Round:
         assert row["cents"] == number
         return 1000 * (time.perf_counter() - began)
 
-    async def one_round() -> float:
-        return median([await lookup_ms(number) for number in range(site.size.of(LOOKUPS))])
+    async def one_round() -> list[float]:
+        return [await summed(), median([await lookup_ms(number) for number in range(site.size.of(LOOKUPS))])]
 
     return one_round
 
@@ -101,18 +103,15 @@ async def _lookup(site: Site, count: int = ENTITIES) -> Round:
 def rows() -> list[Row]:
     return [
         Row(
-            "view-sum",
-            [Figure("sum over a field in a view", "entities/s", Target(least=10))],
-            f"PostgreSQL sums one of four fields of {ENTITIES:,} entities. The peer sums the lines of `quorate entities --export`.",
-            _sum,
-            {"export": partial(_sum, exported=True)},
+            "views",
+            [
+                Figure("sum over a field in a view", "entities/s", Target(least=10)),
+                Figure("one entity in a view", "ms", Target(most=2)),
+            ],
+            f"PostgreSQL sums one of four fields of {ENTITIES:,} entities, and selects one entity by `key_hash`, with no added index. "
+            f"The peer sums the lines of `quorate entities --export`, and selects among {FEWER:,} entities.",
+            _queries,
+            {f"export, or among {FEWER:,}": partial(_queries, peer=True)},
             rounds=1,
-        ),
-        Row(
-            "view-key",
-            [Figure("one entity in a view", "ms", Target(most=2))],
-            f"The median time to select all columns of one of {ENTITIES:,} entities by `key_hash`, with no added index.",
-            _lookup,
-            {f"among {FEWER:,}": partial(_lookup, count=FEWER)},
-        ),
+        )
     ]
