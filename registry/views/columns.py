@@ -39,6 +39,9 @@ class Columns:
 
     def type_of(self, node: Node) -> str:
         node = self._bare(node)
+        if node["type"] == "union":
+            found = {self.type_of(one[0] if isinstance(one, tuple) else one) for one in node["choices"]}
+            return "numeric" if found <= {"numeric", "float8"} else "jsonb"
         values = [getattr(one, "value", one) for one in node.get("members") or node.get("expected", ())]
         kinds = {type(one).__name__.lower() for one in values if one is not None} or {node["type"]}
         if node.get("tz_constraint") == "naive" and kinds == {"datetime"}:

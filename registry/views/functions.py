@@ -115,6 +115,9 @@ CREATE OR REPLACE FUNCTION @.quorate_owners(VARIADIC names text[]) RETURNS bytea
     SELECT array_agg(sha256(convert_to('p' || lpad(n::text, 4, '0') || name, 'UTF8'))) FROM unnest(names) AS name, generate_series(0, 2047) AS n
 $$;
 
+-- False. Its cost stands for the two hashes of a row, which the planner takes as nearly free, so that it would scan a table for one key.
+CREATE OR REPLACE FUNCTION @.quorate_costly() RETURNS boolean LANGUAGE plpgsql STABLE COST 60 AS $$ BEGIN RETURN false; END $$;
+
 -- A text, an int or a tuple of these as msgpack, in hex.
 CREATE OR REPLACE FUNCTION @.quorate_pack(j jsonb) RETURNS text LANGUAGE plpgsql IMMUTABLE STRICT AS $$
 DECLARE n bigint; size int; body text := encode(convert_to(j #>> '{}', 'UTF8'), 'hex');

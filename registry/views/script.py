@@ -22,8 +22,12 @@ from .functions import FUNCTIONS
 
 NOTE = "Made by quorate states views for "  # begins the comment by which a later script knows a view
 NAME_BYTES = 63
+_STORED_VERSION = (
+    f"min(encode(value, 'escape')::bigint) FILTER (WHERE part = decode('{VERSION.hex()}', 'hex'))"
+)
 _NO_TABLES = "has no tables of states. Start a node first, or give the schema of its URL as --schema"
 _EMPTY = "has no rows yet. For a singleton, give module:Class=NAME. For a renamed class, give its Exports with `formerly`"
+_UNKNOWN = "is NULL in some rows, and a view cannot run its default_factory. Give the field a plain default, or read it in a call to each entity, which stores it"
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +55,12 @@ def creation(schema: str, sources: Sequence[Source]) -> str:
 
 def removal(schema: str) -> str:
     views = _drop_views(schema, f"starts_with(note, {_text(NOTE)})")
-    return _block([views, _for_functions(schema, "'DROP FUNCTION ' || one")])
+    indexes = (
+        "FOR one IN SELECT DISTINCT indexrelid::regclass FROM pg_index, pg_depend WHERE (classid, objid) = ('pg_class'::regclass, indexrelid)\n"
+        f"    AND indrelid = to_regclass({_path(schema, 'quorate_parts')}) AND refobjid = to_regproc({_path(schema, 'quorate_key')})\n"
+        "LOOP EXECUTE 'DROP INDEX ' || one; END LOOP;"
+    )
+    return _block([views, indexes, _for_functions(schema, "'DROP FUNCTION ' || one")])
 
 
 class _Views:
@@ -61,7 +70,7 @@ class _Views:
         if source.singleton is None:
             self._titles, key = source.names, "key"
             owners = f"{self._home}.quorate_owners({', '.join(map(_text, source.names))})"
-            where = f"sha256(owner) = ANY ({owners}) AND key >= 's'"
+            where = f"sha256(owner) = ANY ({owners}) AND (key >= 's' OR {self._home}.quorate_costly())"
         else:
             self._titles = [f"{one}/{source.singleton}" for one in source.names]
             key = _bytes(name := encode_name(source.singleton))
@@ -78,16 +87,16 @@ class _Views:
         views |= {f"{title}.{one.name}": self._table(one) for one in fields if one.name in types.tables}
         notes, kept = [_text(NOTE + one) for one in self._titles], ", ".join(map(_text, map(_short, views)))
         yield _drop_views(self._schema, f"note IN ({', '.join(notes)}) AND relname NOT IN ({kept})")
-        for name, query in views.items():
+        for name, (query, factories) in views.items():
             yield f"PERFORM {self._home}.quorate_view({_path(self._schema, name)}, {notes[0]}, $$\n{query}\n$$);"
-        yield f"IF NOT EXISTS (SELECT FROM {self._parts}) THEN RAISE NOTICE USING MESSAGE = {_text(f'{title} {_EMPTY}')}; END IF;\n"
+            for column in factories:
+                gaps = f"SELECT FROM {self._home}.{_name(name)} AS shown WHERE shown.{_name(column)} IS NULL"
+                yield _notice(f"EXISTS ({gaps})", f"{name}.{column} {_UNKNOWN}")
+        yield _notice(f"NOT EXISTS (SELECT FROM {self._parts})", f"{title} {_EMPTY}")
 
-    def _states(self, fields: Sequence[Declared]) -> str:
+    def _states(self, fields: Sequence[Declared]) -> tuple[str, list[str]]:
         present = self._source.version
-        stored = f"min(encode(value, 'escape')::bigint) FILTER (WHERE part = {_bytes(VERSION)})"
-        version = (
-            f"coalesce({stored}, CASE WHEN bool_or(part >= decode('01', 'hex')) THEN 0 ELSE {present} END)"
-        )
+        version = f"coalesce({_STORED_VERSION}, CASE WHEN bool_or(part >= decode('01', 'hex')) THEN 0 ELSE {present} END)"
         values = {}
         for field in fields:
             own = f"FILTER (WHERE {_is_part_of(field)})"
@@ -97,65 +106,75 @@ class _Views:
                 data = f"decode(max(CASE WHEN part IN ({_listed(field)}) THEN encode(value, 'hex') ELSE '' END) {own}, 'hex')"
             if default := self._columns.default(field):  # in another version, `upgrade` may supply the value
                 data = f"coalesce({data},\n        CASE {version} WHEN {present} THEN {_bytes(default)} END)"
-            values[field.name] = self._typed(self._json(data, field.node), field.node)
+            values[field.name] = self._typed(self._json(data, field.node, version), field.node)
         lives = f"part NOT IN ({_bytes(LEFT)}, {_bytes(DUE)}) AND NOT {_begins(MAIL)}"
-        return f"{self._select({'state_version': version}, values)}\nWHERE {lives} GROUP BY parts.key, owner"
+        rest = f"\nWHERE {lives} GROUP BY parts.key, owner"
+        return self._select({"state_version": version}, values, fields, rest)
 
-    def _table(self, field: Declared) -> str:
+    def _table(self, field: Declared) -> tuple[str, list[str]]:
         table = self._source.types.tables[field.name]
         keys, row = table["keys_schema"], table["values_schema"]
         if (fields := self._columns.fields(row)) is None:
             values = {"value": self._typed("content", row)}
         else:
             values = {one.name: self._typed(f"content -> {_text(one.name)}", one.node) for one in fields}
-        key = (
-            "name"
-            if self._columns.type_of(keys) in ("text", "jsonb")
-            else self._typed("to_jsonb(name)", keys)
-        )
+        is_text = self._columns.type_of(keys) in ("text", "jsonb")
+        key = "name" if is_text else self._typed("to_jsonb(name)", keys)
         # A former dict may be stored as one part, and a former list has no rows.
-        stored = self._json(f"{self._home}.quorate_join(ARRAY[part], ARRAY[value])", table)
+        stored = self._json(f"{self._home}.quorate_join(ARRAY[part], ARRAY[value])", table, "version")
         rows = f"""jsonb_each(jsonb_path_query_first({stored}, 'strict $ ? (@.type() == "object")'))"""
-        return f"{self._select({'row_key': key}, values)},\n    {rows} AS rows (name, content)\nWHERE {_is_part_of(field)}"
+        rest = f""", LATERAL (SELECT coalesce({_STORED_VERSION}, 0) AS version FROM {self._home}.quorate_parts
+        WHERE (sha256(owner), sha256(key), sha256(part)) = (sha256(parts.owner), sha256(parts.key), sha256({_bytes(VERSION)}))
+    ) AS versions, {rows} AS rows (name, content)\nWHERE {_is_part_of(field)}"""
+        return self._select({"state_version": "version", "row_key": key}, values, fields or (), rest)
 
-    def _select(self, own: dict[str, str], values: dict[str, str]) -> str:
-        columns = self._keys | own
+    def _select(
+        self, own: dict[str, str], values: dict[str, str], fields: Sequence[Declared], rest: str
+    ) -> tuple[str, list[str]]:
+        """The query, and its columns whose default only a factory knows."""
+        columns, names = self._keys | own, dict[str, str]()
         for field, value in values.items():
             name = field
             while name in columns or (name != field and name in values):
                 name += "_"
-            columns[name] = value
+            columns[name], names[field] = value, name
         listed = ",\n    ".join(f"{value} AS {_name(name)}" for name, value in columns.items())
-        return f"SELECT {listed}\nFROM {self._parts}"
+        factories = [names[one.name] for one in fields if one.has_factory]
+        return f"SELECT {listed}\nFROM {self._parts}{rest}", factories
 
-    def _json(self, data: str, node: Node) -> str:
-        shapes = json.dumps(self._columns.shapes(node), ensure_ascii=False)
-        return f"{self._home}.quorate_json({data}, {_text(shapes)})"
+    def _json(self, data: str, node: Node, version: str) -> str:
+        shapes = self._columns.shapes(node)
+        shown = _text(json.dumps(shapes, ensure_ascii=False))
+        if any(one.get("defaults") for one in shapes):
+            bare = _text(json.dumps([one | {"defaults": []} for one in shapes], ensure_ascii=False))
+            shown = f"CASE {version} WHEN {self._source.version} THEN {shown} ELSE {bare}::jsonb END"
+        return f"{self._home}.quorate_json({data}, {shown})"
 
     def _typed(self, value: str, node: Node) -> str:
-        kind = self._columns.type_of(node)
-        return (
-            f"nullif({value}, 'null')"
-            if kind == "jsonb"
-            else f"{self._home}.quorate_as({value}, NULL::{kind})"
-        )
+        if (kind := self._columns.type_of(node)) == "jsonb":
+            return f"nullif({value}, 'null')"
+        return f"{self._home}.quorate_as({value}, NULL::{kind})"
 
 
 def _block(steps: Sequence[str]) -> str:
     return "\n".join(["DO $quorate$ DECLARE one text; BEGIN", *steps, "END $quorate$;"])
 
 
+def _notice(condition: str, message: str) -> str:
+    return f"IF {condition} THEN RAISE NOTICE USING MESSAGE = {_text(message)}; END IF;\n"
+
+
 def _drop_views(schema: str, condition: str) -> str:
     return (
         "FOR one IN SELECT oid::regclass FROM pg_class, obj_description(oid, 'pg_class') AS note WHERE relkind = 'v'\n"
-        f"    AND relnamespace = ({_path(schema)})::regnamespace AND {condition}\nLOOP EXECUTE 'DROP VIEW ' || one; END LOOP;"
+        f"    AND relnamespace = to_regnamespace({_path(schema)}) AND {condition}\nLOOP EXECUTE 'DROP VIEW ' || one; END LOOP;"
     )
 
 
 def _for_functions(schema: str, command: str) -> str:
     names = ", ".join(dict.fromkeys(map(_text, re.findall(r"FUNCTION @\.(\w+)", FUNCTIONS))))
     return (
-        f"FOR one IN SELECT oid::regprocedure FROM pg_proc WHERE pronamespace = ({_path(schema)})::regnamespace\n"
+        f"FOR one IN SELECT oid::regprocedure FROM pg_proc WHERE pronamespace = to_regnamespace({_path(schema)})\n"
         f"    AND proname IN ({names})\nLOOP EXECUTE {command}; END LOOP;\n"
     )
 

@@ -4,7 +4,11 @@ import asyncio
 import io
 import json
 import math
+import os
 import re
+import shlex
+import subprocess
+import sys
 from contextlib import asynccontextmanager, redirect_stdout
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta
@@ -120,6 +124,31 @@ class Later(quorate.Durable[Changed], name="order"):
 
 
 class Long(Order, name="é" * 40): ...
+
+
+class Seat(BaseModel):
+    cents: int = 0
+    key: int = Field(default_factory=lambda: 1)
+
+
+class Hall(BaseModel):
+    seats: quorate.Table[str, Seat]
+    best: list[Seat] = Field(default_factory=list)
+    fee: int = Field(default_factory=lambda: 2)
+    weight: int | float | None = Field(default_factory=lambda: 0)
+
+
+class Show(quorate.Durable[Hall], name="former"):
+    def look(self) -> None:
+        list(self.state.seats.values())
+
+
+class Upgraded(Show, name="former"):
+    state_version = 1
+
+    def upgrade(self, old) -> None:
+        for seat in (*old.state["seats"].values(), *old.state["best"]):
+            seat["cents"] = 100 * seat.pop("euros")
 
 
 RENAMED = quorate.Exports()
@@ -281,7 +310,7 @@ def test_a_role_with_one_view_gets_no_secret_and_no_other_class_and_cannot_write
             assert "hush" not in script
             assert b"hush".hex() not in script
             assert await database.fetchval("SELECT count(*) FROM pg_views WHERE schemaname = 's'") == 4
-            assert [row[2:] for row in await rows(database, 'TABLE s."order.guests"')] == [("g", 3)]
+            assert [row[2:] for row in await rows(database, 'TABLE s."order.guests"')] == [(0, "g", 3)]
             for view in ("order", "order.guests"):
                 with pytest.raises(asyncpg.ObjectNotInPrerequisiteStateError):
                     await database.execute(f'DELETE FROM s."{view}"')
@@ -351,30 +380,92 @@ def test_a_singleton_has_its_own_view_and_a_deleted_entity_no_row(server):
     run(main())
 
 
-def test_a_restore_and_a_move_work_with_views(server):
-    async def program(*arguments):
-        await asyncio.to_thread(servers.run_postgres_program, *arguments, "-d", server)
+async def store_old_shows(server, schema):
+    async with cluster(server, schema, Untyped) as (node, _):
+        for key, weight in {"a": 1, "b": 1.5}.items():
+            state = {"seats": {"A1": {"euros": 5}}, "best": [{"euros": 5}], "weight": weight}
+            await node.entity(Untyped, key).within(60).call(Untyped.put, state)
 
-    async def main(folder):
-        restore = "pg_restore", "--clean", "--if-exists", "--single-transaction"
+
+def test_another_version_gets_no_default_at_any_depth(server):
+    async def main():
+        await store_old_shows(server, "v")
+        async with cluster(server, "v", Upgraded) as (node, database):
+            await node.entity(Upgraded, "a").within(60).call(Upgraded.look)
+            await database.execute(views("v", "Upgraded"))
+            for source in ("best -> 0 -> 'cents' FROM v.former", 'cents FROM v."former.seats"'):
+                found = await rows(database, f"SELECT state_version, {source} ORDER BY key")
+                assert found == [(1, 500), (0, None)]
+
+    run(main())
+
+
+def test_a_union_of_numbers_has_a_sum_and_a_notice_names_what_a_factory_would_supply(server):
+    async def main():
+        await store_old_shows(server, "f")
+        async with cluster(server, "f", Show) as (node, database):
+            notices = []
+            database.add_log_listener(lambda _, notice: notices.append(notice.message.split()[0]))
+            await database.execute(views("f", "Show"))
+            assert await rows(database, "SELECT sum(weight), sum(fee) FROM f.former") == [(2.5, None)]
+            assert notices == ["former.fee", "former.seats.key_"]
+            for key in "ab":
+                await node.entity(Show, key).within(60).call(Show.look)
+            assert await rows(database, "SELECT sum(fee) FROM f.former") == [(4,)]
+            assert await rows(database, 'SELECT sum(key_) FROM f."former.seats"') == [(2,)]
+
+    run(main())
+
+
+def test_a_move_works_with_views(server):
+    async def main():
         async with cluster(server, "r", Order) as (node, database):
             await place(node, 1)
-            await program("pg_dump", "-n", "r", "-Fc", "-f", folder / "without")
             await database.execute(views("r", "Order"))
-            await program("pg_dump", "-n", "r", "-Fc", "-f", folder / "with")
             await asyncio.to_thread(
                 printed, "states", "move", f"{server}&schema=moved", "--store", f"{server}&schema=r"
             )
             await database.execute(views("moved", "Order"))
             assert await rows(database, "SELECT cents FROM moved.order") == [(1,)]
             assert await rows(database, "SELECT cents FROM r.order") == []
-        await program(*restore, folder / "with")
-        await program("psql", "-c", "DO $$ BEGIN ASSERT (SELECT cents FROM r.order) = 1; END $$")
-        await program("psql", "-c", printed("states", "views", "--schema", "r", "--drop"))
-        await program(*restore, folder / "without")
 
-    with servers.folder() as folder:
-        run(main(folder))
+    run(main())
+
+
+def test_the_restore_of_the_manual_works_with_and_without_views(server, tmp_path):
+    url, page = server.replace("/postgres?", "/app?"), MANUAL.with_name("stores.md").read_text()
+    dump, *restore = re.findall(r"(?m)^    (.*--dbname app .*)", page)
+    programs = [Path(sys.executable).parent, Path(servers.program("pg_restore")).parent, *os.get_exec_path()]
+
+    def shell(folder, *lines):
+        (tmp_path / folder).mkdir(exist_ok=True)
+        script = "\n".join(lines).replace("--dbname app", f"--dbname {shlex.quote(url)}")
+        environment = os.environ | {"PATH": os.pathsep.join(map(str, programs))}
+        subprocess.run(
+            ["bash", "-eo", "pipefail", "-c", script], cwd=tmp_path / folder, env=environment, check=True
+        )
+
+    def psql(statement, database=url):
+        servers.run_postgres_program("psql", "-d", database, "-c", statement)
+
+    async def fill():
+        async with cluster(url, "billing", Order) as (node, _):
+            await place(node, 1)
+
+    psql("CREATE DATABASE app", server)
+    run(fill())
+    shell("without", dump)
+    psql(views("billing", "Order"))
+    psql(*_queries("CREATE INDEX"))
+    shell("with", dump)
+    psql("DELETE FROM billing.quorate_parts")
+    shell("without", *restore)
+    psql(views("billing", "Order"))
+    psql(is_restored := "DO $$ BEGIN ASSERT (SELECT cents FROM billing.order) = 1; END $$")
+    for loss in ("DROP SCHEMA billing CASCADE", "DELETE FROM billing.quorate_parts"):
+        psql(loss)
+        shell("with", *restore)
+        psql(is_restored)
 
 
 def _queries(source):
@@ -386,9 +477,13 @@ def test_the_queries_of_the_manual_run_and_a_key_uses_an_index(server):
     async def main():
         async with cluster(server, "billing", Order) as (node, database):
             await place(node, 7, 17)
-            await database.execute(views("billing", "Order") + "SET enable_seqscan = off")
+            await database.execute(views("billing", "Order"))
             queries = _queries("FROM billing.order")
             assert [await rows(database, one) for one in queries] == [[(1, 24)], [("o7",)], [(17,)]]
+            await database.execute("""
+                INSERT INTO billing.quorate_parts SELECT ('p' || to_char(mod(n, 1024), 'fm0000') || 'order')::bytea, ('s' || n)::bytea, 'cents', 'a'
+                FROM generate_series(1, 20000) AS n; ANALYZE billing.quorate_parts
+            """)
             assert re.search(r"Index Cond[^\n]*sha256\(\w*\.?key\) =", await plan(queries[-1], database))
             await database.execute(*_queries("CREATE INDEX"))
             assert "quorate_by_key" in await plan("SELECT * FROM billing.order WHERE key = 'o7'", database)
