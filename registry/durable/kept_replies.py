@@ -6,7 +6,8 @@ returned, a mark goes with them. So a state never has a change of a call without
     \\0once<digest of the key>    when the call began, the kind of its reply or BEGUN, the digest of its arguments; then the reply
 
 The part `EXPIRY` says when the owner next removes expired replies. Their digests stay for as long again: a call that began just before the
-expiry may be repeated until then, and must not run twice.
+expiry may be repeated until then, and must not run twice. Such digests count towards no limit.
+The entries of `way_back.py` expire with the replies.
 """
 
 import asyncio
@@ -14,11 +15,12 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from heapq import heappop, heappush
+from itertools import dropwhile
 from math import inf
 from struct import Struct
 from typing import Any
 
-from quorate.core import CallerError, Exit, From, TooLarge, encode_value, slices
+from quorate.core import CallerError, Exit, From, TooLarge, encode_value, pack, slices, unpack
 from quorate.core.goals import reachable
 from quorate.core.servers.replies import LATER, as_raised_in_caller
 from quorate.core.values.pid import NO_REPLY
@@ -31,11 +33,12 @@ from quorate.registry.states.hints import AHEAD_S, EXPIRY, Hint
 from quorate.registry.transactions.callers import undo_for
 from quorate.registry.transactions.journal import Journal
 from quorate.registry.transactions.messages import Method, Unsaved
-from quorate.registry.transactions.parts import AT_ONCE, VERSION, Changes
+from quorate.registry.transactions.parts import AT_ONCE, FORMER, VERSION, Changes
 from quorate.registry.transactions.transaction_machine import Phase, Transaction
 from quorate.registry.transactions.way import Way
 
 ROW = REPLY[1:]  # in the table without a name
+EXPIRES = REPLY, FORMER
 HEAD = Struct(f">dh{DIGEST_BYTES}s")
 EXPIRED_AT_ONCE = 2  # more than a call adds
 BYTES_A_KEY, LEAST_BYTES = 160, 16 * 1024 * 1024  # what the replies may take together
@@ -150,24 +153,29 @@ class KeptReplies:
         self._limit = limit
         self._expiry = inf  # the time in the part `EXPIRY`
         self._calls: dict[Transaction, KeyedCall] = {}
-        self._by_age: list[tuple[float, bytes]] = []  # a heap, with one entry for each row
+        self._by_age: list[
+            tuple[float, bytes]
+        ] = []  # a heap, with one entry for each row that is more than a digest
         self._size_bytes = 0
         self._running: dict[bytes, asyncio.Future[None] | None] = {}  # with what repetitions wait for
 
-    @staticmethod
-    def any_in(journal: Journal) -> bool:
-        return any(row.startswith(ROW) for row in journal.parts.rows(b""))
-
     async def load(self) -> None:
-        async for some in slices(self._journal.parts.rows(b"").items(), AT_ONCE):
-            for row, data in some:
-                if row.startswith(ROW):
-                    heappush(self._by_age, (HEAD.unpack_from(data)[0], row))
-                    self._size_bytes += len(data)
         if (hint := self._journal.parts.get(EXPIRY)) is not None:
             self._expiry = Hint.decode(hint).at
-        elif self._journal.token.parts is None:  # of an earlier release; a visitor must not write
-            self._expire_at(self._by_age[0][0] + self._for_s)
+        async for some in slices(dict(self._journal.parts.rows(b"")).items(), AT_ONCE):
+            for row, data in some:
+                if row.startswith(ROW) and _counts(data):
+                    heappush(self._by_age, (HEAD.unpack_from(data)[0], row))
+                    self._size_bytes += len(data)
+                if self._journal.token.parts is None:  # a visitor must not write
+                    self.watch(b"\0" + row, data)
+
+    def watch(self, part: bytes, data: bytes) -> None:
+        """Make `EXPIRY` early enough for this part."""
+        if part.startswith(EXPIRES):
+            at = _aged(part, data, 0.0, self._for_s)[1]
+            if at < self._expiry or self._journal.parts.get(EXPIRY) is None:
+                self._expire_at(at)
 
     def _expire_at(self, at: float) -> None:
         self._expiry = at
@@ -175,25 +183,23 @@ class KeptReplies:
 
     async def expire(self) -> None:
         """Remove what has expired, beside the object's messages. Raises as `Journal.written`."""
-        journal, by_age, following = self._journal, self._by_age, inf
+        journal, following = self._journal, inf
         now, self._expiry = journal.clock.wall(), inf
+        while can_save(journal) and sum(self._forget_oldest(now) for _ in range(AT_ONCE)):
+            await journal.save_apart({})
         async for some in slices(list(journal.parts.rows(b"")), AT_ONCE):
             rows, changes = journal.parts.rows(b""), Changes()
             for row in some:
-                if row.startswith(ROW) and (data := rows.get(row)):
-                    left, at = _aged(data, now, self._for_s, in_use=row in self._running)
+                if (part := b"\0" + row).startswith(EXPIRES) and (data := rows.get(row)):
+                    left, at = _aged(part, data, now, self._for_s, in_use=row in self._running)
                     following = min(following, at)
                     if left != data:
-                        changes[b"\0" + row] = left
-                        self._size_bytes -= len(data) - len(left or b"")
+                        changes[part] = left
+                        self._size_bytes -= len(data) if part != FORMER and _counts(data) else 0
             if changes and can_save(journal):
                 await journal.save_apart(changes)
             if not can_save(journal):
                 return
-        async for turn in slices(range(len(by_age)), AT_ONCE):
-            for _ in turn:
-                if by_age and by_age[0][1] not in journal.parts.rows(b""):
-                    heappop(by_age)
         if can_save(journal):
             self._expire_at(min(following, self._expiry))
             await journal.save_apart({})
@@ -241,7 +247,7 @@ class KeptReplies:
                     )
         elif first is not None and now >= first + self._for_s:
             return TOO_LATE
-        elif (refusal := self._make_room(now)) is not None:
+        if not (data and _counts(data)) and (refusal := self._make_room(now)) is not None:
             return FULL, refusal
         assert call.message is not None
         call.at, self._calls[call.message], self._running[row] = now, call, None
@@ -255,10 +261,13 @@ class KeptReplies:
 
     def keep(self, call: KeyedCall, answer: Answer, *, apart: bool = False) -> Answer:
         journal, data = self._journal, HEAD.pack(call.at, answer[0], call.digest) + answer[1]
-        if (before := journal.parts.rows(b"").get(call.row)) is None:
+        rows = journal.parts.rows(b"")
+        if (before := rows.get(call.row)) and _counts(before):
+            self._size_bytes -= len(before)
+        else:
             heappush(self._by_age, (call.at, call.row))
-        self._size_bytes += len(data) - len(before or b"")
-        if (expiry := call.at + self._for_s * (1 + LATE)) < self._expiry:
+        self._size_bytes += len(data)
+        if (expiry := call.at + self._for_s + self._for_s * LATE) < self._expiry or EXPIRY[1:] not in rows:
             self._expire_at(expiry)
         (journal.change_apart if apart else journal.change)(b"\0" + call.row, data)
         return answer
@@ -276,25 +285,27 @@ class KeptReplies:
         unsaved.__cause__ = error
         return unsaved
 
+    def _forget_oldest(self, now: float) -> bool:
+        """Reduce the oldest reply to its digest. Returns False if none has expired."""
+        if not self._by_age or now < self._by_age[0][0] + self._for_s:
+            return False
+        part = b"\0" + (row := heappop(self._by_age)[1])
+        if (data := self._journal.parts.get(part)) and _counts(data):  # or its message was undone
+            if now < (at := HEAD.unpack_from(data)[0]) + self._for_s or row in self._running:
+                heappush(self._by_age, (now if row in self._running else at, row))  # it was used again
+            else:
+                self._size_bytes -= len(data)
+                self._journal.change_apart(part, _aged(part, data, now, self._for_s)[0])
+        return True
+
     def _make_room(self, now: float) -> bytes | None:
-        """Delete the oldest keys if they have expired. Returns why there is no room for another, or None."""
+        """Forget the oldest keys if they have expired. Returns why there is no room for another, or None."""
         by_age, limit_bytes, deleted = self._by_age, max(LEAST_BYTES, BYTES_A_KEY * self._limit), 0
         while True:
             share = max(len(by_age) / self._limit, self._size_bytes / limit_bytes)
-            if (
-                not by_age
-                or now < by_age[0][0] + self._for_s
-                or deleted >= (EXPIRED_AT_ONCE if share < 1 else AT_ONCE)
-            ):
+            if deleted >= (EXPIRED_AT_ONCE if share < 1 else AT_ONCE) or not self._forget_oldest(now):
                 break
-            row, deleted = heappop(by_age)[1], deleted + 1
-            if (data := self._journal.parts.rows(b"").get(row)) is None:  # its message was undone
-                continue
-            if now < (at := HEAD.unpack_from(data)[0]) + self._for_s or row in self._running:
-                heappush(by_age, (now if row in self._running else at, row))  # it was used again
-            else:
-                self._size_bytes -= len(data)
-                self._journal.change_apart(b"\0" + row, None)
+            deleted += 1
         if share < NEARLY_FULL:
             return None
         kept = (
@@ -305,21 +316,30 @@ class KeptReplies:
         return None if share < 1 else f"was refused, and nothing happened. The object {kept}".encode()
 
 
-def _aged(data: bytes, now: float, for_s: float, *, in_use: bool = False) -> tuple[bytes | None, float]:
-    """What is left of a row now, and when to look at it again."""
-    at, _, digest = HEAD.unpack_from(data)
-    if in_use or now < at + for_s:
+def _counts(data: bytes) -> bool:
+    return bool(HEAD.unpack_from(data)[1] != FORGOTTEN)
+
+
+def _aged(
+    part: bytes, data: bytes, now: float, for_s: float, *, in_use: bool = False
+) -> tuple[bytes | None, float]:
+    """What is left of a part now, and when to look at it again."""
+    if part == FORMER:
+        steps = list(dropwhile(lambda step: now >= step[0] + for_s, unpack(data)))
+        return (pack(steps), steps[0][0] + for_s + for_s * LATE) if steps else (None, inf)
+    at, kind, digest = HEAD.unpack_from(data)
+    if in_use or (kind != FORGOTTEN and now < at + for_s):
         return data, max(at + for_s, now) + for_s * LATE
     if now >= (end := at + 2 * for_s + AHEAD_S):
         return None, inf
-    return HEAD.pack(at, FORGOTTEN, digest) if len(data) > HEAD.size else data, end + for_s * LATE
+    return HEAD.pack(at, FORGOTTEN, digest), end + for_s * LATE
 
 
 async def expire_stored(now: float, for_s: float, parts: Mapping[bytes, bytes]) -> AsyncIterator[Changes]:
     """The writes that do the same as `KeptReplies.expire` for an object that does not run."""
     following, has_more = inf, False
     async for some in slices(parts, AT_ONCE):
-        aged = {part: _aged(parts[part], now, for_s) for part in some if part.startswith(REPLY)}
+        aged = {part: _aged(part, parts[part], now, for_s) for part in some if part.startswith(EXPIRES)}
         following = min([following, *(at for _, at in aged.values())])
         has_more = has_more or not {*some} <= {*aged, EXPIRY, VERSION}
         if changes := {part: left for part, (left, _) in aged.items() if left != parts[part]}:

@@ -1,7 +1,7 @@
 """The runtime of one `Durable`: it loads the state, owns all that is saved with it, and ends it."""
 
 from asyncio import Future, Lock
-from collections.abc import Awaitable, Callable, Generator
+from collections.abc import Awaitable, Callable, Generator, Mapping
 from contextlib import contextmanager, suppress
 from copy import copy
 from functools import partial
@@ -39,7 +39,7 @@ from quorate.registry.transactions.messages import (
     handle,
 )
 from quorate.registry.transactions.outputs import GATE
-from quorate.registry.transactions.parts import FORMER, VERSION
+from quorate.registry.transactions.parts import FORMER, NO_ROWS, VERSION
 from quorate.registry.transactions.policies import ModelJournal, PlainJournal
 from quorate.registry.transactions.way import running_way
 
@@ -105,8 +105,8 @@ class DurableRuntime(Runtime):
         shared = self.host().reminders(self.fence)
         self._has_rows = journal.has_own_writes and shared.stock.belong_in_states()
         await shared.gather(journal, in_state=self._has_rows or not journal.has_own_writes)
-        has_reminders = reminder_rows.TABLE in journal.parts.own_tables
-        if has_reminders and isinstance(rows := self.own_writes(), RowReminders):
+        reminders = journal.parts.own_tables.get(reminder_rows.TABLE, NO_ROWS)
+        if reminders and isinstance(rows := self.own_writes(), RowReminders):
             await rows.start()
 
         async def begin() -> None:
@@ -115,8 +115,8 @@ class DurableRuntime(Runtime):
                 conversion = Conversion(
                     self.server, journal, has_own=self.hands_over or self.server.own_checkpoints
                 )
-            await self._upgrade(journal)
-            if has_reminders and (own := self.state_reminders()) is not None:
+            await self._upgrade(journal, reminders)
+            if reminders and (own := self.state_reminders()) is not None:
                 await own.start()
             if conversion is None:
                 await take_over(state)
@@ -142,10 +142,15 @@ class DurableRuntime(Runtime):
         if self.listener is not None:
             journal.listener = self.listener
             journal.listener.loaded(journal.parts)
-        if journal.parts.own_tables and journal.parts.get(FORMER):
+        if former := journal.parts.own_tables and journal.parts.get(FORMER):
+            journal.machine.reversible = {}
+        if former and journal.parts.version() != self.server.state_version:
             from . import way_back
 
-            await way_back.load(journal, self.server.state_version, upgrades=hasattr(self.server, "upgrade"))
+            reminders = await self._with_shared(journal.parts.rows(reminder_rows.TABLE))
+            await way_back.load(
+                journal, self.server.state_version, reminders, may_roll_back=not keeper.has_later_node()
+            )
         if schema is None:
             journal.view = view = PlainView(kernel.codec, journal.host)
             self.stored = StoredState(journal, view)
@@ -154,9 +159,14 @@ class DurableRuntime(Runtime):
             OUTPUT_GATE.set(GATE)
         self.journal = journal
         self._drop_parts()
-        if KeptReplies.any_in(journal):
+        if former or journal.parts.has_replies():
             await self.keep_replies().load()
         return journal
+
+    async def _with_shared(self, rows: Mapping[bytes, bytes]) -> Mapping[bytes, bytes]:
+        """Add the reminders that are stored outside of the state."""
+        shared = await self.host().reminders(self.fence).of(self.host().key)
+        return {**rows, **{name.encode(): one.encode(name) for name, one in shared.items()}}
 
     async def _load_mail(self, journal: Journal) -> None:
         """Go on with the outbox. On the remains of a state, stay dormant or begin a new life."""
@@ -174,7 +184,7 @@ class DurableRuntime(Runtime):
         if has_mail(journal.parts):
             await self.need_mail().sender.load()
 
-    async def _upgrade(self, journal: Journal) -> None:
+    async def _upgrade(self, journal: Journal, reminders: Mapping[bytes, bytes]) -> None:
         version, upgrade = journal.parts.version(), getattr(self.server, "upgrade", None)
         require_readable(type(self.server), version or 0)
         is_final = not journal.key  # the version of a singleton moves with it, see `hand_over`
@@ -193,6 +203,8 @@ class DurableRuntime(Runtime):
             result = await result if isawaitable(result) else result
             return old if result is None else result
 
+        if version is not None and version < self.server.state_version:
+            reminders = await self._with_shared(reminders)
         upgrades = version is not None and version < self.server.state_version and upgrade is not None
         if self.model is not None:
             await self.model.start(journal, upgraded if upgrades and journal.parts.has_content() else None)
@@ -207,7 +219,9 @@ class DurableRuntime(Runtime):
             if not is_final and journal.parts.has_content():
                 from . import way_back
 
-                await way_back.keep(journal, version or 0)
+                await way_back.keep(journal, version or 0, reminders)
+                if data := journal.parts.get(FORMER):
+                    (self.kept or self.keep_replies()).watch(FORMER, data)
 
     # While it runs
 

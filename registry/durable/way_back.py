@@ -1,18 +1,21 @@
 """Keeps what an upgrade has replaced until the state next changes, so that the earlier class can still start after a rollback.
 
-    \\0former1    a digest of the upgraded state, the earlier version, and what the changed parts were
+    \\0former1    for each upgrade: its time, a digest of its result, the earlier version, and what the changed parts were
 
-The upgrade itself is saved, because it may have drawn a random value, and the next deploy may lack its code. The earlier class takes it
-back in memory, and saves that with its first change. Release 0.4.0 changes a state without deleting the part, which the digest shows.
+Both an upgrade and its rollback are saved. Reminders and the outbox count as state, because their arguments belong to a version.
+Release 0.4.0 changes a state without deleting the part, which the digest shows. `kept_replies.py` lets the entries expire.
 """
 
+from collections.abc import Mapping
 from hashlib import blake2b
 from typing import Any
 
+from quorate.consensus import VALUE_LIMIT_BYTES
 from quorate.core import pack, slices, unpack
 from quorate.core.scheduling.output_gate import OUTPUT_GATE
+from quorate.registry.states.remains import MAIL
 from quorate.registry.transactions.journal import Journal
-from quorate.registry.transactions.parts import AT_ONCE, BESIDE_STATE, FORMER, Parts
+from quorate.registry.transactions.parts import AT_ONCE, BOOKKEEPING, FORMER, REMINDERS, Changes, Parts
 from quorate.registry.transactions.transaction_machine import PART_BYTES
 
 LIMIT_BYTES = 256 * 1024  # of the changed parts, before and after
@@ -32,37 +35,54 @@ class Outputs:
         return (args, kwargs) if self.gate is None else self.gate.calling(to, method, args, kwargs)
 
 
-async def keep(journal: Journal, version: int) -> None:
-    """Call this after an upgrade from `version`, in its transaction. One that has set a reminder or used the outbox is final."""
-    work, room_bytes = journal.machine.work_of(journal.current() or journal.machine.background), LIMIT_BYTES
+async def keep(journal: Journal, version: int, reminders: Mapping[bytes, bytes]) -> None:
+    """Call this after an upgrade from `version`, in its transaction. `reminders` are the rows from before it."""
+    work = journal.machine.work_of(journal.current() or journal.machine.background)
+    digest, size_bytes = await _measure(journal.parts, reminders)
+    earlier, room_bytes = journal.parts.get(FORMER) or pack([]), LIMIT_BYTES
+    if journal.owned.is_in_coordination_store():  # where all parts may share a record
+        room_bytes = min(room_bytes, VALUE_LIMIT_BYTES - size_bytes - 4 * PART_BYTES)
     for part, data in work.before.items():
         room_bytes -= PART_BYTES + len(part) + len(data or b"") + len(work.after[part] or b"")
-        if room_bytes < 0:
-            journal.host.warn("has an upgrade of over 256 KiB, which only an import can roll back [advice]")
-        if room_bytes < 0 or part.startswith(BESIDE_STATE):
+        if room_bytes < len(earlier):
+            journal.host.warn("has no room for its earlier values, so only an import can roll back [advice]")
+        if room_bytes < len(earlier) or part.startswith((MAIL, REMINDERS)):
             return
-    journal.change(
-        FORMER, pack([await _digest(journal.parts), version, list(map(list, work.before.items()))])
-    )
-    journal.machine.defer({FORMER: None})
+    step = [journal.clock.wall(), digest, version, list(map(list, work.before.items()))]
+    journal.machine.reversible = work.after.copy()
+    journal.change(FORMER, pack([*unpack(earlier), step]))
 
 
-async def load(journal: Journal, own_version: int, *, upgrades: bool) -> None:
-    """Take back the upgrade of a later class, if that is possible. A class that no longer `upgrades` deletes the replaced values."""
-    digest, version, before = unpack(journal.parts.get(FORMER) or b"")
-    journal.machine.defer({FORMER: None})
-    if own_version < (journal.parts.version() or 0):
-        if version <= own_version and digest == await _digest(journal.parts):
-            journal.machine.defer(dict(before))
-    elif not upgrades and any(part[0] and data for part, data in before):
-        journal.change_apart(FORMER, None)
+async def load(
+    journal: Journal, own_version: int, reminders: Mapping[bytes, bytes], *, may_roll_back: bool
+) -> None:
+    """For a state of another version: take back the upgrades of later classes, if that is possible."""
+    parts, changes = journal.parts, Changes()
+    steps, stored = unpack(parts.get(FORMER) or b""), parts.version() or 0
+    if steps[-1][1] != (await _measure(parts, reminders))[0]:
+        await journal.save_apart(journal.machine.end_way_back())
+    elif may_roll_back and steps[0][2] <= own_version < (version := stored):
+        while version > own_version:
+            _, _, version, before = steps.pop()
+            changes.update(before)
+        journal.machine.reversible = changes.copy() if steps else {}
+        journal.host.warn(
+            f"rolls its state back from version {stored} to {version}, which drops what upgrade has set"
+        )
+        await journal.save_apart(changes | {FORMER: pack(steps)})
 
 
-async def _digest(parts: Parts) -> bytes:
-    total = 0  # the stores order parts in different ways
-    for name, rows in [(None, parts.values), *parts.tables.items(), *parts.own_tables.items()]:
+async def _measure(parts: Parts, reminders: Mapping[bytes, bytes]) -> tuple[bytes, int]:
+    """A digest that does not depend on the order of the parts, and their size in bytes."""
+    total = size_bytes = 0
+    for name, rows in [
+        (None, parts.values),
+        *{**parts.tables, **parts.own_tables, REMINDERS: reminders}.items(),
+    ]:
         async for some in slices(list(rows), AT_ONCE):
             for key in some:
-                if not (part := key if name is None else b"%s\0%s" % (name, key)).startswith(BESIDE_STATE):
-                    total ^= int.from_bytes(blake2b(pack([part, rows.get(key)]), digest_size=16).digest())
-    return total.to_bytes(16)
+                part = key if name is None else b"%s\0%s" % (name, key)
+                size_bytes += len(data := pack([part, rows.get(key)]))
+                if not part.startswith(BOOKKEEPING):
+                    total ^= int.from_bytes(blake2b(data, digest_size=16).digest())
+    return total.to_bytes(16), size_bytes

@@ -368,6 +368,9 @@ class Owned:
         """Whether a loss of writes may leave this claim intact, and end others. See `losses.py`."""
         return self._home.tenancy is not None and not self._home.tenancy.is_beside_log
 
+    def is_in_coordination_store(self) -> bool:
+        return isinstance(self._home.states, CoordinationStates)
+
     def last_mark(self) -> list[Op]:
         """For the end of the ownership: what records its last change, unless the coordination store has that."""
         item = self._stores.store.peek(IN_USE + self.name).value

@@ -314,6 +314,8 @@ class Journal(ABC):
     def save_aside(self, rows: Changes, due: bytes | None, waiter: Waiter) -> None:
         """Write such rows, and the time at which they need the object. That works after a crash too, until the next start."""
         token = self.token
+        if rows and self.machine.reversible is not None:
+            rows = rows | self.machine.end_way_back()
         if (stored := earlier(self._due, due)) != earlier(self._due, self._due_aside):
             rows = rows | {DUE: stored}
         if token.refusal is not None:  # they do not depend on what was refused, but the time may

@@ -23,7 +23,7 @@ LIFE = b"\0life"  # the identity of a state, for streams that go on. It lasts un
 FEW_ROWS = 250  # whose keys can be decoded in one turn of the loop
 REMINDERS = b"\0reminder"  # a table
 FORMER = b"\0former1"  # see `durable/way_back.py`; the digit is the version
-BESIDE_STATE = (DUE, EXPIRY, FORMER, LIFE, MAIL, REMINDERS, REPLY)  # prefixes of what `self.state` lacks
+BOOKKEEPING = (DUE, EXPIRY, FORMER, LIFE, MAIL + b"-from", REPLY)  # prefixes of what a rollback ignores
 NO_ROWS: Mapping[bytes, bytes] = MappingProxyType({})
 
 Changes = dict[bytes, bytes | None]  # None: the part does not exist
@@ -112,6 +112,9 @@ class Parts:
     def has_content(self) -> bool:
         """Whether the user has stored anything."""
         return bool(self.values or self.tables)
+
+    def has_replies(self) -> bool:
+        return any(row.startswith(REPLY[1:]) for row in self.rows(b""))
 
     def version(self) -> int | None:
         """The `state_version` that has written the state. None if nothing is stored, or only reminders."""

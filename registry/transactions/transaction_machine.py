@@ -18,9 +18,10 @@ from enum import Enum, auto
 from typing import Any
 
 from quorate.core.goals import reachable
+from quorate.registry.states.hints import EXPIRY
 from quorate.registry.states.losses import NO_PART
 
-from .parts import BESIDE_STATE, FORMER, LIFE, VERSION, Changes, Parts, table_and_key
+from .parts import BOOKKEEPING, FORMER, LIFE, VERSION, Changes, Parts, table_and_key
 
 LARGE_BYTES, PART_BYTES = 64 * 1024, 64  # of a write that a store might refuse for its size
 
@@ -119,7 +120,6 @@ class TransactionMachine(ABC):
 
     __slots__ = (
         "_apart",
-        "_deferred",
         "_doubtful",
         "_drops",
         "_retirers",
@@ -129,6 +129,7 @@ class TransactionMachine(ABC):
         "holder",
         "life",
         "parts",
+        "reversible",
         "turns",
         "unsaved",
         "writes",
@@ -145,7 +146,7 @@ class TransactionMachine(ABC):
         self.life = Life.LIVING
         self.first: dict[bytes, bytes] = {}  # see `change_with_next`
         self._apart: Changes = {}
-        self._deferred: Changes | None = None
+        self.reversible: Changes | None = None  # any other change deletes the part `FORMER`
         self._retirers: tuple[Transaction, ...] = ()  # they know that their changes are dropped
         self._drops = False  # the retirement drops changes of other code
         self._doubtful: tuple[Effect, ...] = ()  # they leave only if the retirement fails
@@ -239,11 +240,12 @@ class TransactionMachine(ABC):
         """Make a change when a part of the user is next stored, so that a read stores nothing. `VERSION` goes with any part."""
         self.first[part] = data
 
-    def defer(self, changes: Changes) -> None:
-        """Make changes in memory that the store gets with the next change of the user's state. No undo takes them back."""
-        self._deferred = (self._deferred or {}) | changes
-        for part, data in changes.items():
-            self.parts.set(part, data)
+    def end_way_back(self) -> Changes:
+        """Delete what upgrades have replaced. Returns what the caller has to write."""
+        self.reversible, gone = None, [FORMER] if self.parts.has_replies() else [FORMER, EXPIRY]
+        for part in gone:
+            self.change_apart(part, None)
+        return {part: self._apart.pop(part) for part in gone}
 
     def work_of(self, one: Transaction) -> Work:
         return self.unsaved.get(one) or self.unsaved.setdefault(one, Work())
@@ -292,11 +294,13 @@ class TransactionMachine(ABC):
         if self.failure is not None:
             return Write({}, [])
         if changes and self.life is not Life.RETIRED:
+            if self.reversible is not None and not all(
+                part == NO_PART or part.startswith(BOOKKEEPING) or self.reversible.pop(part, False) == data
+                for part, data in changes.items()
+            ):
+                changes |= self.end_way_back()
             if self.first or not parts.values:
                 self._mark(changes)
-            if self._deferred and not all(one == NO_PART or one.startswith(BESIDE_STATE) for one in changes):
-                changes = self._deferred | changes
-                self._deferred = {FORMER: None} if changes.get(FORMER) else None
             write = Write(changes, effects)
             self.writes += (write,)
             return write

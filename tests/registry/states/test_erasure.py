@@ -55,16 +55,33 @@ def test_replies_expire_together_and_without_a_start(entity, idle_s):
     simulate(main)
 
 
-def test_a_call_that_began_just_before_the_expiry_does_not_run_again():
+@pytest.mark.parametrize(("idle_s", "after_s"), [(1, 61), (1, 80), (None, 80)])
+def test_a_call_that_began_just_before_the_expiry_does_not_run_again(idle_s, after_s):
     async def main():
-        async with cluster(kind := desk(1), nodes=2) as sim:
+        async with cluster(kind := desk(idle_s), nodes=2) as sim:
+            kind.once_limit = 1
             ref = await find(sim, kind, entity=True)
             call = Variant("echo" + ONCE, drops_late=False), bytes(2 * DIGEST_BYTES)
             await ref.call(*call, None, MAIL)
             first = ref._kernel.clock.wall() + 59
-            await sim.run_for(80)
+            await sim.run_for(after_s)
+            await ref.once("other").call(kind.echo, "")
             assert (await ref.call(*call, first, MAIL))[0] == FORGOTTEN
-            assert kind.calls == 1
+            assert kind.calls == 2
+
+    simulate(main)
+
+
+def test_a_lowered_time_applies_from_the_next_start():
+    async def main():
+        async with cluster(kind := desk(1), states=(database := Database()), nodes=2) as sim:
+            ref = await find(sim, kind, entity=True)
+            await ref.once("k").call(kind.echo, MAIL)
+            await sim.run_for(5)
+            kind.once_for_s = 10
+            await ref.call(kind.echo, "")
+            await sim.run_for(10)
+            assert MAIL not in repr(database.parts)
 
     simulate(main)
 

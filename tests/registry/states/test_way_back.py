@@ -1,11 +1,14 @@
 """An upgrade can be rolled back until the state changes."""
 
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
+from inspect import isawaitable
 from itertools import count
 
 import pytest
 
 import quorate
+from quorate.registry.states.buckets import by_bucket
 from quorate.registry.transactions.parts import FORMER
 
 from .support import Database, cluster, find
@@ -16,13 +19,13 @@ pytestmark = [pytest.mark.long, pytest.mark.parametrize("model", [True, False])]
 
 @dataclass
 class Sums:
-    price: int = 0
+    price: int | str = 0
     drawn: int = 0
     paid: int = 0
 
 
-def release(model, version, upgrade=None):
-    class Order(quorate.Durable[Sums] if model else quorate.Durable, name="order"):
+def release(model, version, upgrade=None, **attributes):
+    class Order(quorate.Durable[Sums] if model else quorate.Durable):
         state_version = version
         idle_after_s = 1
 
@@ -33,33 +36,133 @@ def release(model, version, upgrade=None):
         def read(self):
             return [(vars(self.state) if model else self.state).get(name, 0) for name in vars(Sums())]
 
-    if upgrade:
-        Order.upgrade = upgrade
-    return Order
+        async def remind(self):
+            if isawaitable(saved := self.set_reminder(self.read, after_s=3600)):
+                await saved
+
+        def send(self):
+            self.node.entity(type(self), "other").after_save(Order.read)
+
+    return type("Order", (Order,), attributes | ({"upgrade": upgrade} if upgrade else {}), name="order")
 
 
-def test_an_upgrade_runs_once_and_is_taken_back_by_a_change_after_the_rollback(model):
+Order = release(False, 0)
+
+
+def double(self, old):
+    old.state["price"] *= 2
+
+
+@asynccontextmanager
+async def order(model, database, price=2):
+    """Yields the simulation, an entity of version 0, and a function that deploys a release and reads."""
+    async with cluster(old := release(model, 0), states=database) as sim:
+        ref = await find(sim, old, entity=True)
+        await ref.call(old.put, price=price)
+
+        async def read_by(*args, **attributes):
+            await deploy(sim, exports=[release(model, *args, **attributes)])
+            return await ref.call(old.read)
+
+        yield sim, ref, read_by
+
+
+def test_a_rollback_is_saved_and_logged_and_may_span_upgrades(model, caplog):
     numbers = count(1)
 
-    def upgrade(self, old):
-        old.state.update(price=old.state["price"] * 100, drawn=next(numbers))
-
-    old, new = release(model, 0), release(model, 1, upgrade)
+    def draw(self, old):
+        old.state.update(price=3, drawn=next(numbers))
 
     async def main():
-        async with cluster(old, states=(database := Database())) as sim:
-            ref = await find(sim, old, entity=True)
-            await ref.call(old.put, price=2)
-            for kind, expected in [(new, [200, 1, 0]), (old, [2, 0, 0])] * 2:
-                await deploy(sim, exports=[kind])
-                with pytest.raises(quorate.QuorateError):
-                    await ref.call(old.put, price=9, fails=True)
-                assert await ref.once(str(len(database.written))).call(old.read) == expected
-            await ref.call(old.put, paid=1)
-            for kind in (new, release(model, 1)):
-                await deploy(sim, exports=[kind])
-                assert await ref.call(old.read) == [200, 2, 1]
+        async with order(model, database := Database()) as (_, ref, read_by):
+            [parts] = [parts for parts in database.parts.values() if b"price" in parts]
+            before = dict(parts)
+            assert await read_by(1, draw) == await read_by(1, draw) == [3, 1, 0]
+            with pytest.raises(quorate.QuorateError):
+                await ref.call(Order.put, price=9, fails=True)
+            assert await read_by(2, double) == [6, 1, 0]
+            assert await read_by(3, double) == [12, 1, 0]
+            assert await read_by(2, double) == [6, 1, 0]
+            assert await read_by(0) == [2, 0, 0]
+            assert before in database.parts.values()
+            assert await read_by(1, double) == await ref.once("k").call(Order.read) == [4, 0, 0]
+            assert await read_by(0) == [2, 0, 0]
+
+    simulate(main)
+    assert "from version 2 to 0" in caplog.text
+
+
+def test_nothing_is_rolled_back_beside_a_node_of_a_later_version(model):
+    async def main():
+        async with order(model, Database()) as (sim, ref, read_by):
+            await read_by(1, double)
+            for short, version in [("n2", 0), ("n3", 1)]:
+                await sim.stop(short)
+                sim.configure(short, exports=[release(model, version)], version=str(version))
+                sim.restart(short)
+                await sim.up(short)
+            sim.node("n3").singletons.draining = True
+            await sim.run_for(3)
+            with pytest.raises(quorate.DoesNotStart, match="has version 1"):
+                await ref.call(Order.read)
+            await sim.stop("n3")
+            await sim.run_for(10)
+            assert await ref.call(Order.read) == [2, 0, 0]
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("idle_s", [1, None])
+def test_the_replaced_values_expire(model, idle_s):
+    async def main():
+        async with order(model, database := Database(), "secret") as (sim, _, read_by):
+            await read_by(1, lambda _, old: old.state.update(price=1), once_for_s=10, idle_after_s=idle_s)
+            await sim.run_for(8)
+            assert "secret" in repr(database.parts)
+            await sim.run_for(5)
+            assert "secret" not in repr(database.parts)
+
+    simulate(main)
+
+
+def test_an_upgrade_is_final_if_the_coordination_store_may_lack_the_room(model):
+    names = (f"v{number}" for number in count())
+    neighbour = next(one for one in names if len(by_bucket(b"", {one.encode(): b"", FORMER: b""})) == 1)
+
+    async def main():
+        async with order(False, None, "x" * 100_000) as (sim, ref, _):
+            await ref.call(Order.put, **{neighbour: "x" * 1_000_000})
+            await deploy(sim, exports=[release(model, 1, lambda _, old: old.state.update(price=1))])
+            assert await ref.call(Order.read) == [1, 0, 0]
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("how", ["remind", "send", "take_over"])
+def test_a_later_reminder_or_message_or_a_change_at_the_start_ends_the_way_back(model, how):
+    async def main():
+        async with order(model, database := Database()) as (_, ref, read_by):
+            if how == "take_over":
+                await read_by(1, double, take_over=lambda self, _: self.put(price=7))
+            else:
+                await read_by(1, double)
+                await ref.call(getattr(Order, how))
             assert not any(FORMER in parts for parts in database.parts.values())
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("database", [True, False])
+def test_only_an_earlier_reminder_leaves_the_way_back(model, database):
+    async def main():
+        async with order(model, Database() if database else None) as (_, ref, read_by):
+            await ref.call(Order.remind)
+            await read_by(1, double)
+            assert await read_by(0) == [2, 0, 0]
+            await read_by(1, double)
+            await ref.call(Order.remind)
+            with pytest.raises(quorate.DoesNotStart, match="has version 1"):
+                await read_by(0)
 
     simulate(main)
 
