@@ -6,6 +6,7 @@ import pytest
 
 import quorate
 from quorate.jepsen_like import simulate
+from quorate.registry.states.hints import EXPIRING
 from tests.quorate.integrations.test_otel import Spans
 from tests.registry.states.support import Database, cluster, find, owner
 
@@ -74,7 +75,8 @@ def limit_writes(database, limit_bytes):
 async def test_queued_calls_share_a_commit(bench, keyed):
     for _ in range(1 + keyed):
         assert await outcomes(await queued(bench, *[add] * 64, keyed=keyed)) == list(range(1, 65))
-    assert len(bench.database.written) == 1
+    are_hints = [all(part.startswith(EXPIRING) for part in one) for one in bench.database.written]
+    assert are_hints == [True] * keyed + [False]
     assert await bench.stored() == {"cents": 64}
 
 
