@@ -191,7 +191,7 @@ class Entities(Generic[S]):
 
         The deletion takes its turn among the entity's messages, as a call of `retire` would. An entity that does not run is not started, so
         its state need not be readable. A later message starts a new entity, with a higher fence. Its outbox is still delivered,
-        but its messages to itself, and those that are refused, are kept for the operator.
+        but refused messages are kept for the operator. So are messages to itself that use its state.
 
         Raises `NotASingleton` if no running node exports the class, and the errors of a call. If their outcome is unknown, a part may
         be left: delete it again.
