@@ -28,7 +28,8 @@ PAGE_KEYS = 10_000
 STATE_BYTES = 1024 * 1024
 TRIED_NODES = 3
 EXPORTED_AT_ONCE = 16
-EXPORTED = ("key", "state", "version", "reminders", "omitted", "class", "lacks", "digest", "types")
+EXPORTED = ("key", "state", "version", "reminders", "omitted")
+EXACT = (*EXPORTED, "class", "exact", "lacks", "digest", "last_import", "dicts", "unset")
 NEED_A_NODE = {
     "delete_entity": "nothing was deleted",
     "outbox": "the outbox was not read",
@@ -60,6 +61,9 @@ def entities(
             "separate state store too.",
         ),
     ] = False,
+    exact: Annotated[
+        bool, typer.Option("--exact", help="Export with the types that --import needs.")
+    ] = False,
     source: Annotated[
         typer.FileBinaryRead | None,
         typer.Option(
@@ -86,6 +90,8 @@ def entities(
         raise typer.BadParameter("--show and --delete need a CLASS, and no PREFIX")
     if export and (kind is None or delete is not None):
         raise typer.BadParameter("--export needs a CLASS, and no --delete")
+    if exact and not export:
+        raise typer.BadParameter("--exact needs --export")
     options = {"dry_run": dry_run, "overwrite": overwrite, "create": create}
     if source is None and any(options.values()):
         raise typer.BadParameter("--dry-run, --overwrite and --create need --import")
@@ -99,7 +105,7 @@ def entities(
     elif source is not None:
         _import(node, access, kind, source, options, json)
     elif export:
-        _require_complete(run_command(_export(node, access, kind, prefix, show)))
+        _require_complete(run_command(_export(node, access, kind, prefix, show, exact)))
     elif key is None:
         _require_complete(run_command(_print_keys(node, access, kind, prefix, json)))
     elif show is not None:
@@ -178,7 +184,9 @@ def _import(
     raise typer.Exit(job.exit_code())
 
 
-async def _export(node: str | None, access: Access, kind: str, prefix: str, only: str | None) -> list[Any]:
+async def _export(
+    node: str | None, access: Access, kind: str, prefix: str, only: str | None, exact: bool
+) -> list[Any]:
     """Returns what is missing."""
     missing: dict[str, set[int]] = {}
 
@@ -188,15 +196,12 @@ async def _export(node: str | None, access: Access, kind: str, prefix: str, only
 
     async def export(client: Client, keys: Iterator[str]) -> None:
         for key in keys:
-            try:
-                found = await request(client, "export_entity", [kind, key, STATE_BYTES])
-            except ConfigError:  # a node of 0.4.0
-                found = await request(client, "entity", [kind, key, STATE_BYTES])
+            found = await request(client, "export_entity" if exact else "entity", [kind, key, STATE_BYTES])
             if found is None and only is not None:
                 raise CommandFailed(_no_entity(kind, key))
             if found is None:
                 continue  # it was deleted meanwhile
-            line = {name: found[name] for name in EXPORTED if name in found}
+            line = {name: found[name] for name in (EXACT if exact else EXPORTED) if name in found}
             sys.stdout.write(json_text(line) + "\n")
             note(found["missing"])
             if found["omitted"]:

@@ -8,6 +8,7 @@ import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import closing
+from decimal import Decimal
 from typing import Any
 
 from quorate.core import QuorateError
@@ -18,7 +19,7 @@ from .failures import DONE, FAILED, UNREACHABLE
 
 BATCH_LINES, BATCH_CHARACTERS, BATCHES = 50, 256 * 1024, 4
 PROGRESS_LINES = 1000
-OUTCOMES = ("changed", "created", "unchanged", "refused", "unknown")
+OUTCOMES = ("changed", "created", "unchanged", "repeated", "refused", "unknown")
 
 Send = Callable[[list[str]], Awaitable[Any]]  # returns the outcome of each line, and a remark
 
@@ -48,6 +49,14 @@ def _without_repetition(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
             f"an object has {Counter(name for name, _ in pairs).most_common(1)[0][0]!r:.100} twice"
         )
     return found
+
+
+def _unrounded(text: str) -> float:
+    if Decimal(repr(number := float(text))) != Decimal(text):
+        raise ValueError(
+            f'a number would be rounded to {number}. Write that, or {{"$decimal": "{text:.100}"}}'
+        )
+    return number
 
 
 class Import:
@@ -91,7 +100,7 @@ class Import:
                 raise ValueError(
                     "it is over 8 MiB. Give each entity its own line, and change larger ones with a method"
                 )
-            key = key_of(json.loads(text, object_pairs_hook=_without_repetition))
+            key = key_of(json.loads(text, object_pairs_hook=_without_repetition, parse_float=_unrounded))
             if seen.execute("INSERT OR IGNORE INTO seen VALUES (?, ?)", (key, number)).rowcount:
                 return True
             why = f"line {seen.execute('SELECT line FROM seen WHERE key = ?', (key,)).fetchone()[0]} has the same key"
@@ -100,7 +109,7 @@ class Import:
             why = f"invalid JSON in column {error.colno}: {error.msg}"
         except UnicodeError:
             why = "it is not in UTF-8. Save the file in that encoding"
-        except (ValueError, RecursionError, QuorateError) as error:
+        except (ValueError, ArithmeticError, RecursionError, QuorateError) as error:
             why = str(error)
         self._note(number, "refused", why)
         return False

@@ -170,6 +170,9 @@ class EntityOperations:
             except (QuorateError, ValueError) as error:
                 is_certain = options["dry_run"] or getattr(error, "outcome", "no") == "no"
                 return ["refused" if is_certain else "unknown", f"{line['key']}: {error}"]
+            if outcome == "repeated":
+                cure = 'To undo the later changes, give it a new "last_import", and use --overwrite'
+                return [outcome, f"{line['key']}: skipped, because it was imported before. {cure}"]
             lacks = outcome == "created" and line.get("reminders")
             return [outcome, f"{line['key']}: its reminders are not imported" if lacks else ""]
 

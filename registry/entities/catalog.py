@@ -76,7 +76,7 @@ class Look(NamedTuple):
     problem: str
     dicts: Sequence[bytes] = ()  # the names of such fields of a model, because an empty one has no parts
     also_stored: dict[str, int] | None = None  # see `EntityInfo`
-    marks: dict[bytes, bytes] | None = None  # the parts in `LAYOUT_MARKS`; 0.4.0 sends none
+    marks: dict[bytes, bytes] | None = None  # the parts in `LAYOUT_MARKS`, and `IMPORTED`; 0.4.0 sends none
 
 
 class Lowest:
@@ -361,8 +361,9 @@ async def _users_parts(
         for part, value in some:
             if part.startswith(b"\0"):
                 from quorate.registry.models.layout import LAYOUT_MARKS, ORDERS
+                from quorate.registry.transactions.parts import IMPORTED
 
-                if part.startswith(LAYOUT_MARKS):
+                if part.startswith(LAYOUT_MARKS) or part == IMPORTED:
                     marks[part] = value
                 if part.startswith(order := ORDERS + b"\0"):
                     dicts.append(part.removeprefix(order))

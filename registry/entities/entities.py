@@ -207,7 +207,7 @@ class Entities(Generic[S]):
         return bool(await self._kernel.ask(ref.pid, ENTITY, (encoded, DELETE, (), {}), {}, self._timeout_s))
 
     async def export_state(self, key: object) -> dict[str, Any] | None:
-        """The line that `quorate entities --export` prints for an entity, or None if there is none. Raises `IncompleteListing`."""
+        """The line that `quorate entities --export --exact` prints for an entity, or None if there is none. Raises `IncompleteListing`."""
         from .lines import STATE_BYTES, line_of
 
         encoded, coverage = encode_name(key), await self._coverage()
@@ -220,6 +220,7 @@ class Entities(Generic[S]):
     ) -> str:
         """Give a `Durable` entity the state in a line of an export, in one write. Returns "changed", "created" or "unchanged".
 
+        It returns "repeated" and writes nothing if the line was imported before, and the state has changed since.
         A running entity is stopped for that. Its reminders, outbox and kept replies stay. A `dry_run` only checks.
         A state that has changed since the export needs `overwrite`, and an entity that does not exist needs `create`.
 

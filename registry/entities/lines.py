@@ -1,28 +1,31 @@
 """A *line* of an export, and the changes that import it.
 
 A line covers the *content* of a state: the user's parts, their marks of `models/layout.py`, and the version. Its `digest` is that of
-the content. Its `types` are the content's outline (`templates.py`), as msgpack in base64, after the number of this format.
+the content. `exact` is the number of this format, and the values are as in `tags.py`. `dicts` and `unset` carry the marks.
+
+The part `IMPORTED` has the ids of the latest imported lines, newest first, so that a repetition undoes no later write. An export has
+the newest as `last_import`, so the same edit of a later export has another id.
 """
 
 import json
-from base64 import b64decode, b64encode
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from hashlib import blake2b
 from typing import Any, NamedTuple
 
-from quorate.core import Codec, pack, slices
+from quorate.core import Codec, DecodeError, pack, slices
 from quorate.registry.description import description_of
-from quorate.registry.models.layout import LAYOUT_MARKS, ORDERS, UNSET, require_format, row_part
+from quorate.registry.models.layout import LAYOUT_MARKS, ORDERS, UNSET, keys_of, require_format, row_part
+from quorate.registry.records.keys import decode_name, encode_name
 from quorate.registry.states.remains import LEFT, only_remains
-from quorate.registry.transactions.parts import FORMER, VERSION, Changes, Parts
+from quorate.registry.transactions.parts import FORMER, IMPORTED, VERSION, Changes, Parts
 
 from .catalog import AT_ONCE, Look
-from .contents import plain_state
 from .literals import key_in, text_of_key
-from .templates import Restorer, outline, raw
+from .tags import CODEC, field_names, is_object, raw, tagged, untagged
 from .validation import conformed, require_upgrades
 
-FORMAT = "1:"
+FORMAT = 1
+ID_BYTES, KEPT_IDS = 12, 16
 STATE_BYTES = 1024 * 1024
 LINE_CHARACTERS = 8 * STATE_BYTES
 REMINDER_FIELDS = ("name", "method", "at", "every_s", "tries", "error")
@@ -38,24 +41,46 @@ class Order(NamedTuple):
 
 
 async def line_of(kind: str, key: bytes, look: Look) -> dict[str, Any]:
-    """`lacks` says why the line cannot be imported. An owner of 0.4.0 tells too little for a digest."""
-    state, version = await plain_state(look)
+    """`lacks` says why the line cannot be imported."""
     due = sorted(look.reminders, key=lambda one: float(one[2]))
     reminders = [dict(zip(REMINDER_FIELDS, one, strict=False)) for one in due]
-    line = {"key": text_of_key(key), "state": state, "version": version, "reminders": reminders}
-    line |= {"omitted": look.omitted, "class": kind}
+    line: dict[str, Any] = {
+        "key": text_of_key(key),
+        "state": None,
+        "version": look.version,
+        "reminders": reminders,
+    }
+    line |= {"omitted": look.omitted, "class": kind, "exact": FORMAT}
     if look.problem or (look.checkpoint is not None and not (look.parts or look.dicts)):
         return line | {"lacks": look.problem or "it has a checkpoint in place of the state of a Durable"}
-    if look.marks is None or look.omitted:
-        return line
-    content, types = dict(zip(look.parts[::2], look.parts[1::2], strict=True)) | look.marks, {}
+    if look.marks is None:
+        return line | {"lacks": "its owner runs an earlier release of Quorate"}
+    content = dict(zip(look.parts[::2], look.parts[1::2], strict=True)) | look.marks
+    line["last_import"] = content.pop(IMPORTED, b"")[:ID_BYTES].hex()
     _set_version(content, look.version)
     try:
-        async for some in slices(content.items(), AT_ONCE):
-            types.update({part: pack(outline(raw(data))) if part[0] else data for part, data in some})
-    except (ValueError, TypeError, RecursionError):
-        return line | {"lacks": "a stored value is damaged"}
-    return line | {"digest": await _digest(content), "types": FORMAT + b64encode(pack(types)).decode()}
+        require_format(parts := await Parts.of(content))
+        state = {}
+        async for names in slices(sorted({*parts.names(), *parts.rows(ORDERS)}), AT_ONCE):
+            state.update({name.decode(): await _exported(parts, name) for name in names})
+        line["dicts"] = sorted(name.decode() for name in parts.rows(ORDERS))
+        line["unset"] = {name.decode(): tagged(raw(data)) for name, data in parts.rows(UNSET).items()}
+    except (ValueError, TypeError, LookupError, RecursionError, DecodeError):
+        return line | {"lacks": "a stored value is damaged, or from a later release"}
+    return line | {"state": state or None, "digest": await _digest(content)}
+
+
+async def _exported(parts: Parts, name: bytes) -> object:
+    if (data := parts.get(name)) is not None:
+        return tagged(raw(data))
+    is_dict, pairs = name in parts.rows(ORDERS), list[Any]()
+    async for keys in slices(keys_of(parts, name), AT_ONCE):
+        for key in keys:
+            shown = tagged(raw(CODEC.encode(decode_name(key)))) if is_dict else text_of_key(key)
+            pairs.append([shown, tagged(raw(parts.rows(name)[key]))])
+    if not is_dict:
+        return {"$table": dict(pairs)}
+    return dict(pairs) if is_object(key for key, _ in pairs) else {"$dict": pairs}
 
 
 def key_of(line: Any) -> bytes:
@@ -64,6 +89,13 @@ def key_of(line: Any) -> bytes:
         raise ValueError("it is no JSON object. Split an array into lines with jq -c '.[]'")  # noqa: TRY004 -- input
     if why := line.get("lacks") or (line.get("omitted") not in (None, 0, "0") and "it is over 1 MiB"):
         raise ValueError(f"the export could not carry this state: {why}. Change it with a method")
+    if "omitted" in line and "exact" not in line:
+        raise ValueError(
+            "it is from a plain export, which loses types and time zones. Use --export --exact. "
+            'If the state is gone, check the values, and add "exact": 1'
+        )
+    if line.get("exact", FORMAT) != FORMAT:
+        raise ValueError(f'its "exact" is not {FORMAT}, so it may be from a later release. Export it again')
     for name, kinds, what in (
         ("key", (str, int), "a text"),
         ("state", (dict, type(None)), "an object"),
@@ -80,13 +112,22 @@ async def plan(order: Order, kind: Any, stored: Mapping[bytes, bytes], codec: Co
     async for some in slices(stored.items(), AT_ONCE):
         present.update({part: data for part, data in some if part[0] or part.startswith(LAYOUT_MARKS)})
     _set_version(present, int(stored.get(VERSION, 0)))
-    is_current = line.get("digest") == await _digest(present)
-    content = await _content(line, kind, present, None if is_current else line.get("types"), codec)
+    ids = stored.get(IMPORTED, b"")
+    is_current = (line.get("digest"), line.get("last_import")) == (
+        await _digest(present),
+        ids[:ID_BYTES].hex(),
+    )
+    content = await _content(line, kind, present, codec)
+    identity = json.dumps([line.get(one) for one in ("state", "version", "digest", "last_import")])
+    own_id = blake2b(identity.encode(), digest_size=ID_BYTES).digest()
+    mark: Changes = {IMPORTED: (own_id + ids)[: KEPT_IDS * ID_BYTES] if content else None}
     changes: Changes = {}
     async for names in slices(present | content, AT_ONCE):
         changes.update({part: content.get(part) for part in names if content.get(part) != present.get(part)})
+    if own_id in ids:
+        return "repeated" if changes else "unchanged", {}
     if not changes:
-        return "unchanged", {}
+        return "unchanged", mark if order.overwrite and content else {}
     if line["state"] is None:
         raise ValueError('its "state" is null. To delete an entity, use --delete')
     if not stored or only_remains(stored):
@@ -94,7 +135,7 @@ async def plan(order: Order, kind: Any, stored: Mapping[bytes, bytes], codec: Co
             raise ValueError(
                 "there is no such entity, which may have been deleted. To create it, use --create"
             )
-        return "created", changes | ({LEFT: None} if stored else {})
+        return "created", changes | mark | ({LEFT: None} if stored else {})
     if not (is_current or order.overwrite):
         why = (
             "has changed since the export"
@@ -102,77 +143,70 @@ async def plan(order: Order, kind: Any, stored: Mapping[bytes, bytes], codec: Co
             else 'may have changed: the line has no "digest"'
         )
         raise ValueError(f"the state {why}. Export it again, or use --overwrite")
-    return "changed", changes | ({FORMER: None} if FORMER in stored else {})
+    return "changed", changes | mark | ({FORMER: None} if FORMER in stored else {})
 
 
-async def _content(
-    line: Any, kind: Any, present: dict[bytes, bytes], types: str | None, codec: Codec
-) -> dict[bytes, bytes]:
+async def _content(line: Any, kind: Any, present: dict[bytes, bytes], codec: Codec) -> dict[bytes, bytes]:
     schema, version = description_of(kind).schema, line["version"]
     if not 0 <= version <= kind.state_version:
         raise ValueError(
             f'it has version {version}, but the class has state_version {kind.state_version}. Convert "state", and set "version"'
         )
-    try:
-        templates = await Parts.of(
-            raw(b64decode(types.removeprefix(FORMAT), validate=True)) if types else present
-        )
-    except (ValueError, TypeError, AttributeError):
-        raise ValueError('its "types" are damaged, or from a later release. Export it again') from None
-    require_format(templates)
-    if schema is None and "omitted" in line and not (line.get("types") or present):
-        raise ValueError('it has no "types", and the class has no model. Export it again with this release')
-    restorer, content = Restorer(are_outlines=bool(types), has_model=schema is not None), dict[bytes, bytes]()
-    tables = [name for table in schema.rows for name in schema.fields[table].names] if schema else None
+    require_format(known := await Parts.of(present))
+    content = dict[bytes, bytes]()
+    is_older = version < kind.state_version and hasattr(kind, "upgrade")
+    tables = [name for table in schema.rows for name in schema.fields[table].names] if schema else []
     for field, given in (line["state"] or {}).items():
         try:
             if not field or "\0" in field:
                 raise ValueError("no field can have this name")
-            name = field.encode()
-            had_rows = bool(templates.rows(name)) or name in templates.rows(ORDERS)
-            is_table = templates.get(name) is None if tables is None else field in tables
-            if isinstance(given, dict) and (had_rows or is_table):
-                content |= await _rows(name, given, templates, restorer)
-            else:
-                content[name] = pack(restorer.value(given, raw(templates.get(name))))
-        except ValueError as error:
+            name, is_dict = field.encode(), field in line.get("dicts", ())
+            match given:
+                case {"$table": dict(rows), **rest}:
+                    if rest:
+                        raise ValueError(f'put the row {next(iter(rest))!r:.100} inside "$table"')
+                    content |= await _rows(name, rows.items(), is_dict=False)
+                case {"$dict": list(pairs)} if is_dict and len(given) == 1:
+                    content |= await _rows(name, pairs, is_dict=True)
+                case dict() if is_object(given) and (is_dict or (field in tables and not is_older)):
+                    content |= await _rows(name, given.items(), is_dict=is_dict)
+                case dict() if schema is None and known.rows(name):
+                    raise ValueError('it is a table. Write {"$table": {...}}')
+                case _:
+                    content[name] = pack(untagged(given))
+        except (ValueError, TypeError) as error:
             raise ValueError(f"state.{field}: {error}") from None
-    for name, data in templates.rows(UNSET).items():
-        if line["state"] and (not name or row_part(ORDERS, name) in content):
-            content[row_part(UNSET, name)] = data
+    for field, unset in line.get("unset", {}).items():
+        if line["state"] and (not field or row_part(ORDERS, field.encode()) in content):
+            content[row_part(UNSET, field.encode())] = pack(untagged(unset))
     _set_version(content, version)
     accepted = content if await _digest(content) == line.get("digest") else present
     if schema is None:
         async for some in slices(content.items(), AT_ONCE):
             for part, data in some:
                 if part[0] and accepted.get(part) != data:
-                    codec.decode(data)
-    elif content and version < kind.state_version and hasattr(kind, "upgrade"):
+                    kept = codec.encode(codec.decode(data)) + present.get(part, b"")
+                    if new := [one for one in field_names(tagged(raw(data))) if pack(one) not in kept]:
+                        raise ValueError(f'a "$type" has no field {min(new)!r:.100}. Correct or remove it')
+    elif content and is_older:
         if content != accepted:
-            await require_upgrades(kind, key_of(line), schema, codec, content, templates)
+            await require_upgrades(kind, key_of(line), schema, codec, content, known)
     elif content:
-        known = templates if int(templates.get(VERSION) or 0) == version else Parts()
+        known = await Parts.of(accepted if int(accepted.get(VERSION, 0)) == version else {})
         return await conformed(schema, codec, content, accepted, known)
     return content
 
 
-async def _rows(
-    name: bytes, given: dict[str, Any], templates: Parts, restorer: Restorer
-) -> dict[bytes, bytes]:
-    """A new row takes its types from another one. A dict keeps its order, and gets new keys at its end."""
-    known, rows = templates.rows(name), dict[bytes, bytes]()
-    other = outline(raw(next(iter(known.values()), None)))
-    async for some in slices(given.items(), AT_ONCE):
-        for text, row in some:
-            if (key := key_in(text)) in rows:
-                raise ValueError(f"it has the key {text} twice")
-            rows[key] = pack(restorer.value(row, raw(known[key]) if key in known else other))
+async def _rows(name: bytes, pairs: Iterable[Any], *, is_dict: bool) -> dict[bytes, bytes]:
+    rows = dict[bytes, bytes]()
+    async for some in slices(pairs, AT_ONCE):
+        for given, row in some:
+            key = encode_name(CODEC.decode(pack(untagged(given)))) if is_dict else key_in(given)
+            if key in rows:
+                raise ValueError(f"it has the key {given} twice")
+            rows[key] = pack(untagged(row))
     content = {row_part(name, key): data for key, data in rows.items()}
-    if (order := templates.rows(ORDERS).get(name)) is not None:
-        content[row_part(ORDERS, name)] = pack(
-            [key for key in dict.fromkeys(raw(order)) | rows if key in rows]
-        )
-    return content
+    return content | ({row_part(ORDERS, name): pack(list(rows))} if is_dict else {})
 
 
 def _set_version(content: dict[bytes, bytes], version: int) -> None:

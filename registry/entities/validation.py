@@ -46,7 +46,13 @@ async def conformed(
             for encoded, data in some:
                 overrule = _always if accepted.get(part := row_part(name, encoded)) == data else None
                 with Unstorable.below(f"[{decode_name(encoded)!r:.100}]"):
-                    if (key := schema.keys[field](decode_name(encoded), overrule)) in rows:
+                    try:
+                        key = schema.keys[field](decode_name(encoded), overrule)
+                    except Unstorable as error:
+                        raise Unstorable(
+                            f"""{error}. As a row's key, "7" is a number, and "'7'" a text"""
+                        ) from None
+                    if key in rows:
                         raise Unstorable("another row has the same key")
                     rows[key] = row = schema.rows[field](plain := layout.decode(data), overrule)
                     if overrule is None:

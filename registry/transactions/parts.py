@@ -23,7 +23,9 @@ LIFE = b"\0life"  # the identity of a state, for streams that go on. It lasts un
 FEW_ROWS = 250  # whose keys can be decoded in one turn of the loop
 REMINDERS = b"\0reminder"  # a table
 FORMER = b"\0former1"  # see `durable/way_back.py`; the digit is the version
-BOOKKEEPING = (DUE, EXPIRY, FORMER, LIFE, MAIL + b"-from", REPLY)  # prefixes of what a rollback ignores
+IMPORTED = b"\0imported1"  # see `entities/lines.py`; it lasts as `LIFE` does
+BOOKKEEPING = (DUE, EXPIRY, FORMER, IMPORTED, LIFE, MAIL + b"-from", REPLY)
+"""Prefixes of what a rollback ignores."""
 NO_ROWS: Mapping[bytes, bytes] = MappingProxyType({})
 
 Changes = dict[bytes, bytes | None]  # None: the part does not exist

@@ -21,7 +21,7 @@ from quorate.core.goals import reachable
 from quorate.registry.states.hints import EXPIRY
 from quorate.registry.states.losses import NO_PART
 
-from .parts import BOOKKEEPING, FORMER, LIFE, VERSION, Changes, Parts, table_and_key
+from .parts import BOOKKEEPING, FORMER, IMPORTED, LIFE, VERSION, Changes, Parts, table_and_key
 
 LARGE_BYTES, PART_BYTES = 64 * 1024, 64  # of a write that a store might refuse for its size
 
@@ -317,8 +317,9 @@ class TransactionMachine(ABC):
         for part, data in marks.items():
             self._set(part, data)
         if not parts.has_content() and not self.unsaved:
-            if parts.set(LIFE, None) is not None:
-                marks[LIFE] = None
+            for mark in (LIFE, IMPORTED) if parts.own_tables else ():
+                if parts.set(mark, None) is not None:
+                    marks[mark] = None
             if len(parts.own_tables) == 1 == len(parts.rows(b"")) and (version := parts.set(VERSION, None)):
                 self.first[VERSION], marks[VERSION] = version, None
         changes.update(marks)

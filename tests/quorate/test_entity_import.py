@@ -3,7 +3,15 @@
 import asyncio
 import io
 import json
+import re
+import shutil
+import subprocess
 from dataclasses import dataclass
+from datetime import datetime
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+from zoneinfo import ZoneInfo
 
 import pytest
 
@@ -16,6 +24,7 @@ from . import test_entity_commands as commands
 
 url, typed = commands.url, commands.typed
 LINES = [{"key": key, "state": {"to": [{"name": "Zoë\u2028"}]}, "version": 0} for key in "ab"]
+VALUES = [1234567890123456789, datetime(2030, 1, 1, tzinfo=ZoneInfo("Europe/Berlin")), Decimal("9.90"), 2.0]
 TEXT = "".join(json.dumps(one, ensure_ascii=False) + "\n" for one in LINES)
 
 
@@ -44,6 +53,11 @@ def test_each_bad_line_is_named_and_the_others_are_sent(capsys):
         assert cause in line
 
 
+def test_a_number_that_would_be_rounded_is_refused(capsys):
+    assert read(b'{"key": 1, "state": {"a": 1.123456789012345678}, "version": 0}') == []
+    assert '{"$decimal": "1.123456789012345678"}' in capsys.readouterr().err
+
+
 def test_lines_without_an_answer_count_as_unknown():
     async def send(lines):
         raise TimeoutError
@@ -56,17 +70,17 @@ def test_lines_without_an_answer_count_as_unknown():
 
 @dataclass
 class Cents:
-    cents: int = 0
+    cents: Any = None
 
 
 @dataclass
 class Total:
-    total: int = 0
+    total: Any = None
 
 
 class Old(quorate.Durable[Cents], name="order"):
-    def add(self) -> int:
-        self.state.cents += 1
+    def add(self) -> Any:
+        self.state.cents = [*(self.state.cents or VALUES), 1]
         return self.state.cents
 
 
@@ -77,7 +91,16 @@ class New(quorate.Durable[Total], name="order"):
         old.state["total"] = old.state.pop("cents")
 
     def add(self) -> None:
-        self.state.total += 1
+        self.state.total.append(2)
+
+
+def converted_back(line):
+    if not (jq := shutil.which("jq")):
+        return line | {"version": 0, "state": {"cents": line["state"]["total"]}}
+    (program,) = re.findall(
+        "jq -c '(select.*)'", (Path(__file__).parents[2] / "docs/data.md").read_text("utf-8")
+    )
+    return json.loads(subprocess.check_output([jq, "-c", program], input=json.dumps(line), text=True))
 
 
 @pytest.mark.long
@@ -92,13 +115,17 @@ def test_a_migration_is_rolled_back_as_the_manual_says(url, typed, tmp_path):
                 await node.entity(kind, 7).within(60).call(kind.add)
         async with commands.running(url, exports=[Old], listen_host="127.0.0.1") as node:
             line = json.loads(await typed("order", "--export", "--show", "7"))
+            assert list(line) == ["key", "state", "version", "reminders", "omitted"]
+            assert "--exact" in await imported(line, code=FAILED)
+            line = json.loads(await typed("order", "--export", "--exact"))
             assert "line 1: refused: 7: it has version 1" in await imported(line, code=FAILED)
             assert "no field 'total'" in await imported(line | {"version": 0}, code=FAILED)
-            line |= {"version": 0, "state": {"cents": line["state"]["total"]}}
+            line = converted_back(line)
             assert await imported(line, "--dry-run") == "dry run: 1 changed\n"
             assert await imported(line) == "1 changed\n"
             assert json.loads(await imported(line, "--json"))["unchanged"] == 1
-            assert await node.entity(Old, 7).within(60).call(Old.add) == 3
+            assert repr(await node.entity(Old, 7).within(60).call(Old.add)) == repr([*VALUES, 1, 2, 1])
+            assert "imported before" in await imported(line, "--overwrite")
         assert "no running node" in await imported(line, code=FAILED)
         assert "need --import" in await typed("order", "--delete", "7", "--dry-run", code=USAGE)
 

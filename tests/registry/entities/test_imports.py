@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-from base64 import b64decode
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
@@ -17,7 +16,9 @@ from hypothesis import strategies as st
 
 import quorate
 from quorate.cli.json_text import json_text
+from quorate.core import Codec
 from quorate.jepsen_like import Simulation, simulate
+from quorate.registry.entities import lines
 from quorate.registry.entities.mask import STARS
 
 
@@ -36,6 +37,8 @@ class Item(pydantic.BaseModel):
 @dataclass
 class State:
     rows: quorate.Table[int, Item]
+    seats: quorate.Table[str, int]
+    skus: dict[str, int] = field(default_factory=dict)
     cents: int = 0
     items: list[Item] = field(default_factory=list)
     secret: pydantic.SecretStr | None = None
@@ -78,6 +81,9 @@ class Plain(quorate.Durable, name="plain"):
     def put(self, anything, items: list[Item]):
         self.state["value"] = [anything, items]
         self.state["rows"][1, "a"] = anything
+
+    def remove(self, name):
+        del self.state[name]
 
     def read(self):
         return [self.state["value"], dict(self.state["rows"])]
@@ -155,9 +161,8 @@ def test_an_import_restarts_the_entity_and_keeps_what_else_it_stores():
         await ref.once("k").call(Order.add)
         await ref.call(Order.add_later)
         line, start = await edited(orders, 1, cents=50), await ref.call(Order.start)
-        assert b"hidden" not in b64decode(line["types"][2:])
-        line["state"]["rows"]["7"] = {"price": 1.5, "at": "2030-01-01T00:00:00Z"}
-        line["state"]["rows"]["0"]["lasts"] = "2 days, 0:00:00"
+        line["state"]["rows"]["$table"]["7"] = {"price": 1.5, "at": "2030-01-01T00:00:00Z"}
+        line["state"]["rows"]["$table"]["0"]["lasts"] = "2 days, 0:00:00"
         del line["state"]["items"][0]
         assert await orders.import_state(line, dry_run=True) == "changed"
         assert await ref.call(Order.start) == start
@@ -165,13 +170,72 @@ def test_an_import_restarts_the_entity_and_keeps_what_else_it_stores():
         assert "changed" in await asyncio.gather(*reads[:3], orders.import_state(line), *reads[3:])
         assert await orders.import_state(line) == "unchanged"
         assert (await ref.call(Order.start))[0] == 50
-        assert await orders.import_state(await edited(orders, 1, secret=STARS)) == "unchanged"
         assert await ref.once("k").call(Order.add) == 1
         await asyncio.sleep(30)
         assert (await ref.call(Order.read))[:2] == [51, "hidden"]
         assert (await orders.show(1)).state["rows"][7]["price"] == Decimal("1.5")
 
     run(steps)
+
+
+def test_a_value_takes_no_type_from_its_neighbour_or_position():
+    async def steps(node):
+        orders, ref = node.entities(Order), node.entity(Order, 1)
+        kept = ["007", 2**60 + 1, 2.0, datetime(2030, 1, 1, tzinfo=ZONES[2])]
+        await ref.call(Order.put, anything={"a": Decimal(1), "log": [Decimal(1), *kept]}, skus={"1": 1})
+        line = await edited(orders, 1, skus={"4712": 2})
+        line["state"]["anything"]["zip"] = "01234"
+        del line["state"]["anything"]["log"][0]
+        await ref.call(Order.add)
+        await orders.import_state(line, overwrite=True)
+        assert repr((await ref.call(Order.read))[2]) == repr({"a": Decimal(1), "log": kept, "zip": "01234"})
+        assert (await orders.show(1)).state["skus"] == {"4712": 2}
+
+    run(steps)
+
+
+def test_a_misspelt_field_is_refused_without_a_model():
+    async def steps(node):
+        await node.entity(Plain, 1).call(Plain.put, 1, [Item()])
+        line = await edited(node.entities(Plain), 1)
+        line["state"]["value"][1][0]["prise"] = 1
+        with pytest.raises(ValueError, match="prise"):
+            await node.entities(Plain).import_state(line)
+
+    run(steps)
+
+
+@pytest.mark.parametrize(("overwrite", "cents"), [(False, 0), (True, 0), (True, 1)])
+def test_a_repeated_import_undoes_no_later_write(overwrite, cents):
+    async def steps(node):
+        orders, ref = node.entities(Order), node.entity(Order, 1)
+        await ref.call(Order.add)
+        await orders.import_state(line := await edited(orders, 1, cents=cents), overwrite=overwrite)
+        await ref.call(Order.add)
+        assert await orders.import_state(line, overwrite=overwrite) == "repeated"
+        assert (await ref.call(Order.read))[0] == cents + 1
+        assert await orders.import_state(await edited(orders, 1, cents=cents)) == "changed"
+        await ref.call(Order.add)
+        assert await orders.import_state(line, overwrite=overwrite) == "repeated"
+        await orders.delete(1)
+        assert await orders.import_state(line, create=True) == "created"
+
+    run(steps)
+
+
+def test_an_imported_state_that_is_emptied_leaves_nothing():
+    async def steps(node):
+        await node.entities(Plain).import_state({"key": 1, "state": {"a": 1}, "version": 0}, create=True)
+        await node.entity(Plain, 1).call(Plain.remove, "a")
+        assert (await node.entities(Plain).export_state(1))["last_import"] == ""
+
+    run(steps)
+
+
+def test_the_stored_mark_of_an_import_is_read():
+    order = lines.Order('{"key": 1, "state": {"a": 1}, "version": 0}', True, False, False)
+    stored = {b"a": b"\2", b"\0imported1": bytes.fromhex("813267a8d5130a2876d316d7")}
+    assert asyncio.run(lines.plan(order, Plain, stored, Codec())) == ("repeated", {})
 
 
 def test_a_write_that_races_with_an_import_is_never_lost():
@@ -248,7 +312,14 @@ def test_a_refused_line_changes_nothing():
             (good | {"class": "plain"}, "class plain"),
             (good | {"omitted": 1}, "over 1 MiB"),
             (good | {"key": "2"}, "no such entity"),
-            (stale | {"types": "2:"}, "later release"),
+            (stale | {"exact": 2}, "later release"),
+            ({"key": "1", "state": {}, "version": 0, "omitted": 0}, "--exact"),
+            (await edited(orders, 1, anything={"$decimal": 1.5}), "decimal"),
+            (await edited(orders, 1, anything={"$decimal": "x"}), "decimal"),
+            (await edited(orders, 1, anything={"$dceimal": "1"}), "dceimal"),
+            (await edited(orders, 1, anything={"$tuple": [], "a": 1}), "tuple"),
+            (await edited(orders, 1, anything={"$dict": [[1, 1], [1, 2]]}), "twice"),
+            (await edited(orders, 1, seats={"7": 1}), "\"'7'\""),
             ({"key": "1", "state": {"cents": 1}, "version": 0}, "--overwrite"),
         ]:
             with pytest.raises(ValueError, match=why):

@@ -193,3 +193,20 @@ def test_a_change_or_an_effect_makes_an_upgrade_final(model, why):
                 await ref.call(old.read)
 
     simulate(main)
+
+
+def test_the_mark_of_an_import_leaves_the_way_back_open(model):
+    old, new = release(model, 0), release(model, 1, lambda _, old: old.state.update(price=200))
+
+    async def main():
+        async with cluster(old, states=(database := Database())) as sim:
+            ref = await find(sim, old, entity=True)
+            await ref.call(old.put, price=2)
+            await deploy(sim, exports=[new])
+            assert await ref.call(old.read) == [200, 0, 0]
+            [parts] = [parts for parts in database.parts.values() if b"price" in parts]
+            parts[b"\0imported1"] = bytes(12)
+            await deploy(sim, exports=[old])
+            assert await ref.call(old.read) == [2, 0, 0]
+
+    simulate(main)
