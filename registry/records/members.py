@@ -103,6 +103,8 @@ class Member:
     `capabilities`: see `capabilities.py`. A member that `is_too_old` is decoded as draining, so that it gets no singletons.
 
     `hostname` and `process_id` are those of the operating system, only for display. Nodes of 0.4.0 and simulated nodes have none.
+
+    `class_versions`: the exported classes that have a `state_version`, with that.
     """
 
     node: str
@@ -127,6 +129,7 @@ class Member:
     capabilities: frozenset[str] = OWN
     hostname: str = ""
     process_id: int = 0
+    class_versions: frozenset[tuple[str, int]] = frozenset()
 
     def can(self, capability: str) -> bool:
         return capability in self.capabilities
@@ -185,6 +188,7 @@ def encode_member(codec: Codec, member: Member) -> bytes:
     later += [member.states_version, member.library, member.has_states, member.may_hand_over]
     later += [member.isolated, sorted(member.keeps)]
     later += [member.passes_on, sorted(member.capabilities), member.hostname, member.process_id]
+    later += [dict(sorted(member.class_versions))] if member.class_versions else []
     return codec.encode([member.node, member.creation, member.host, weight, member.draining, exports, *later])
 
 
@@ -214,6 +218,7 @@ def decode_member(codec: Codec, item: KeyValue) -> Member:
                     labels = Labels(tags=pairs)
             cordoned, stopping = more[6:7] == [True], more[7:8] == [True]
             keeps = more[13] if len(more) > 13 and isinstance(more[13], list) else []
+            versions = more[18] if len(more) > 18 and isinstance(more[18], dict) else {}
             if len(more) > 15 and isinstance(more[15], list):
                 capabilities = frozenset(map(str, more[15]))
             else:
@@ -241,5 +246,6 @@ def decode_member(codec: Codec, item: KeyValue) -> Member:
                 capabilities,
                 more[16] if len(more) > 16 and type(more[16]) is str else "",
                 more[17] if len(more) > 17 and type(more[17]) is int else 0,
+                frozenset((str(kind), one) for kind, one in versions.items() if type(one) is int),
             )
     raise DecodeError(f"{item.key!r} does not hold a member record")

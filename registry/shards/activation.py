@@ -41,7 +41,6 @@ from quorate.registry.objects.versions import marked, require_readable, version_
 from quorate.registry.outbox.post import Post, can_save
 from quorate.registry.outbox.protocol import DELIVER, STILL_RUNNING, TOUCH, Attempt, repeats
 from quorate.registry.outbox.rows import is_entity
-from quorate.registry.placement.choice import version_order
 from quorate.registry.records.keys import (
     CHECKPOINTS,
     HAS_HINTS,
@@ -670,11 +669,14 @@ class Activation:
         return self.shard.site.post
 
     def has_later_node(self) -> bool:
-        """Whether a member with a higher `version` has this class, and is not stopping."""
+        """Whether a member has this class with a higher `state_version`, and is not stopping."""
         node, members = self.shard.site.node, self.shard.site.directory.members
-        kind, own = node.exports.name_of(self.shard.kind), members.get(node.name)
-        others = {one.labels.version for one in members.values() if kind in one.exports and not one.stopping}
-        return own is None or any(version_order(one) > version_order(own.labels.version) for one in others)
+        kind = node.exports.name_of(self.shard.kind)
+        return node.name not in members or any(
+            name == kind and version > self.shard.kind.state_version and not one.stopping
+            for one in members.values()
+            for name, version in one.class_versions
+        )
 
     def remains(self) -> dict[bytes, bytes] | None:
         return None if self.mail is None else self.mail.remains()

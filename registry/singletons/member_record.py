@@ -119,6 +119,11 @@ class MemberRecord:
             library=self._library,
             hostname=self._hostname,
             process_id=self._process_id,
+            class_versions=frozenset(
+                (name, version)
+                for name, one in node.exports.servers().items()
+                if description_of(one).durable and (version := getattr(one, "state_version", 0))
+            ),
             passes_on=self._passes_on,
             has_states=self._admission.has_states(),
             may_hand_over=any(description_of(one).hands_over for one in node.exports.servers().values()),

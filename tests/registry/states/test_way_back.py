@@ -98,7 +98,7 @@ def test_nothing_is_rolled_back_beside_a_node_of_a_later_version(model):
             await read_by(1, double)
             for short, version in [("n2", 0), ("n3", 1)]:
                 await sim.stop(short)
-                sim.configure(short, exports=[release(model, version)], version=str(version))
+                sim.configure(short, exports=[release(model, version)])
                 sim.restart(short)
                 await sim.up(short)
             sim.node("n3").singletons.draining = True
