@@ -218,9 +218,8 @@ class Deliveries:
         self._moves = moves
         self._failures = failures
         self.warned: set[str] = set()  # methods
-        self._held: dict[
-            tuple[bytes, str], list[Reminder]
-        ] = {}  # a reentrant one, and those that wait for it
+        # A reentrant one, and those that wait for it.
+        self._held: dict[tuple[bytes, str], list[Reminder]] = {}
         self._stopped = False
         self._places: dict[Reminder, Place] = {}
         self._timetable = Timetable(clock, budget, UNDER_WAY, self._send)

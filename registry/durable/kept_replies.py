@@ -153,9 +153,8 @@ class KeptReplies:
         self._limit = limit
         self._expiry = inf  # the time in the part `EXPIRY`
         self._calls: dict[Transaction, KeyedCall] = {}
-        self._by_age: list[
-            tuple[float, bytes]
-        ] = []  # a heap, with one entry for each row that is more than a digest
+        # A heap, with one entry for each row that is more than a digest.
+        self._by_age: list[tuple[float, bytes]] = []
         self._size_bytes = 0
         self._running: dict[bytes, asyncio.Future[None] | None] = {}  # with what repetitions wait for
 
