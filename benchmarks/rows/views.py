@@ -55,7 +55,7 @@ async def _output(site: Site, *arguments: object) -> str:
 async def _orders(site: Site, count: int = ENTITIES) -> tuple[str, Any]:
     """Returns the name of the node, and a connection to its database."""
     url = await postgres.start(site)
-    node = await site.node([Order], store=url, preset="wan")  # its session outlasts a stall of the filling
+    node = await site.node([Order], store=url)
     await node.run(fill, site.size.of(count))
     database = await asyncpg.connect(url)
     site.stack.push_async_callback(database.close)
@@ -103,7 +103,7 @@ async def _queries(site: Site, *, peer: bool = False) -> Round:
 def rows() -> list[Row]:
     return [
         Row(
-            "views",
+            "view-queries",
             [
                 Figure("sum over a field in a view", "entities/s", Target(least=10)),
                 Figure("one entity in a view", "ms", Target(most=2)),
