@@ -789,6 +789,7 @@ class Node(ProcessNode):
     def _census(self) -> tuple[int, int]:
         processes = 0 if self._kernel is None else len(self._kernel.cells) + len(self._kernel.deadlines)
         rows = 0 if self._registry is None else self._registry.row_count()
+        rows += 0 if self._kernel is None else 2 * self._kernel.model_fields
         return processes, rows if self._store is None else rows + self._store.status().keys
 
     def _steps(self) -> int:

@@ -98,6 +98,7 @@ class Kernel:
         self.parents: dict[int, ParentInfo] = {}  # of supervised processes, by serial
         self.mailboxes = MailboxMonitor(loop)
         self.quota = StartQuota(name, config.peer_processes)
+        self.model_fields = 0  # of the states that its processes hold, for the collector's census
         self.occupants: dict[object, Cell] = {}  # tasks for which the messages of a server wait
         self.turn_waits: dict[int, dict[bytes, TurnWait]] = {}  # by the serial of their server, and a key
         self.summaries = Summaries(clock)

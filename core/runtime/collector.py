@@ -58,7 +58,10 @@ LEAST_GROWTH = 10_000  # blocks, if they have turned out to be large, and mostly
 FROZEN_BY_PYTHON = 1_000  # Python 3.12 freezes some hundred objects of its own
 
 Census = Callable[[], tuple[int, int]]
-"""Returns how many processes and pending calls a node has, and how many records in its copies of the store and of the groups."""
+"""Returns how many processes and pending calls a node has, and how many records in its copies of the store and of the groups.
+
+Each field of a running model counts as two records: its value, and what is kept to find its changes.
+"""
 
 
 def peak_bytes() -> int:

@@ -155,6 +155,8 @@ class DurableRuntime(Runtime):
             journal.view = view = PlainView(kernel.codec, journal.host)
             self.stored = StoredState(journal, view)
         else:
+            if self.model is None:
+                kernel.model_fields += len(schema.fields)
             journal.view = self.model = ModelView(schema, journal)
             OUTPUT_GATE.set(GATE)
         self.journal = journal
@@ -345,6 +347,8 @@ class DurableRuntime(Runtime):
         super().close()
         self._drop_parts()
         server._quorate_runtime = copy(self)
+        if self.model is not None and self.description.schema is not None:
+            self.cell.kernel.model_fields -= len(self.description.schema.fields)
         self.journal = self.model = self.stored = None
 
     def _drop_parts(self) -> None:
