@@ -227,6 +227,9 @@ class DurableRuntime(Runtime):
 
     # While it runs
 
+    def runs_for_deleted(self) -> bool:
+        return (way := running_way()) is not None and way.of_deleted
+
     def require_state(self) -> None:
         if ((way := running_way()) is not None and way.of_deleted) or self.dormant:
             error = NotCallable("the entity was deleted after it had sent this, so the method has no state")

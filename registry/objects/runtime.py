@@ -172,6 +172,9 @@ class Runtime:
 
     # While it runs
 
+    def runs_for_deleted(self) -> bool:
+        return False
+
     def require_state(self) -> None:
         """Refuse a message that an entity has sent to itself before its deletion."""
 

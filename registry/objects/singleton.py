@@ -447,6 +447,8 @@ class Singleton(GenServer, Generic[State]):
         It is saved and awaited as `set_reminder` is.
         """
         title = name if isinstance(name, str) else method_name(name)
+        if self._quorate_runtime.runs_for_deleted():  # its own reminders went with the deletion
+            return Done()
         if self._quorate_runtime.listener is not None:
             self._quorate_runtime.listener.cancels_reminder(title)
 

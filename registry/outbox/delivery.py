@@ -7,6 +7,7 @@ from quorate.core.servers.replies import as_raised_in_caller
 from quorate.registry.routing.messages import encode_failure
 from quorate.registry.transactions.way import Way, running_way
 
+from . import attempts
 from .post import Post
 from .protocol import STILL_RUNNING, UNMARKED, Answer, Attempt
 from .rows import key_of
@@ -78,18 +79,20 @@ class UnmarkedDelivery(Delivery):
     def __init__(self, post: Post, codec: Codec, method: "Method", attempt: Attempt, failures: int) -> None:
         super().__init__(codec, method, attempt, failures)
         self._running, self._answers = post.running, post.answers
+        self._since = post.clock.monotonic()
 
     async def admit(self) -> Answer | None:
-        if self.key() in self._running:
+        since = self._running.get(self.key())
+        if since is not None and self._since < since + attempts.MAX_TIMEOUT_S:  # or that run hangs
             raise CallRejected(NotCallable(STILL_RUNNING))
         if (last := self._answers.get(self.attempt.stream)) and last[0] == self.attempt.number:
             return last[1]
         await super().admit()
-        self._running.add(self.key())
+        self._running[self.key()] = self._since
         return None
 
     def close(self) -> None:
-        self._running.remove(self.key())
+        self._running.pop(self.key(), None)
 
     def _answer(self, refusal: Exception | None) -> Answer:
         answer = (UNMARKED, b"") if refusal is None else encode_failure(self.codec, refusal)

@@ -10,7 +10,7 @@ from asyncio import Event
 from collections.abc import Callable
 from contextlib import suppress
 
-from quorate.core import timeout
+from quorate.core import NotCallable, Pid, timeout
 from quorate.registry.due.agenda import Agenda
 from quorate.registry.states.hints import IMMEDIATELY
 from quorate.registry.states.remains import LEFT, MAIL
@@ -57,6 +57,15 @@ class Mail:
             self.sender,
             self.receiver,
         )  # they refer to this, so only the garbage collector could free the state
+
+    def refuse_deleted(self, sign: Pid) -> NotCallable | None:
+        """The error for a call that a deleted entity's own message makes to that entity."""
+        if self.sender.has_deleted and (message := (self.journal.signs or {}).get(sign)):
+            for way in self.receiver.running.values():
+                if way.message is message and way.of_deleted:
+                    way.refusal = error = NotCallable("the entity was deleted after it had sent this")
+                    return error
+        return None
 
     def finish(self, then: Callable[[], object]) -> None:
         """Call `then` when no message and no mark is left."""

@@ -77,7 +77,8 @@ class Post:
         self.crashes: OrderedDict[str, Row] = (
             OrderedDict()
         )  # by key: messages that have crashed their own sender
-        self.running: set[str] = set()  # keys; this and `answers` are for `UnmarkedDelivery`
+        # These two are for `UnmarkedDelivery`.
+        self.running: dict[str, float] = {}  # since when, by key
         self.answers: OrderedDict[bytes, tuple[int, Answer]] = OrderedDict()  # the last of each stream
         self.warned: set[object] = set()  # methods, each with a text
         self._recent_ref = lru_cache(RECENT_REFS)(lambda to, timeout_s: ref(*to).within(timeout_s))

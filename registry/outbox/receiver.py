@@ -53,6 +53,7 @@ class MarkedDelivery(Delivery):
     only_calls = True  # have saved for it, in this attempt and earlier ones
     # `begun` is about earlier attempts, and these are about this one.
     retires = _commits = _overtaken = False
+    _first_key = ""
 
     def __init__(
         self,
@@ -75,6 +76,11 @@ class MarkedDelivery(Delivery):
             self.of_deleted = sender.has_deleted and is_of_deleted(journal.parts.get, self.key())
             self.must_wait |= journal.runs_ahead or journal.machine.failure is not None
             self.watch = partial(sender.own_method_raised, self.key())
+            if (row := sender.rows.get(attempt.number)) and row.stream == attempt.stream:
+                self._first_key = row.first_key
+
+    def key(self) -> str:
+        return self._first_key or super().key()
 
     def fail(self, error: Exception) -> None:
         super().fail(error)

@@ -59,7 +59,8 @@ class Row(NamedTuple):
     error_type: str | None = None
     error: str | None = None
     refused: bool = False
-    sender_deleted: bool = False  # stored only if true
+    sender_deleted: bool = False  # stored only if true, or before a `first_key`
+    first_key: str = ""  # the `delivery_key` of a deleted entity's own message that was retried
 
     @property
     def to(self) -> Address:
@@ -86,7 +87,8 @@ class Mark(NamedTuple):
 
 
 def encode(record: Row | Mark) -> bytes:
-    return pack([VERSION, *(record[:-1] if record[-1] is False else record)])
+    fields = record[:-1] if isinstance(record, Row) and not record.first_key else record
+    return pack([VERSION, *(fields[:-1] if fields[-1] is False else fields)])
 
 
 def decode_row(data: bytes) -> Row:

@@ -152,10 +152,10 @@ class Sender:
                 "have caught up; `quorate outbox` shows what fails"
             )
 
-    def add(self, to: Address, method: str, arguments: bytes) -> None:
+    def add(self, to: Address, method: str, arguments: bytes, first_key: str = "") -> None:
         journal, number, now = self._journal, self._last + 1, self._journal.clock.wall()
         stream = self._start + blake2b(to[0] + to[1], digest_size=LANE_BYTES).digest()
-        row = Row(stream, number, *to, method, arguments, now)
+        row = Row(stream, number, *to, method, arguments, now, first_key=first_key)
         if self.has_deleted and (way := running_way()) is not None:
             row = row._replace(sender_deleted=way.of_deleted)
         journal.change(row_part(number), encode(row))
@@ -189,7 +189,8 @@ class Sender:
     def retry(self, row: Row, *, named: bool) -> None:
         if row.refused:
             self.take(row)
-            self.add(row.to, row.method, row.arguments)
+            may_have_acted = row.sender_deleted and row.to == self._address
+            self.add(row.to, row.method, row.arguments, (row.first_key or row.key) if may_have_acted else "")
             return
         if named and row.error_type == PartlyDone.__name__:
             self._forced.add(row.number)

@@ -300,7 +300,10 @@ class Activation:
     # Messages and jobs
 
     def accept(self, message: Message) -> None:
-        if self.dormant and not self._suits(message):
+        if (chain := message.request.chain) and self.mail and (error := self.mail.refuse_deleted(chain[-1])):
+            message.refuse(error)
+            self.answered(message)
+        elif self.dormant and not self._suits(message):
             self._meet_dormant(message)
         elif self.control is None or self._returned:
             self.returned(message)

@@ -182,7 +182,11 @@ async def _turn(journal: Journal, one: Transaction, text: str = AWAITED) -> None
 
     def look() -> None:
         nonlocal timer
-        if task is not None and any(waiting is _holder(journal) for waiting in tasks_awaiting(task)):
+        # Any other message may wait with a timeout, which `tasks_awaiting` does not see.
+        is_kin = text is not AWAITED or any(
+            call in holder.serves for holder in journal.machine.turns[:1] for call in one.serves[:1]
+        )
+        if is_kin and task and any(waiting is _holder(journal) for waiting in tasks_awaiting(task)):
             journal.refuse_turn(one, CallCycle(f"{journal.host} {text}", (journal.host.pid,) * 2))
         else:
             timer = journal.clock.call_later(LOOK_S, look)
