@@ -40,6 +40,7 @@ ON_USE = """
     operations.inspection operations.typed_names registry.names.bulk registry.names.listing registry.namespace
     registry.names.replacements registry.placement.forecast registry.states.acceptance registry.states.address watchdog.keeper
     registry.names.standbys registry.names.lock registry.names.sentry
+    registry.durable.way_back registry.entities.imports registry.entities.lines
 """
 
 _exported: list[str] = []  # the modules that were given to `exports`
