@@ -70,6 +70,7 @@ class Job(NamedTuple):
     save: Callable[[], Awaitable[None]]  # makes the changes of a run durable
     stop_children: Callable[[], Awaitable[None]]
     is_debugged: Callable[[], bool] | None = None  # while it is true, a run has no time limit
+    has_ended: Callable[[], bool] = lambda: False  # its singleton's process
 
 
 class JobRunner:
@@ -144,7 +145,7 @@ class JobRunner:
             result, error = await self._call(run)
             await self._job.save()
         except (asyncio.CancelledError, Interrupted):
-            if self._work.held:  # by an orderly move or stop
+            if self._work.held and not self._job.has_ended():  # by an orderly move or stop
                 reachable("jobs: a stop has cancelled a run")
                 with suppress(TimeoutError, QuorateError):
                     async with timeout(self._clock, PUT_BACK_S):

@@ -262,6 +262,7 @@ async def _run_job(runtime: Runtime, name: str, work: Work) -> None:
         runtime.save,
         lambda: host.children().ended(),
         getattr(server, "_quorate_is_debugged", None),
+        lambda: kernel.has_ended(server.pid),
     )
     await JobRunner(
         job, server._quorate_description.jobs[name], host.job_records(), work, kernel.clock, cell.pid
