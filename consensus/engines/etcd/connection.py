@@ -120,6 +120,7 @@ class Connection:
         self._attempts: WeakSet[asyncio.Task[Any]] = WeakSet()
         self._stream_ends: WeakSet[asyncio.Task[Any]] = WeakSet()
         self._for_command = for_command  # which may use a sealed store
+        self.closing = False  # then attempts outlive their callers, so that `close` can wait for them
         self.seal = ""  # known as soon as there was a reply
         self.problem = ""  # the last one, for messages
         self.lost_changes = ""  # how it was noticed that etcd has gone back to an older state
@@ -207,8 +208,9 @@ class Connection:
                     self.leave(asked, error)
                 await sleep(self._clock, min(PAUSE_S, max(0.0, deadline - self._clock.monotonic())))
         finally:
-            for attempt in attempts:
-                attempt.cancel()
+            if not self.closing:
+                for attempt in attempts:
+                    attempt.cancel()
 
     async def _attempt(
         self, call: Callable[[Any], Any], request: Request, timeout_s: float, ended: asyncio.Queue[Ended]
@@ -261,7 +263,7 @@ class Connection:
         self.check()
 
     async def wait_for_replies(self) -> None:
-        """Wait until no request is under way, or they are late. Call this before their tasks are cancelled: see `close`."""
+        """Wait until no request is under way, or they are late."""
         with suppress(TimeoutError):
             async with timeout(self._clock, self._attempt_s):
                 while under_way := [attempt for attempt in self._attempts if not attempt.done()]:
@@ -271,9 +273,12 @@ class Connection:
         """Cancel all calls, and wait until gRPC has reported their end.
 
         It reports to the event loop that made a call. If that is closed by then, an error is logged in the next loop that uses gRPC.
-        It has no way to wait for cancelled calls. So this waits for the tasks of the streams, which its threads may end late.
+        It has no way to wait for cancelled calls. So this lets requests end, and waits for the tasks of the streams.
         Then it makes one more call, which fails, because all reports are in one queue.
         """
+        await self.wait_for_replies()
+        for attempt in list(self._attempts):
+            attempt.cancel()
         while self._threaded:
             self._threaded.popitem()[1].close()
         await asyncio.gather(*(channel.close() for channel in self._channels))

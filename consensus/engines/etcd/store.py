@@ -270,6 +270,7 @@ class EtcdStore:
     async def close(self) -> None:
         if self._stopped:
             return
+        self._connection.closing = True
         await self._keeper.close()
         await self._connection.wait_for_replies()
         self._stopped = True

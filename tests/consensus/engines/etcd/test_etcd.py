@@ -755,3 +755,21 @@ def test_a_closed_store_leaves_nothing_for_the_next_event_loop(tmp_path: Path) -
                 await asyncio.to_thread(run, use(members))
 
     run(main())
+
+
+def test_closing_waits_for_a_request_whose_caller_was_cancelled() -> None:
+    async def main() -> None:
+        connection = Connection(EtcdAddress.parse("etcd://127.0.0.1:1/test"), RealClock(), 3600)
+        sent, reply = asyncio.Event(), asyncio.Future[None]()
+        vars(connection)["_send"] = lambda *_: sent.set() or reply
+        caller = asyncio.create_task(connection.write(print, None, RealClock().monotonic() + 3600))
+        await sent.wait()
+        connection.closing = True
+        caller.cancel()
+        closed = asyncio.create_task(connection.close())
+        await asyncio.wait([caller])
+        assert not reply.cancelled() and not closed.done()
+        reply.set_result(None)
+        await closed
+
+    run(main())
