@@ -31,7 +31,7 @@ class Line:
         found = getattr(self._database, name)
 
         async def statement(*arguments):
-            if self.is_cut:
+            if self.is_cut and name != "close":
                 raise DatabaseProblem("the line is cut")
             done = asyncio.get_running_loop().create_future()
             self._under_way.add(done)
@@ -41,7 +41,7 @@ class Line:
                 self._under_way.remove(done)
                 done.set_result(None)
 
-        return statement if inspect.iscoroutinefunction(found) and name != "close" else found
+        return statement if inspect.iscoroutinefunction(found) else found
 
 
 class SqlCluster(Cluster):
