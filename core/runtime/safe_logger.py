@@ -22,7 +22,9 @@ SUMMARY_S = 1.0  # before the first summary; each further one takes twice as lon
 NAMES_SHOWN = 3  # in the text of a summary
 NAMES_LIMIT = 1000  # in its facts
 EXAMPLE_LIMIT = 300  # characters of the first record that a summary repeats
-ADVICE = " [advice]"  # ends a warning that a correct program can get, so it fails no `Sandbox`
+# These end a warning that a correct program can get, so it fails no `Sandbox`.
+ADVICE = " [advice]"  # about the way that the program is written
+NOTICE = " [notice]"  # about a message that has failed or was held up, which may be intended
 
 FIELDS = ("quorate_node", "quorate_name", "quorate_fence", "quorate_pid")
 
@@ -228,12 +230,17 @@ class SubjectLogger(SafeLogger):
 
     def _log(self, level: int, text: str, args: tuple[object, ...], options: dict[str, Any]) -> None:
         if level >= logging.WARNING and self._subject.name is not None:
-            key = text, _origin(options.get("exc_info")), self._kind, ADVICE in _first_line(text, args)
+            key = text, _origin(options.get("exc_info")), self._kind, mark_of(_first_line(text, args))
             if self._summaries.counted(key, self._logger.name, level, text, args, self._subject):
                 level = logging.DEBUG
         if self.is_enabled(level):
             extra = self._subject.fields() | options.get("extra", {})
             super()._log(level, text, args, options | {"extra": extra, "stacklevel": 4})
+
+
+def mark_of(text: str) -> str:
+    """`ADVICE`, `NOTICE` or nothing."""
+    return next((mark for mark in (ADVICE, NOTICE) if mark in text), "")
 
 
 def _origin(error: object) -> Hashable:
@@ -244,8 +251,8 @@ def _origin(error: object) -> Hashable:
 
 def _first_line(text: str, args: tuple[object, ...]) -> str:
     try:
-        line, advice, _ = (text % args).partition("\n")[0].partition(ADVICE)
-        return line[:EXAMPLE_LIMIT] + advice
+        mark = mark_of(line := (text % args).partition("\n")[0])
+        return (line.partition(mark)[0] if mark else line)[:EXAMPLE_LIMIT] + mark
     except Exception:  # noqa: BLE001 -- the `__str__` of a user's exception may raise anything
         return text
 

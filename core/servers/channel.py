@@ -426,7 +426,7 @@ class Inlet(_End):
         elif type(message) is list and message and type(message[0]) is str:
             self.doubt = message[0][:1000]
             if self.doubt:
-                self.kernel.limited_log.warning("a resumed stream may miss items: %s [advice]", self.doubt)
+                self.kernel.limited_log.warning("a resumed stream may miss items: %s [notice]", self.doubt)
         elif type(message) is Down:
             if message.ref != self._owner:
                 self._batches.append([-1, 0, [], self._broken(message), 0])

@@ -4,13 +4,14 @@ import asyncio
 import logging
 import random
 from asyncio import events
+from collections import defaultdict
 from collections.abc import Coroutine, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
 from typing import Any, TypeVar
 
 from quorate.client import LoopThread
-from quorate.core.runtime.safe_logger import ADVICE
+from quorate.core.runtime.safe_logger import mark_of
 
 from .errors import SimulationError, described
 from .guard import entered
@@ -26,12 +27,11 @@ _LOGGERS = [logging.getLogger(f"quorate.{name}") for name in ("process", "regist
 class _Heard(logging.Handler):
     def __init__(self, level: int) -> None:
         super().__init__(level)
-        self.problems: list[str] = []
-        self.advice: list[str] = []
+        self.problems = defaultdict[str, list[str]](list)
 
     def emit(self, record: logging.LogRecord) -> None:
-        is_advice = record.levelno == logging.WARNING and ADVICE in record.getMessage()
-        if len(texts := self.advice if is_advice else self.problems) < PROBLEMS_LIMIT:
+        mark = mark_of(record.getMessage()) if record.levelno == logging.WARNING else ""
+        if len(texts := self.problems[mark]) < PROBLEMS_LIMIT:
             texts.append(self.format(record))
 
 
@@ -41,8 +41,8 @@ class Steps(LoopThread):
     def __init__(self, limit_s: float) -> None:
         self.loop = RestingLoop()
         self.limit_s = limit_s
-        self.problems: list[str] = []  # the warnings and errors that the nodes have logged about objects
-        self.advice: list[str] = []
+        # The warnings and errors that the nodes have logged about objects, by `mark_of`.
+        self.problems = defaultdict[str, list[str]](list)
         self._program = Program(self.loop)
         self._random: tuple[Any, ...] | None = None  # the state of the module `random` in the simulation
         self._unhandled: list[dict[str, Any]] = []
@@ -106,8 +106,8 @@ class Steps(LoopThread):
         finally:
             for logger in _LOGGERS:
                 logger.removeHandler(handler)
-        self.problems += handler.problems[: PROBLEMS_LIMIT - len(self.problems)]
-        self.advice += handler.advice[: PROBLEMS_LIMIT - len(self.advice)]
+        for mark, texts in handler.problems.items():
+            self.problems[mark] += texts[: PROBLEMS_LIMIT - len(self.problems[mark])]
 
     @contextmanager
     def _entered(self) -> Iterator[None]:

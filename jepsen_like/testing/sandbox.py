@@ -11,6 +11,7 @@ from typing import Any, Self
 
 from quorate.client import LoopThread, SyncClient
 from quorate.core import ConfigError
+from quorate.core.runtime.safe_logger import ADVICE, NOTICE
 from quorate.jepsen_like.simulation.clock import EPOCH_S
 from quorate.jepsen_like.simulation.errors import Hang, SimulationError
 from quorate.jepsen_like.simulation.pair import CALLER, OWNER, Pair
@@ -63,20 +64,20 @@ class Sandbox(SyncClient):
                 steps.run(self._quiet())
         finally:
             steps.end()
-        if kind is None and (problems := steps.problems):
+        if kind is None and (problems := steps.problems[""]):
             raise SimulationError(
                 "the objects had problems that no call has raised. If the test expects them, assert on `box.problems()`.\n"
                 + "\n".join(list(dict.fromkeys(problems))[:SHOWN])
             )
 
-    def problems(self) -> list[str]:
+    def problems(self, *, advice: bool = False) -> list[str]:
         """Return and forget the warnings and errors that no call has raised, such as those of casts, reminders, loops and jobs.
 
-        If any are left at the end of the `with` block, it raises `SimulationError`, except for warnings marked `[advice]`.
+        If any are left at the end of the `with` block, it raises `SimulationError`, except for warnings marked `[notice]`.
+        Warnings marked `[advice]` fail nothing either, and are returned only with `advice=True`.
         """
-        steps = self._opened()
-        problems, steps.problems, steps.advice = steps.problems + steps.advice, [], []
-        return problems
+        marks = ("", NOTICE, ADVICE) if advice else ("", NOTICE)
+        return [text for mark in marks for text in self._opened().problems.pop(mark, ())]
 
     @property
     def now(self) -> datetime:

@@ -117,7 +117,7 @@ class ReminderRun(Way):
         if server.reentrant_reminders is None and hasattr(self.method, "_quorate_reentrant"):
             text = (
                 "holds up all other messages, although its method is @reentrant. Set `reentrant_reminders = True` in the "
-                "class, so that it runs as in a call, or False to keep it so [advice]"
+                "class, so that it runs as in a call, or False to keep it so [notice]"
             )
             self._timers.append(later(IN_TURN_S, self.warn_once, text))
         return None
@@ -141,7 +141,7 @@ class ReminderRun(Way):
     async def refused(self, error: Exception) -> None:
         cure = "With a model, the reminders that it has set are undone too. To have it repeated, raise quorate.Retry"
         cure = "Its last block has completed it" if self.completed else cure
-        self.warn(f"has raised {type(error).__name__}, and is not repeated. {cure} [advice]")
+        self.warn(f"has raised {type(error).__name__}, and is not repeated. {cure} [notice]")
         self.due.deliveries.report(self.reminder, error, declared=True)
         await self.returned(None)
 

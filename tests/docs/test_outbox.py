@@ -80,7 +80,7 @@ def test_a_payment_is_retried_and_given_up(failures, status):
         box.advance(5 * failures)
         assert box.entity(payment, 1).call(payment.status) == status
         assert keys == keys[:1] * min(failures + 1, 20)
-        assert all("keeps trying" in line for line in box.problems())
+        assert all("keeps trying" in line for line in box.problems(advice=True))
 
 
 def test_a_kill_at_the_commit_of_a_payment_holds_up_no_later_one():

@@ -48,10 +48,10 @@ def resume_a_stream(box):
     assert len(list(items)) == 3
 
 
-def test_advice_is_logged_and_fails_no_test(caplog):
+def test_a_notice_is_logged_and_fails_no_test(caplog):
     with quorate.Sandbox(Advised) as box:
         resume_a_stream(box)
-    assert [one.levelname for one in caplog.records if "[advice]" in one.getMessage()] == ["WARNING"]
+    assert [one.levelname for one in caplog.records if "[notice]" in one.getMessage()] == ["WARNING"]
 
 
 def test_advice_about_deliveries_fails_no_test_even_as_a_summary(caplog):
@@ -62,7 +62,15 @@ def test_advice_about_deliveries_fails_no_test_even_as_a_summary(caplog):
     assert all(words in caplog.text for words in ("PartlyDone", "holds up", "not repeated", "like this"))
 
 
-def test_a_test_can_fetch_advice():
+def test_advice_is_no_problem_unless_the_test_asks_for_it():
+    with quorate.Sandbox(Advised) as box:
+        box.entity(Advised, 1).call(Advised.begin)
+        box.advance(4)
+        assert box.problems() == []
+        assert "PartlyDone" in box.problems(advice=True)[0] and not box.problems(advice=True)
+
+
+def test_a_test_can_fetch_a_notice():
     with quorate.Sandbox(Advised) as box:
         resume_a_stream(box)
         assert "may miss items" in box.problems()[0] and not box.problems()

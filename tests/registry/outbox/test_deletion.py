@@ -76,7 +76,11 @@ def deleted(base, *methods, anew=False, **hooks):
         box.restart(crash=True)
         kind.is_down = False
         box.advance(40)
-        yield kind, box.entities(kind).show(1) is not None, str(box.problems()).count("keeps the refused")
+        yield (
+            kind,
+            box.entities(kind).show(1) is not None,
+            str(box.problems(advice=True)).count("keeps the refused"),
+        )
 
 
 @bases
