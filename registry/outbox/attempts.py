@@ -10,10 +10,10 @@ from quorate.registry.states.owned import CLAIM_ID_BYTES
 from quorate.registry.transactions.journal import Journal
 
 from .post import Post, can_save, touch
-from .protocol import BEGUN, DELIVER, DONE, STILL_RUNNING, TICKET, TOUCH, UNMARKED, Answer
+from .protocol import BEGUN, DELIVER, DONE, MAX_TIMEOUT_S, STILL_RUNNING, TICKET, TOUCH, UNMARKED, Answer
 from .rows import Address, Row
 
-FIRST_TIMEOUT_S, MAX_TIMEOUT_S = 30.0, 3600.0  # it doubles after a timeout, so that a slow method can finish
+FIRST_TIMEOUT_S = 30.0  # it doubles after a timeout, so that a slow method can finish
 AHEAD_S = 1.0  # after which no further message follows a delivered one whose row is still there
 
 
@@ -129,7 +129,7 @@ async def _call(post: Post, sender: Address, row: Row, ticket: bytes, *, again: 
     kind, body = await post.call(row.to, timeout_s, row.method + DELIVER, *attempt, **count)
     if kind == BEGUN:
         cure = (
-            "raise it before the first commit"
+            "raise it before the first commit, and let the sender's @on_refused record the refusal"
             if body
             else "if the method can go on from there, mark it @idempotent"
         )

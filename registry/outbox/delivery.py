@@ -7,9 +7,8 @@ from quorate.core.servers.replies import as_raised_in_caller
 from quorate.registry.routing.messages import encode_failure
 from quorate.registry.transactions.way import Way, running_way
 
-from . import attempts
 from .post import Post
-from .protocol import STILL_RUNNING, UNMARKED, Answer, Attempt
+from .protocol import MAX_TIMEOUT_S, STILL_RUNNING, UNMARKED, Answer, Attempt
 from .rows import key_of
 
 if TYPE_CHECKING:
@@ -83,7 +82,7 @@ class UnmarkedDelivery(Delivery):
 
     async def admit(self) -> Answer | None:
         since = self._running.get(self.key())
-        if since is not None and self._since < since + attempts.MAX_TIMEOUT_S:  # or that run hangs
+        if since is not None and self._since < since + MAX_TIMEOUT_S:  # or that run hangs
             raise CallRejected(NotCallable(STILL_RUNNING))
         if (last := self._answers.get(self.attempt.stream)) and last[0] == self.attempt.number:
             return last[1]

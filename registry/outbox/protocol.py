@@ -41,6 +41,7 @@ TICKET = -3  # the body is the ticket
 BEGUN = -4  # the method has saved a part of its changes, and has not returned. `rows.py` has its bodies
 BY_CALL = b"-"  # the body of a mark `BEGUN` if only calls to its own object have saved. The method runs again
 
+MAX_TIMEOUT_S = 3600.0  # of an attempt
 TOUCH = b"touch"
 STILL_RUNNING = "an earlier attempt is still running"  # the text of a `NotCallable`
 

@@ -38,8 +38,8 @@ MIDWAY = (
     "for an operator. {}. If the method can run again after that commit, mark it @quorate.idempotent [advice]"
 )
 CALLS_ITSELF = (
-    "sees {} save through a call to its own object. A crash or an error after that repeats the call, and a declared error makes the "
-    "message PartlyDone. {}. If the call can be repeated, mark the method @quorate.idempotent [advice]"
+    "sees {} save through a call to its own object. A crash or an error after that repeats the call, and a declared error does not "
+    "undo it. {}. If the call can be repeated, mark the method @quorate.idempotent [advice]"
 )
 KEEPS = (
     "saves changes of {}, although it refuses its message, so the sender may compensate for what has happened. Unless that is "
@@ -134,12 +134,13 @@ class MarkedDelivery(Delivery):
         journal, answer = self._journal, (DONE, b"")
         if refusal is not None:  # the sender must not compensate for a message that has had an effect
             kind, retired = type(refusal).__name__, self.retires and journal.retired is not None
+            leaves = self.begun or self._leaves_changes()
             if self.completed or (retired and journal.undoes_each_error):
                 cause = "last block" if self.completed else "retirement"
                 journal.host.warn(
                     f"drops a {kind} of {self.method.__name__}, whose {cause} has completed its message [advice]"
                 )
-            elif self.begun or ((leaves := self._leaves_changes()) and self._commits):
+            elif not self.only_calls and (self.begun or (leaves and self._commits)):
                 answer = BEGUN, kind.encode()
             else:
                 answer = encode_failure(self.codec, refusal)

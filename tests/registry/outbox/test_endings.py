@@ -119,7 +119,7 @@ def test_nothing_after_a_last_block_is_saved_or_repeats_its_delivery(way, method
 
     with begun(kind := class_with(body), way, method) as (box, ref):
         assert ref.call(kind.items) == kind.runs == [1]
-        assert ("quorate.transaction(" if then.islower() else then) in str(box.problems())
+        assert ("quorate.transaction(" if then.islower() else then) in str(box.problems(advice=True))
 
 
 @methods
@@ -189,7 +189,7 @@ def test_a_method_that_has_committed_does_not_refuse_its_message(method):
         raise Declined
 
     with begun(kind := class_with(body), "send", method) as (box, _):
-        log = str(box.problems())
+        log = str(box.problems(advice=True))
         assert kind.runs == [1] and "PartlyDone: the method has raised Declined" in log
         assert log.count("last=True") == (method == "beside")
 
@@ -199,7 +199,7 @@ def test_a_declared_error_ends_a_reminder_with_a_warning():
         raise Declined
 
     with begun(kind := class_with(body), "remind", "in_turn") as (box, _):
-        assert kind.runs == [1] and "Declined, and is not repeated" in str(box.problems())
+        assert kind.runs == [1] and "Declined, and is not repeated" in str(box.problems(advice=True))
 
 
 async def slowly(self):
@@ -220,7 +220,7 @@ def test_nor_has_one_that_outlasts_many_attempts(base, method, monkeypatch):
 
     monkeypatch.setattr(attempts, "FIRST_TIMEOUT_S", 0.5)
     with begun(kind := class_with(body, base), "send", method, 60) as (box, _):
-        assert kind.runs == [1] and "cannot deliver" not in str(box.problems())
+        assert kind.runs == [1] and "cannot deliver" not in str(box.problems(advice=True))
 
 
 def test_a_reentrant_reminder_holds_up_only_its_successor():
@@ -253,7 +253,7 @@ def test_a_reminder_is_one_transaction_unless_its_class_says_otherwise(reentrant
 
     with begun(kind := class_with(body, reentrant=reentrant), "remind", "beside") as (box, ref):
         assert ref.call(kind.items) == [1]
-        assert ("reentrant_reminders" in str(box.problems())) == (reentrant is None)
+        assert ("reentrant_reminders" in str(box.problems(advice=True))) == (reentrant is None)
 
 
 class Payer(Sender, name="payer"):
@@ -269,7 +269,7 @@ def paid(body, method, base=quorate.Durable[Book]):
         payer, ref = box.entity(Payer, 1), box.entity(kind, 1)
         ref.call(kind.be_paid, method)
         box.advance(10)
-        return ref.call(kind.items), len(payer.call(Payer.items)), kind.runs, str(box.problems())
+        return ref.call(kind.items), len(payer.call(Payer.items)), kind.runs, str(box.problems(advice=True))
 
 
 @methods
@@ -313,7 +313,7 @@ def test_a_committed_retirement_completes_its_message(method):
 
 @pytest.mark.parametrize("base", [quorate.Durable[Book], quorate.Durable])
 @pytest.mark.parametrize("queued", [False, True])
-def test_a_method_that_saves_by_calling_its_object_is_repeated_but_never_refused(base, queued):
+def test_a_method_that_saves_by_calling_its_object_is_repeated_and_refuses_with_a_warning(base, queued):
     async def body(self):
         if len(self.runs) > 1:
             raise Declined
@@ -323,7 +323,7 @@ def test_a_method_that_saves_by_calling_its_object_is_repeated_but_never_refused
         raise quorate.Retry
 
     *outcome, log = paid(body, "beside", base)
-    assert outcome == [[1], 0, [1, 2]] and "a call to its own object" in log
+    assert outcome == [[1], 1, [1, 2]] and "a call to its own object" in log and "although it refuses" in log
     assert ("last=True" in log) == (base is not quorate.Durable)
 
 
@@ -342,7 +342,7 @@ def test_a_last_block_after_the_end_of_its_method_is_refused(way, after_s):
         await add(self)
 
     with begun(kind := class_with(body), way, "beside") as (box, ref):
-        assert ref.call(kind.items) == [1] and "its method has ended" in str(box.problems())
+        assert ref.call(kind.items) == [1] and "its method has ended" in str(box.problems(advice=True))
 
 
 @pytest.mark.parametrize("base", [quorate.Durable[Book], quorate.Durable, quorate.Singleton])
@@ -363,7 +363,7 @@ def test_each_time_of_a_reminder_has_one_key(base):
             box.entity(kind, key).call(kind.remind, "beside")
             box.advance(1)
         assert len(set(keys)) == 4
-        box.problems()
+        box.problems(advice=True)
 
 
 async def in_a_task(self):
@@ -392,7 +392,7 @@ async def saves_and_retries(self):
 )
 def test_the_log_explains_a_mistake_in_a_reminder(body, base, words, caplog):
     with begun(class_with(body, base, reentrant=None), "remind", "beside", 1) as (box, _):
-        assert box.problems() and words in caplog.text
+        assert box.problems(advice=True) and words in caplog.text
 
 
 @methods
@@ -403,7 +403,7 @@ def test_an_own_message_that_awaits_a_cancelled_future_has_failed(method):
         await future
 
     with begun(kind := class_with(body), "send_itself", method, 120) as (box, _):
-        assert "CancelledError" in str(box.problems()) and kind.runs[:4] == [1, 2, 3, 4]
+        assert "CancelledError" in str(box.problems(advice=True)) and kind.runs[:4] == [1, 2, 3, 4]
 
 
 @methods
@@ -441,5 +441,5 @@ def test_an_error_is_left_as_it_was_raised(base, way):
 
     for error in OSError(), quorate.Retry():
         with begun(class_with(body, base), way, "in_turn", 1) as (box, _):
-            box.problems()
+            box.problems(advice=True)
         assert set(vars(error)) <= {"__notes__"}  # `Retry` points to the manual

@@ -8,7 +8,7 @@ import pytest
 
 import quorate
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.outbox import attempts, control
+from quorate.registry.outbox import attempts, control, delivery
 
 
 @dataclass
@@ -118,7 +118,8 @@ def test_a_message_of_a_deleted_entity_cancels_no_reminder_of_its_next_life():
 
 
 def test_a_singleton_whose_method_hangs_gets_the_message_again(monkeypatch):
-    monkeypatch.setattr(attempts, "MAX_TIMEOUT_S", 40)
+    for side in attempts, delivery:
+        monkeypatch.setattr(side, "MAX_TIMEOUT_S", 40)
 
     async def steps(order, _, provider):
         for number in (1, 2):
