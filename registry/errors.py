@@ -13,6 +13,7 @@ QuorateError
         ├── SingletonOverloaded (also a MailboxFull) too many messages wait for its owner; nothing happened
         ├── KeyReused       (also a CallError) the key of a call was used with other arguments; nothing happened
         ├── TooManyKeys     (also a Busy and a CallError) the object keeps no more keys of calls; nothing happened
+        ├── OutboxFull      (also a Busy) the object has too many unsent messages; nothing was added
         ├── PartlyDone      (also a CallError) a call with a key has saved a part of its changes, and has no reply
         ├── StateUnavailable    the state store does not reply, lacks the state, or is another cluster's: see the message
         ├── IncompleteListing   some partitions of entities have not answered: see `missing`, and ask again
