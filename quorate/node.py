@@ -349,7 +349,7 @@ class Node(ProcessNode):
         if not settings.setup.shared:
             raise ConfigError(
                 f"the store of {self.name} is in its own memory, so no runner of a pool can join it. Give the node a data_dir, "
-                'or store="sqlite://quorate.db"'
+                'or store="sqlite://quorate.db". In a test, use a Simulation instead of a Sandbox'
             )
         if NodeName.parse(self.name, own=True).port == 0:
             raise ConfigError(
