@@ -79,12 +79,13 @@ class UnmarkedDelivery(Delivery):
         super().__init__(codec, method, attempt, failures)
         self._running, self._answers = post.running, post.answers
         self._since = post.clock.monotonic()
+        self._identity = attempt.number, post.epoch()  # a loss may have undone what an earlier run did
 
     async def admit(self) -> Answer | None:
         since = self._running.get(self.key())
         if since is not None and self._since < since + MAX_TIMEOUT_S:  # or that run hangs
             raise CallRejected(NotCallable(STILL_RUNNING))
-        if (last := self._answers.get(self.attempt.stream)) and last[0] == self.attempt.number:
+        if (last := self._answers.get(self.attempt.stream)) and last[0] == self._identity:
             return last[1]
         await super().admit()
         self._running[self.key()] = self._since
@@ -96,7 +97,7 @@ class UnmarkedDelivery(Delivery):
     def _answer(self, refusal: Exception | None) -> Answer:
         answer = (UNMARKED, b"") if refusal is None else encode_failure(self.codec, refusal)
         if len(answer[1]) <= ANSWER_BYTES:
-            self._answers[self.attempt.stream] = self.attempt.number, answer
+            self._answers[self.attempt.stream] = self._identity, answer
             self._answers.move_to_end(self.attempt.stream)
             if len(self._answers) > ANSWERS_LIMIT:
                 self._answers.popitem(last=False)

@@ -15,6 +15,7 @@ from quorate.registry.records.capabilities import COUNT_ATTEMPTS
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import WANTS
 from quorate.registry.states.losses import NO_PART
+from quorate.registry.states.records import ENDED
 
 from .protocol import CONFIRM, Answer
 from .rows import Address, Row, is_entity
@@ -79,11 +80,15 @@ class Post:
         )  # by key: messages that have crashed their own sender
         # These two are for `UnmarkedDelivery`.
         self.running: dict[str, float] = {}  # since when, by key
-        self.answers: OrderedDict[bytes, tuple[int, Answer]] = OrderedDict()  # the last of each stream
+        self.answers: OrderedDict[bytes, tuple[object, Answer]] = OrderedDict()  # the last of each stream
         self.warned: set[object] = set()  # methods, each with a text
         self._recent_ref = lru_cache(RECENT_REFS)(lambda to, timeout_s: ref(*to).within(timeout_s))
         self._store = store
         self._directory = directory
+
+    def epoch(self) -> object:
+        """It changes when a database has lost writes. With PostgreSQL as the store, that ends each session."""
+        return self._store.session.id, self._store.peek(ENDED).value
 
     def counts_attempts(self) -> bool:
         return all(member.can(COUNT_ATTEMPTS) for member in self._directory.members.values())

@@ -37,6 +37,9 @@ class Wallet(quorate.Durable[Purse], name="wallet"):
             await asyncio.sleep(0.05)
         self.state.cents += cents
 
+    def pay_till(self, cents):
+        self.node.entity(Till, "t").after_save(Till.take, cents)
+
     def pay_each(self, to, amounts):
         for cents in amounts:
             self.pay(to, cents)
@@ -59,6 +62,15 @@ class Wallet(quorate.Durable[Purse], name="wallet"):
 
     def add_later(self, cents, after_s):
         self.set_reminder(self.credit, cents, after_s=after_s)
+
+
+class Till(quorate.Singleton, name="till"):
+    def __init__(self, bank):
+        self.bank = bank
+
+    async def take(self, cents):
+        await asyncio.sleep(1)
+        self.bank.taken.append(cents)
 
 
 class IdleWallet(Wallet, name="idle-wallet"):
@@ -122,7 +134,7 @@ class Bank:
     """`held` are the wallets whose credits wait."""
 
     def __init__(self, database, kind):
-        self.database, self.kind, self.held = database, kind, set()
+        self.database, self.kind, self.held, self.taken = database, kind, set(), []
 
     async def call(self, key, method, *args):
         await self.sim.node("n1").entity(self.kind, key).within(30).call(getattr(self.kind, method), *args)
@@ -149,7 +161,7 @@ def play(scene, store, kind=Wallet, database=Database, seed=1):
     async def main():
         histories = {"history": DatabaseWithHistory(), "files": DatabaseOnOlderFiles()}
         bank = Bank({"tables": None, "separate": database(), **histories}[store], kind)
-        exports = [quorate.factory(kind, bank)]
+        exports = [quorate.factory(kind, bank), quorate.factory(Till, bank)]
         async with Simulation(seed=seed, nodes=2, store="sql", exports=exports, start=False) as bank.sim:
             for name in bank.sim.names:
                 bank.sim.configure(
@@ -209,6 +221,20 @@ def test_restored_messages_and_reminders_run_without_a_call(kind, age_s):
         assert await bank.settled("abc") == [70, 130, 105]
 
     play(scene, "separate", kind)
+
+
+@pytest.mark.parametrize("store", ["tables", "separate"])
+def test_a_restored_message_runs_again_in_a_class_without_state(store):
+    async def scene(bank):
+        await bank.call("a", "pay_till", 30)
+        await bank.sim.run_for(0.5)
+        restore = await bank.dump()
+        await bank.sim.run_for(3)
+        restore()
+        await bank.sim.run_for(SETTLED_S)
+        assert bank.taken == [30, 30]
+
+    play(scene, store)
 
 
 def test_a_known_loss_ends_the_claims_that_have_lost_nothing():
