@@ -24,6 +24,7 @@ from quorate.core import CallerError, Exit, From, TooLarge, encode_value, pack, 
 from quorate.core.goals import reachable
 from quorate.core.servers.replies import LATER, as_raised_in_caller
 from quorate.core.values.pid import NO_REPLY
+from quorate.registry.due.reminder import LATEST
 from quorate.registry.errors import ClaimLost
 from quorate.registry.outbox.post import can_save
 from quorate.registry.routing.messages import encode_failure
@@ -140,17 +141,19 @@ class KeptReplies:
         "_expiry",
         "_for_s",
         "_journal",
+        "_latest",
         "_limit",
         "_running",
         "_size_bytes",
         "codec",
     )
 
-    def __init__(self, journal: Journal, for_s: float, limit: int) -> None:
+    def __init__(self, journal: Journal, for_s: float, limit: int, *, hinted: bool) -> None:
         self._journal = journal
         self.codec = journal.codec
         self._for_s = for_s
         self._limit = limit
+        self._latest = LATEST if hinted else 0.0  # no later time gets a hint
         self._expiry = inf  # the time in the part `EXPIRY`
         self._calls: dict[Transaction, KeyedCall] = {}
         # A heap, with one entry for each row that is more than a digest.
@@ -178,7 +181,7 @@ class KeptReplies:
 
     def _expire_at(self, at: float) -> None:
         self._expiry = at
-        self._journal.change_apart(EXPIRY, None if at == inf else Hint(at).encode())
+        self._journal.change_apart(EXPIRY, None if at >= self._latest else Hint(at).encode())
 
     async def expire(self) -> None:
         """Remove what has expired, beside the object's messages. Raises as `Journal.written`."""
@@ -294,7 +297,9 @@ class KeptReplies:
                 heappush(self._by_age, (now if row in self._running else at, row))  # it was used again
             else:
                 self._size_bytes -= len(data)
-                self._journal.change_apart(part, _aged(part, data, now, self._for_s)[0])
+                self._journal.change_apart(
+                    part, _aged(part, data, now, self._for_s)[0] if self._latest else None
+                )
         return True
 
     def _make_room(self, now: float) -> bytes | None:
@@ -344,6 +349,6 @@ async def expire_stored(now: float, for_s: float, parts: Mapping[bytes, bytes]) 
         if changes := {part: left for part, (left, _) in aged.items() if left != parts[part]}:
             yield changes
     if following < inf:
-        yield {EXPIRY: Hint(following).encode()}
+        yield {EXPIRY: Hint(min(following, LATEST)).encode()}
     else:
         yield {EXPIRY: None} if has_more else {EXPIRY: None, VERSION: None}

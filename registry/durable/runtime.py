@@ -286,7 +286,10 @@ class DurableRuntime(Runtime):
         return self.reminders
 
     def keep_replies(self) -> KeptReplies:
-        self.kept = KeptReplies(self.loaded(), self.server.once_for_s, self.server.once_limit)
+        """While the object sleeps, only the time of its class is known, which must not end a key early."""
+        if not (hinted := self.server.once_for_s <= self._kind.once_for_s):
+            self.warn("has a longer once_for_s than its class, so only new keys remove old replies [advice]")
+        self.kept = KeptReplies(self.loaded(), self.server.once_for_s, self.server.once_limit, hinted=hinted)
         return self.kept
 
     async def expire_replies(self) -> None:

@@ -86,6 +86,24 @@ def test_a_lowered_time_applies_from_the_next_start():
     simulate(main)
 
 
+def test_the_time_of_the_class_ends_no_key_of_an_instance_with_a_longer_one():
+    kind = desk(1)
+    kind.__init__ = lambda self: setattr(self, "once_for_s", 300)
+    with quorate.Sandbox(kind) as box:
+        for key in "a", "b", "b":
+            box.entity(kind, 1).once(key).call(kind.echo, MAIL)
+            box.advance(200)
+        assert kind.calls == 2 and "once_for_s" in box.problems(advice=True)[0]
+
+
+def test_a_huge_time_means_for_ever(caplog):
+    (kind := desk(1)).once_for_s = 1e20
+    with quorate.Sandbox(kind) as box:
+        box.entity(kind, 1).once("k").call(kind.echo, MAIL)
+        box.advance(900)
+    assert "bug in quorate" not in caplog.text
+
+
 def test_replies_without_a_hint_expire_after_any_call():
     async def main():
         async with cluster(kind := desk(1), states=(database := Database())) as sim:
