@@ -169,8 +169,8 @@ class ReminderRun(Way):
         self.due.deliveries.log(reminder.key).warning("the reminder %r of %r %s (%s.%s)", *facts)
 
     def warn_once(self, text: str) -> None:
-        if self.reminder.method not in (warned := self.due.deliveries.warned):
-            warned.add(self.reminder.method)
+        if (self.reminder.method, text) not in (warned := self.due.deliveries.warned):
+            warned.add((self.reminder.method, text))
             self.warn(text)
 
 
@@ -217,7 +217,7 @@ class Deliveries:
         self._deliver = deliver
         self._moves = moves
         self._failures = failures
-        self.warned: set[str] = set()  # methods
+        self.warned: set[tuple[str, str]] = set()  # methods, and texts
         # A reentrant one, and those that wait for it.
         self._held: dict[tuple[bytes, str], list[Reminder]] = {}
         self._stopped = False

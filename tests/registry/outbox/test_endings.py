@@ -395,6 +395,16 @@ def test_the_log_explains_a_mistake_in_a_reminder(body, base, words, caplog):
         assert box.problems(advice=True) and words in caplog.text
 
 
+def test_advice_does_not_hide_that_a_reminder_repeats_its_changes():
+    async def body(self):
+        async with quorate.transaction():
+            self.put()
+        raise quorate.Retry
+
+    with begun(class_with(body), "remind", "beside", 1) as (box, _):
+        assert "repeats changes that it has saved" in str(box.problems())
+
+
 @methods
 def test_an_own_message_that_awaits_a_cancelled_future_has_failed(method):
     async def body(self):
