@@ -127,7 +127,8 @@ class KeyedCaller(From[Any]):
             self._answer(encode_failure(self._journal.codec, told))
 
     def _answer(self, answer: Answer | None) -> None:
-        self._call.answer = answer
+        if not self._call.completed:  # no undo takes back what a last block has saved
+            self._call.answer = answer
         if answer is not None and self._journal.undoes_each_error:
             self._journal.on_undo(partial(self._answer, None))
 
