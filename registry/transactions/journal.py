@@ -377,6 +377,7 @@ class Journal(ABC):
         for part, data in changes.items():
             self.machine.change(one, part, data)
         if one.sealed and one.edits:
+            self.undo(one)  # the method may catch the error
             raise RuntimeError(f"{self.host} cannot change its state {SEALED}")
         if changes and self.closed:
             raise RuntimeError("the state cannot be changed any more, because it was handed over")
