@@ -97,17 +97,20 @@ class Steps(LoopThread):
 
     @contextmanager
     def _listening(self) -> Iterator[None]:
-        """A step that raises has told the test of its problems."""
+        """A step that raises has told the test of its problems, but not of its marked warnings."""
         handler = _Heard(logging.WARNING)
         for logger in _LOGGERS:
             logger.addHandler(handler)
         try:
             yield
+        except BaseException:
+            handler.problems.pop("", None)
+            raise
         finally:
             for logger in _LOGGERS:
                 logger.removeHandler(handler)
-        for mark, texts in handler.problems.items():
-            self.problems[mark] += texts[: PROBLEMS_LIMIT - len(self.problems[mark])]
+            for mark, texts in handler.problems.items():
+                self.problems[mark] += texts[: PROBLEMS_LIMIT - len(self.problems[mark])]
 
     @contextmanager
     def _entered(self) -> Iterator[None]:

@@ -12,14 +12,7 @@ from contextlib import suppress
 from itertools import islice
 from typing import Any, TypeVar
 
-from quorate.core import (
-    NotCallable,
-    ProcessNode,
-    QuorateError,
-    Ref,
-    Request,
-    node_itself,
-)
+from quorate.core import NotCallable, ProcessNode, QuorateError, Ref, Request, node_itself
 from quorate.registry import NotASingleton, SingletonError, Singletons
 from quorate.registry.entities.coverage import ATTEMPT_S, why_no_answer
 from quorate.registry.outbox.post import SHOWN_BYTES, Post

@@ -115,12 +115,17 @@ class ReminderRun(Way):
             text = f"has run for longer than its period of {every_s:g} s, so times are skipped. Other messages wait for it, unless it is reentrant"
             self._timers.append(later(max(every_s, SET_S), self.warn, text))
         if server.reentrant_reminders is None and hasattr(self.method, "_quorate_reentrant"):
-            text = (
-                "holds up all other messages, although its method is @reentrant. Set `reentrant_reminders = True` in the "
-                "class, so that it runs as in a call, or False to keep it so [notice]"
-            )
-            self._timers.append(later(IN_TURN_S, self.warn_once, text))
+            self._timers.append(later(IN_TURN_S, self._holds_up))
         return None
+
+    def _holds_up(self) -> None:
+        cell = self._kernel.cells.get(self.server.pid.serial)
+        if not (others_wait := cell is not None and cell.waiting()):
+            self._timers[-1] = self._kernel.clock.call_later(IN_TURN_S, self._holds_up)
+        self.warn_once(
+            "holds up all other messages, although its method is @reentrant. Set `reentrant_reminders = True` in the "
+            f"class, so that it runs as in a call, or False to keep it so [{'notice' if others_wait else 'advice'}]"
+        )
 
     def key(self) -> str:
         """The shard is left out, because an object may move to another."""

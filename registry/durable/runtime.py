@@ -35,9 +35,7 @@ from quorate.registry.states.remains import DORMANT, LEFT
 from quorate.registry.transactions.callers import SavedCaller
 from quorate.registry.transactions.journal import Journal
 from quorate.registry.transactions.listener import ObjectListener
-from quorate.registry.transactions.messages import (
-    handle,
-)
+from quorate.registry.transactions.messages import handle
 from quorate.registry.transactions.outputs import GATE
 from quorate.registry.transactions.parts import FORMER, NO_ROWS, VERSION
 from quorate.registry.transactions.policies import ModelJournal, PlainJournal

@@ -25,9 +25,9 @@ from quorate.registry.states.losses import NO_PART
 from quorate.registry.transactions.journal import Journal
 from quorate.registry.transactions.way import count_as_crash, running_way
 
-from .attempts import MAX_TIMEOUT_S, Anchor, deliver, outcome_of
+from .attempts import Anchor, deliver, outcome_of
 from .post import SHOWN_BYTES, Post, Stalled, can_save
-from .protocol import DONE, REFUSED, STILL_RUNNING, TICKET, UNMARKED, Answer
+from .protocol import DONE, MAX_TIMEOUT_S, REFUSED, STILL_RUNNING, TICKET, UNMARKED, Answer
 from .rows import ROWS, Address, Row, decode_row, describe, encode, row_part
 from .sender_machine import LANE_BYTES, SenderMachine, Stage
 

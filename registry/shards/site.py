@@ -23,7 +23,7 @@ from quorate.registry.outbox.stored import report_removal
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.failures import Failures
 from quorate.registry.records.job_watch import JobWatch
-from quorate.registry.records.keys import decode_name, is_partition, partition_named
+from quorate.registry.records.keys import decode_name, is_partition, noun_of, partition_named
 from quorate.registry.records.renames import Renames
 from quorate.registry.records.singleton_records import SingletonSpec
 from quorate.registry.records.txn_groups import TxnGroups
@@ -235,7 +235,7 @@ class Site:
 def some_singletons(names: Collection[bytes], limit: int) -> str:
     """Return the number of singletons or partitions and the names of the first `limit`, for use in a sentence."""
     some = ", ".join([repr(decode_name(name)) for name in islice(names, limit)])
-    nouns = sorted({"partition" if is_partition(name) else "singleton" for name in names})
+    nouns = sorted(set(map(noun_of, names)))
     if len(names) == 1:
         return f"the {nouns[0]} {some}"
     return f"{len(names)} {'s and '.join(nouns)}s ({some}{', ...' * (len(names) > limit)})"

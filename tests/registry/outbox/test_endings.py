@@ -256,6 +256,14 @@ def test_a_reminder_is_one_transaction_unless_its_class_says_otherwise(reentrant
         assert ("reentrant_reminders" in str(box.problems(advice=True))) == (reentrant is None)
 
 
+def test_a_reminder_in_turn_is_a_problem_only_if_a_message_waits():
+    with begun(kind := class_with(slowly, reentrant=None), "remind", "beside", 5) as (box, ref):
+        assert box.problems() == []
+        with pytest.raises(quorate.CallTimeout):
+            ref.call(kind.items)
+        assert "reentrant_reminders" in str(box.problems())
+
+
 class Payer(Sender, name="payer"):
     def refund(self, refused: quorate.Refused) -> None:
         self.state.items.append(1)
