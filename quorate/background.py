@@ -451,7 +451,7 @@ def start(
     for SIGTERM, that signal does the same before it ends the process. A script that only runs jobs calls `wait()`.
 
     `owns` says whether loops, jobs and singletons may run in this process. By default they may, unless the application is
-    being loaded by the master of gunicorn or uWSGI, a reloader, a command of Django, Flask or Celery, or a child of `multiprocessing`.
+    being loaded by the master of gunicorn or uWSGI, a reloader, a command of Django, Flask or Celery, or a worker of a process pool.
     Of forked processes, only the workers of gunicorn and uWSGI own. A pool's runner never owns. Every process can make calls.
     Under gevent or eventlet, owning and calling raise `ConfigError`.
 
