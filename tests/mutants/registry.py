@@ -337,7 +337,7 @@ MUTANTS = (
         "transactions/policies.py",
         "if midway and self.host.alive():",
         "if self.closed:",
-        first="states/test_durable.py::test_changes_are_saved_with_any_reply_but_not_with_a_crash",
+        first="states/test_durable.py::test_the_save_for_a_task_takes_no_half_message_along",
     ),
     Mutant(
         "changes of tasks not saved before a move",

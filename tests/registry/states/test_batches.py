@@ -38,10 +38,6 @@ class Counter(Durable):
         self.put(**values)
         raise KeyError
 
-    @reentrant
-    async def put_beside(self, **values: Any) -> None:
-        self.put(**values)
-
     def read(self) -> dict[str, Any]:
         return dict(self.state)
 
@@ -147,15 +143,30 @@ def test_no_batch_changes_a_state_that_was_loaded_before_a_loss() -> None:
     simulate(main)
 
 
-def test_a_batch_in_doubt_is_repeated_with_all_its_changes_of_a_state() -> None:
+@pytest.mark.parametrize("between", [0, 1])
+def test_a_batch_in_doubt_is_repeated_with_all_its_changes_of_a_state(between: int) -> None:
     """An earlier change alone would undo half of a later one."""
 
+    together = asyncio.Event()
+
+    class Waiting(Counter, name="waiting"):
+        @reentrant
+        async def put_beside(self, **values: Any) -> None:
+            await together.wait()
+            self.put(**values)
+
     async def main() -> None:
-        async with cluster(Counter, states=(database := Batching()), nodes=2) as sim:
-            [ref] = await started(sim, [1])
+        async with cluster(Waiting, states=(database := Batching()), nodes=2) as sim:
+            ref, sibling = (sim.node("n2").entity(Waiting, key).within(30) for key in neighbours())
+            calls = []
+            for one, values in [(ref, {"a": 1}), *[(sibling, {"c": 1})] * between, (ref, {"a": 2, "b": 2})]:
+                await one.call(Waiting.put, n=0)
+                calls.append(asyncio.ensure_future(one.call(Waiting.put_beside, **values)))
+                await sim.run_for(0.1)
             database.loses_reply, before = True, len(database.written)
-            await asyncio.gather(ref.call(Counter.put_beside, a=1), ref.call(Counter.put_beside, a=2, b=2))
-            first, *repeated = database.written[before:]
+            together.set()
+            await asyncio.gather(*calls)
+            first, *repeated = (one for one in database.written[before:] if b"a" in one)
             assert first.keys() == {b"a", b"b"} and repeated and all(one == first for one in repeated)
 
     simulate(main)
@@ -168,6 +179,7 @@ def test_a_reply_waits_for_its_batch_and_so_does_the_next_message(put: Any) -> N
         async with cluster(Counter, states=(database := Batching())) as sim:
             ref = (await sim.node("n1").singleton(Name(Counter, "x"))).within(30)
             await ref.call(Counter.put, n=1)
+            await sim.run_for(1)  # no earlier save may be what holds the reply back
             database.down = True
             calls = [asyncio.ensure_future(call) for call in (ref.call(put, n=2), ref.call(Counter.read))]
             await sim.run_for(2)

@@ -220,6 +220,20 @@ def test_changes_are_saved_with_any_reply_but_not_with_a_crash(entity: bool) -> 
 
 
 @pytest.mark.long
+def test_the_save_for_a_task_takes_no_half_message_along() -> None:
+    async def main() -> None:
+        async with cluster(Jobs) as sim:
+            ref = await find(sim, Jobs, entity=True)
+            await ref.call(Jobs.put_later, 0.1)
+            with pytest.raises(RemoteError):
+                await ref.call(Jobs.end_with, "crash")
+            await sim.run_for(2)
+            assert "ended" not in await ref.call(Jobs.read)
+
+    simulate(main)
+
+
+@pytest.mark.long
 @both
 def test_changes_of_tasks_are_saved_soon_and_before_a_move(entity: bool) -> None:
     async def main() -> None:
