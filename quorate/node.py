@@ -102,9 +102,9 @@ class Node(ProcessNode):
       `cookie_file`, else from `QUORATE_COOKIE`, else from `~/.quorate.cookie`, which is created on first use. With a
       database as the store, the last is replaced by a random cookie that is kept there.
     * `cookie_file`: a file that has the cookie.
-    * `tls`: a `quorate.TLS`, or a server's and a client's `ssl.SSLContext`, to encrypt and authenticate all connections.
-    * `voters`: the nodes that keep the store and decide by majority: 3 or 5 names, the same list on each node. They found
-      the cluster together; all are needed for that. Or only their number: then the cluster chooses them, from all nodes
+    * `tls`: a `quorate.TLS`, or a server's and a client's `ssl.SSLContext`, to encrypt and authenticate links.
+    * `voters`: the nodes that keep the store and decide by majority: the same 3 or 5 names on each node, or a number. Named ones found
+      the cluster together; all are needed for that. With a number, the cluster chooses them, from all nodes
       with a data directory, and replaces one that is drained or lost for good.
     * `cluster`: nodes of the cluster to join, one or more. Those that are named here found it if it does not exist yet.
       For a node without a data directory, their addresses (`host:port`) are enough.
@@ -128,18 +128,18 @@ class Node(ProcessNode):
     * `seeds`: more nodes to link with, which need not share the store.
     * `discovery`: finds more nodes to dial (`quorate.discovery`). A node without a data directory joins what it finds. Not used
       with etcd or a database, where nodes find each other in the store.
-    * `exports`: classes that other nodes may start here, and message types. A singleton runs only on nodes that export
+    * `exports`: classes, loops and jobs that may run here, and message types. A singleton runs only on nodes that export
       its class. Also pools, and the functions that they run.
     * `applications`: started in this order after the rest of the node, and stopped first, in reverse order. Singletons
       run here only while the applications do.
     * `weight`: this node's share of the singletons: 1 by default, and 0 for none.
     * `roles`, `zone`, `version`, `tags`: for placement (`docs/deploy.md`) and `members()`: what the node is for, where it
       runs, the version of your application, and anything else. For example `["web"]`, `"eu-1a"`, `"2.4.1"`, `{"gpu": "yes"}`.
-    * `topology`: with which nodes this one may link, and stays linked: `"on-demand"` (the default), `"full-mesh"`, `"hidden"`,
+    * `topology`: with which nodes this one may link, and stays linked: `"on-demand"`, `"full-mesh"`, `"hidden"`, `"none"`,
       a `Topology`, or a function `allows(here, there)`. With `"none"`, it opens no port, and its name gets a suffix and the port 0.
-      See `docs/deploy.md`.
+      The default is `"on-demand"`. See `docs/deploy.md`.
     * `listen_host`: where to listen, if not on the host in `name` (`"0.0.0.0"` in a container).
-    * `preset`: how fast failures are detected: `"local"`, `"lan"` (the default) or `"wan"`.
+    * `preset`: how fast failures are detected: `"local"`, `"lan"` or `"wan"`. The default is `"lan"`.
     * `timing`, `links`: override the two parts of a preset.
     * `watchdog`: start a second process that reports the death of this one, so that its singletons move immediately, even if
       no other node runs on its machine (`docs/deploy.md`). SQLite needs none, so none is started.

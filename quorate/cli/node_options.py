@@ -51,7 +51,8 @@ class NodeOptions:
     data_dir: Annotated[
         Path | None,
         typer.Option(
-            help="Directory for the log of this node alone. Default: keep the store in memory.", metavar="DIR"
+            help="Directory for the log of this node alone. Without it, a single node on raft keeps its store in memory.",
+            metavar="DIR",
         ),
     ] = None
     role: Annotated[
@@ -86,7 +87,7 @@ class NodeOptions:
     export: Annotated[
         list[str] | None,
         typer.Option(
-            help="A class that other nodes may start here; repeatable. Also searched in this directory.",
+            help="A class, loop or job that may run here; repeatable. Also searched in this directory.",
             metavar="MODULE:CLASS",
         ),
     ] = None
@@ -112,12 +113,16 @@ class NodeOptions:
         ),
     ] = ""
     app_version: Annotated[
-        str, typer.Option(help="The version of your application; for `quorate members`.", callback=cleaned)
+        str,
+        typer.Option(
+            help="The version of your application; for placement and `quorate members`.", callback=cleaned
+        ),
     ] = ""
     tag: Annotated[
         list[str] | None,
         typer.Option(
-            help="Anything else about this node for `quorate members`; repeatable.", metavar="KEY=VALUE"
+            help="Anything else about this node, for placement and `quorate members`; repeatable.",
+            metavar="KEY=VALUE",
         ),
     ] = None
     listen_host: Annotated[
@@ -131,7 +136,7 @@ class NodeOptions:
     topology: Annotated[
         str,
         typer.Option(
-            help="Who links with whom: on-demand, full-mesh, hidden, none (no port; needs a database), roles:web+jobs,jobs+jobs, or module:name of your own.",
+            help="Who links with whom: on-demand, full-mesh, hidden, none (no port; needs a database or etcd), roles:web+jobs,jobs+jobs, or module:name of your own.",
             metavar="POLICY",
             callback=cleaned,
         ),

@@ -65,7 +65,7 @@ class Access(Credentials):
     store: Annotated[
         str | None,
         typer.Option(
-            help="The cluster's database: postgresql://... or sqlite://PATH. No node or cookie is needed then. [env: QUORATE_STORE]",
+            help="The cluster's database: postgresql://... or sqlite://PATH. Most commands then need no node or cookie. [env: QUORATE_STORE]",
             metavar="URL",
         ),
     ] = None

@@ -16,7 +16,7 @@ from quorate.registry.stories.story import Line
 from . import connect, output
 from .entities import any_client, request
 from .json_text import json_text
-from .options import ACCESS, Access, At, Json
+from .options import ACCESS, Access, At
 
 POLL_S = 0.2
 ANSWER_S = 3.0
@@ -28,11 +28,11 @@ def trace(
     key: Annotated[str | None, typer.Argument(help="The key of that entity.")] = None,
     at: At = None,
     access: Access = ACCESS,
-    json: Json = False,
+    json: Annotated[bool, typer.Option("--json", help="Print one JSON line per event on stdout.")] = False,
 ) -> None:
     """Show the messages of a singleton or an entity as they come, with its saves, calls and moves. Ctrl-C ends it.
 
-    It shows arguments, results and states. It does not start the object. With --json, it prints JSON Lines.
+    It shows arguments, results and states. It does not start the object.
     """
     show = _print_json if json else _print
     run_command(
