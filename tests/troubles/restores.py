@@ -44,6 +44,16 @@ class Wallet(PlainWallet, name="slow-wallet"):
             await asyncio.sleep(SLOW_S)
         super().credit(payment)
 
+    @quorate.reentrant
+    @quorate.raises(Declined)
+    async def clear(self, payment: Payment) -> None:
+        """The inherited method does not await `credit`."""
+        async with quorate.transaction(last=True):
+            await self.credit(payment)
+            if payment.id % 5 == 0 and quorate.delivery_attempt() == 1:
+                raise quorate.Retry("the provider is busy")
+        await asyncio.sleep(PAUSE_S)
+
 
 class Context:
     """What the wallets need of a run."""
