@@ -11,6 +11,7 @@ from .stage import on_stage
 
 
 async def fail(error):
+    await asyncio.sleep(0)  # on Python 3.13.0, a group takes no more tasks once an eager one has failed
     raise error
 
 
