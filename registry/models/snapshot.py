@@ -34,6 +34,7 @@ class Snapshot:
         "_names",
         "_sizes",
         "census",
+        "derived",
         "dicts",
         "members",
         "opaque",
@@ -51,6 +52,7 @@ class Snapshot:
         self.slotted: list[Any] = []  # records with data outside of `vars`
         self.opaque: list[Any] = []  # of other libraries; only encoding them shows a change
         self.census: list[tuple[type, tuple[str, ...]]] = []  # classes, and names of unknown fields
+        self.derived: list[dict[str, Any]] = []  # the plain data of attributes that are not stored
         self._names: list[tuple[str, ...]] = []  # of the attributes of `records`
         self._given: Sequence[
             frozenset[str]

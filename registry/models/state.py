@@ -545,7 +545,10 @@ class ModelState:
         field = self._fields[name]
         if self._matches(field.snapshot, value):
             return False
-        changes = difference(field.encoded, self._encode(name, field, value, self._plain(value)))
+        plain, now = flatten(value, self._unknown)
+        if now.derived != field.snapshot.derived:
+            return True
+        changes = difference(field.encoded, self._encode(name, field, value, plain))
         changes.pop(row_part(UNSET, field.name), None)
         return any(self._layout.differs(data, field.encoded.get(part)) for part, data in changes.items())
 
@@ -559,9 +562,12 @@ class ModelState:
             for key, value in rows.touched.items():
                 if (row := source.known.get(key)) is not None and self._matches(row.snapshot, value):
                     continue
+                plain, now = flatten(value, self._unknown)
+                if row is not None and now.derived != row.snapshot.derived:
+                    return True
                 # For a reader, the parts may be newer than the row.
                 stored = source.stored().get(key) if row is None else row.stored
-                if self._layout.differs(self._layout.encode(self._plain(value), STATE), stored):
+                if self._layout.differs(self._layout.encode(plain, STATE), stored):
                     return True
         return bool(rows.deleted)
 

@@ -80,6 +80,33 @@ def test_a_change_that_a_load_would_lose_fails(change, text):
     assert vars(state.x) == vars(Call("a"))
 
 
+@dataclass
+class Calls:
+    rows: Table[int, Call]
+    last: Call | None = None
+
+
+@pytest.mark.parametrize("place", [lambda state: state.last, lambda state: state.rows[1]])
+@pytest.mark.parametrize(
+    ("change", "is_change"),
+    [
+        (lambda call: call.letters.append("b"), True),
+        (lambda call: setattr(call, "nam", "b"), True),
+        (lambda call: delattr(call, "letters"), True),
+        (lambda call: call.__post_init__(), False),
+    ],
+)
+def test_such_a_change_is_noticed_outside_of_a_transaction(place, change, is_change):
+    with (saved := Stored(Calls)).message() as state:
+        state.last, state.rows[1] = Call("a"), Call("a")
+    for stored in (saved, saved.deployed(Calls)):
+        change(place(stored.state.instance()))
+        assert stored.state.changed() == is_change
+        stored.state.forget()
+        assert vars(place(stored.state.instance())) == vars(Call("a"))
+        assert not stored.state.changed()
+
+
 def test_an_answer_keeps_all_but_the_id_of_its_request():
     answer = Completion(**{"from": "a", "more": 1})
     answer._request_id = "1"
