@@ -96,7 +96,8 @@ class Flattener:
                     error.within(f".{name}")
                     raise
         if shape.derives and len(fields) > len(shape.names) and not is_of_sdk(type(record)):
-            self._snapshot.derived.append({name: fields.pop(name) for name in fields.keys() - shape.names})
+            others = sorted(fields.keys() - shape.names)
+            self._snapshot.derived.append({name: fields.pop(name) for name in others})
         if shape.is_model and not shape.is_wrapper and (unset := fields.keys() - given_in(record)):
             fields = PartlySet.of(fields, unset)
         if not shape.frozen or self._mutables > before:

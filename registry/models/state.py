@@ -541,12 +541,18 @@ class ModelState:
         """`forget` cannot restore the inside of an opaque object. That is no change, because the next load replaces the object."""
         return snapshot.matches(value) if self._current else value is snapshot.value and snapshot.is_intact()
 
+    def _derived_differ(self, now: Snapshot, before: Snapshot) -> bool:
+        """The encoded forms decide if `!=` holds, because it also holds between two NaNs."""
+        return now.derived != before.derived and self._layout.differs(
+            self._layout.encode(now.derived, STATE), self._layout.encode(before.derived, STATE)
+        )
+
     def _field_differs(self, name: str, value: object) -> bool:
         field = self._fields[name]
         if self._matches(field.snapshot, value):
             return False
         plain, now = flatten(value, self._unknown)
-        if now.derived != field.snapshot.derived:
+        if self._derived_differ(now, field.snapshot):
             return True
         changes = difference(field.encoded, self._encode(name, field, value, plain))
         changes.pop(row_part(UNSET, field.name), None)
@@ -563,7 +569,7 @@ class ModelState:
                 if (row := source.known.get(key)) is not None and self._matches(row.snapshot, value):
                     continue
                 plain, now = flatten(value, self._unknown)
-                if row is not None and now.derived != row.snapshot.derived:
+                if row is not None and self._derived_differ(now, row.snapshot):
                     return True
                 # For a reader, the parts may be newer than the row.
                 stored = source.stored().get(key) if row is None else row.stored

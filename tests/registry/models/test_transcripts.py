@@ -107,6 +107,17 @@ def test_such_a_change_is_noticed_outside_of_a_transaction(place, change, is_cha
         assert not stored.state.changed()
 
 
+def test_a_nan_that_is_derived_again_is_no_change():
+    @dataclass
+    class Series:
+        def __post_init__(self):
+            self.mean = float("nan")
+
+    state = Stored(holding(Series, Series())).state
+    state.instance().x.__post_init__()
+    assert not state.changed()
+
+
 def test_an_answer_keeps_all_but_the_id_of_its_request():
     answer = Completion(**{"from": "a", "more": 1})
     answer._request_id = "1"
