@@ -231,7 +231,7 @@ class Shard:
             self.keys.opened()
 
     async def quiesce(self, wanted: Callable[[], bool], *, stops: bool) -> bool:
-        """Let jobs and messages in progress end, and begin no others. Returns whether `collect` may follow, or has to.
+        """Hold jobs and messages once none is in progress. Returns whether `collect` may follow, or has to.
 
         What takes too long is cancelled, unless one object is the shard, and it need not stop in any case.
         """
