@@ -67,6 +67,7 @@ class Residents(Keys):
         self._site = shard.site
         self._fences = Fences(shard.lease, self.opened)
         self._created: dict[bytes, int] = {}  # of those that run: the revision at which the name was added
+        self._began_at: dict[bytes, float] = {}  # of those that have a `run`
         self._failing: dict[bytes, Failing] = {}
         self._busy: set[bytes] = set()  # names that wait for the store, and are settled afterwards
 
@@ -186,7 +187,9 @@ class Residents(Keys):
     def began(self, activation: Activation) -> None:
         key = activation.key
         tidy_jobs(activation)
-        if not self.shard.description.runs:  # `run` may fail again
+        if self.shard.description.runs:  # `run` may fail again
+            self._began_at.setdefault(key, self._site.now())
+        else:
             self._started_well(key)
         if key in self._failing or self._has_record(key):
             self._site.clock.call_later(STEADY_S, self._is_steady, activation)
@@ -209,13 +212,15 @@ class Residents(Keys):
         """One that has crashed, or has failed to start, is started again after a delay."""
         shard, key, spec = self.shard, activation.key, self._spec(activation.key)
         del self._created[key]
+        now = self._site.now()
+        ran_s = now - self._began_at.pop(key, now)
         self._fences.stopped(key, activation.fence, tidy=shard.is_open)
         acts = not shard.over and shard.lease.valid()
         if acts and activation.stage is not Stage.STOPPED and spec is not None and not spec.removed:
             reachable("partitions: a singleton has crashed or failed to start")
             failing = self._failing.setdefault(key, Failing(spec.revision))
             failing.exits += 1
-            if activation.error is not None:
+            if activation.error is not None and (activation.stage is Stage.FAILED or ran_s < STEADY_S):
                 self._report(activation, failing)
             failing.timer = self._site.clock.call_later(failing.delay_s, self._try_again, key, failing)
         self._site.starts.add(shard.settle, [key])
