@@ -165,7 +165,8 @@ class Sys:
             raise no_process(target, kernel.name)
         if not isinstance(cell, ServerCell):
             raise NotCallable(
-                f"{cell.describe()} is not a GenServer, so node.sys cannot be used on it; nothing happened"
+                f"{cell.describe()} is not a GenServer, so node.sys cannot be used on it; nothing happened. "
+                "To inspect a singleton or an entity, call one of its methods"
             )
         check_cycle(request.chain, cell.pid)
         done = cell.need_control().submit(
