@@ -107,7 +107,7 @@ def postgres_rows() -> list[Row]:
             "state is a pydantic model with two fields. About two calls in three go to another node. [The peers](../benchmarks/peers/tables.py) "
             "use the same server, from three processes with uvloop. asyncpg and SQLAlchemy's ORM run `BEGIN`, `SELECT FOR UPDATE`, `UPDATE` "
             f"and `COMMIT`, on pools of {tables.POOL}. The bare `UPDATE` is prepared, with a connection for each client. "
-            "All balances are checked after each round.",
+            "The changed balances are checked after each round.",
             partial(on_postgres, load=MANY),
             _peers(MANY, *PEERS),
         ),

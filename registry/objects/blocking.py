@@ -277,7 +277,7 @@ class Own:
         self._save = save
 
     def checkpoint(self, state: object) -> None:
-        """Block until `state` is durable. It may have up to 1 MiB, of the types that need no export.
+        """Block until `state` is durable. It may have up to 1,023 KiB, of the types that need no export.
 
         Raises `ClaimLost`, `NoQuorum`, `EncodeError` and `TooLarge` (nothing was stored), and `OutcomeUnknown`.
         """

@@ -181,7 +181,7 @@ class Singleton(GenServer, Generic[State]):
     partitioned: ClassVar[bool] = False
     """New singletons of this class share 1,024 owners, instead of having one each. Set it if there are thousands of them.
 
-    They move together, and their states have at most 1 MiB.
+    They move together, and their states have at most 1,023 KiB.
     """
 
     idle_after_s: ClassVar[float | None] = 300.0
@@ -351,7 +351,7 @@ class Singleton(GenServer, Generic[State]):
 
         If a call replies only after this has returned, its effect on the state is never lost. Raises
         `ClaimLost` (another owner may be acting; nothing was stored), `NoQuorum` (nothing was stored),
-        `OutcomeUnknown`, `EncodeError`, `TooLarge` (1 MiB).
+        `OutcomeUnknown`, `EncodeError`, `TooLarge` (1,023 KiB).
 
         In `terminate`, this method and `retire` raise `ClaimLost` if the state may be incomplete: after a failed
         `take_over` or `reconcile`, after an interrupted message, or before a restart with a parked state.
