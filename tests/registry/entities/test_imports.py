@@ -333,7 +333,7 @@ def test_a_refused_line_changes_nothing():
 def test_the_line_of_a_large_state_says_that_it_is_too_large():
     async def steps(node):
         orders = node.entities(Order)
-        await node.entity(Order, 1).call(Order.put, anything={key: "x" * 400_000 for key in "abc"})
+        await node.entity(Order, 1).call(Order.put, anything=dict.fromkeys("abc", "x" * 400_000))
         line = await orders.export_state(1)
         assert line["lacks"] == "it is over 1 MiB"
         with pytest.raises(ValueError, match="over 1 MiB"):
