@@ -80,9 +80,10 @@ class Cluster(ABC):
             passed_s += self.step_s
 
     async def ready(self) -> None:
-        """Wait until every node has a session and one of them leads."""
+        """Wait until every node has a session, one of them leads, and all know of a leader."""
         await self.until(lambda: all(store.session.valid() for store in self.stores))
         await self.until(lambda: sum(store.leads() for store in self.stores) == 1)
+        await self.until(lambda: all(store.status().leader is not None for store in self.stores))
 
     def leader(self) -> Store:
         (leader,) = [store for store in self.stores if store.leads()]
