@@ -49,11 +49,14 @@ class JobMachine:
         self._report_s = report_s
         self._skips = schedule.missed == "skip"
         self._free_since = now  # a job that skips runs only for later times
+        self._busy_until = now  # the same, but it does not follow a clock that is set back
         self._reported_at = -inf
 
     def settled(self, stored: JobRecord | None, now: float) -> JobRecord:
         """The record after all that needs no run: a new declaration, commands, an interrupted run, and a clock that was set."""
-        if self._free_since > now + SET_BACK_S:
+        if now >= self._busy_until:
+            self._free_since = self._busy_until
+        elif self._free_since > now + SET_BACK_S:
             self._free_since = now
         record = self._declared(stored or JobRecord(), now)
         record = self._by_this_clock(self._recovered(self._commanded(record, now), now), now)
@@ -119,7 +122,7 @@ class JobMachine:
 
     def outcome(self, run: Run, result: str, error: str | None, now: float) -> Outcome:
         """A run has ended."""
-        self._free_since = now if run.by_hand else max(now, run.at)
+        self._free_since = self._busy_until = now if run.by_hand else max(now, run.at)
         return Outcome(run.at, result, error and error[:ERROR_CHARACTERS], max(0.0, now - run.began))
 
     def worth_reporting(self, record: JobRecord, outcome: Outcome, now: float) -> bool:

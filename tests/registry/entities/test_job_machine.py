@@ -210,6 +210,16 @@ def test_a_job_goes_on_after_its_clock_was_a_year_ahead_and_leaves_that_time_out
     assert runs(Period(missed, repeat, "UTC", 60.0), readings) == [YEAR, 60, 120, YEAR - 60, YEAR + 60]
 
 
+@pytest.mark.parametrize("free", [Owners.end, Owners.move])
+def test_a_skipped_time_stays_skipped_if_the_clock_is_set_back_for_a_moment(free) -> None:
+    owners = Owners(Period("skip", True, "UTC", 600.0))
+    owners.begin(START + 600)
+    free(owners, START + 1300)
+    for after_s in (1100, 900, 1310, 1800):
+        owners.catch_up(START + after_s)
+    assert owners.times() == [600, 1800]
+
+
 def test_earlier_releases_can_read_a_record_and_later_ones_can_extend_it() -> None:
     parts = Codec().decode(encode_jobs({"job": JobRecord(done=5.0)}, {"job: 60 s": 4.0}))
     assert dict(zip(parts[::2], parts[1::2], strict=False)) == {"job: 60 s": 4.0}
