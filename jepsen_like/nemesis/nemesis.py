@@ -9,6 +9,7 @@ Each fault is one task, so faults overlap as planned. A fault picks its nodes wh
 if they can be hit then, otherwise others, in the order of their names. So the plan and the seed decide what happens,
 and removing one fault does not change the nodes that the others pick. A fault that finds no node, or whose `Moment`
 does not come, is skipped, and not recorded. A fault that has had no effect when its time is over continues until it has, for at most `patience_s` more.
+Rot gets three times as long.
 Then it ends with `evidence` 0, and the verdict of the run must be `unknown`. If another fault has killed its process before it
 could have an effect, it ends on time, and counts as skipped.
 
@@ -227,11 +228,11 @@ class Nemesis:
 
     async def _last(self, injector: FaultInjector, for_s: float) -> None:
         """Wait for the duration of the fault, and longer while it has had no effect."""
-        end_s = injector.began_s + for_s
+        end_s, patience_s = injector.began_s + for_s, injector.patience * self._patience_s
         while True:
             injector.observe()
             left_s = end_s - self._sim.now
-            waits = not injector.evidence and injector.may_yet_act() and -left_s < self._patience_s
+            waits = not injector.evidence and injector.may_yet_act() and -left_s < patience_s
             if left_s <= _MOMENT_S and not self.held and not waits:
                 return
             injector.act()

@@ -22,6 +22,8 @@ class FaultInjector:
     """How often `observe` and `act` are called."""
     needs: ClassVar[str] = ""
     """What the fault claims of each of its nodes. No node ever has two faults with the same claim."""
+    patience: ClassVar[float] = 1.0
+    """How long the nemesis waits for an effect, as a multiple of its `patience_s`."""
 
     def __init__(self, context: FaultContext, fault: Fault) -> None:
         """Choose the nodes. Raises `Inapplicable`."""

@@ -316,6 +316,7 @@ class Rot(FaultInjector):
     """
 
     needs: ClassVar[str] = "disk"
+    patience: ClassVar[float] = 3.0  # the effect needs a whole start, which other faults can interrupt
     LEAST_BYTES: ClassVar[int] = 2048
     """The minimal size of a log to corrupt."""
 

@@ -438,6 +438,17 @@ def test_a_node_whose_disk_rots_while_it_is_cut_off_is_lost() -> None:
 
 
 @pytest.mark.long
+def test_rot_is_observed_although_another_fault_holds_the_start_up() -> None:
+    async def body(sim: Simulation) -> None:
+        plan = [Fault(0.0, "rot-log", 0.5, ("n2",), 0.5), Fault(0.001, "pause-one", 4.0, ("n2",))]
+        nemesis = Nemesis(sim, plan, patience_s=2.0)
+        await nemesis.run()
+        assert "n2 set its log aside" in nemesis.records[0].detail
+
+    on_a_cluster(body, nodes=3)
+
+
+@pytest.mark.long
 def test_no_disk_rots_on_a_node_that_others_are_to_dial_in_vain() -> None:
     async def body(sim: Simulation) -> None:
         nemesis = Nemesis(
