@@ -407,8 +407,12 @@ class Core(ABC):
 
         A removed voter may be the only one that can be elected, because the others lack the entry that removes it. It
         leads until that entry is committed (dissertation 4.2.2).
+
+        A restart sets the commit index back, perhaps to before this replica became a voter. But every configuration
+        except the last is committed, because a leader appends the next one only then.
         """
-        committed = self.configuration_at(self.commit_index) or self.configuration
+        index = max(self.commit_index, self.configuration_index - 1)
+        committed = self.configuration_at(index) or self.configuration
         return self.id in self.configuration.electorate | committed.electorate
 
     def _must_catch_up(self) -> bool:

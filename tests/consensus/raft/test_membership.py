@@ -359,6 +359,26 @@ def test_a_removed_voter_leads_if_only_it_has_the_entry_that_removes_it() -> Non
     assert {cluster[x].configuration for x in "abc"} == {target}
 
 
+@pytest.mark.parametrize("learners", ["ac", ""])
+def test_removed_voters_lead_although_a_restart_made_them_forget_what_is_committed(learners: str) -> None:
+    """Their commit index is 0 again, and as of that entry they were no voters yet."""
+    cluster = Cluster("abc", founded=True)
+    cluster.pass_time(2 * ELECTION_S)
+    target = Configuration(frozenset("b"), learners=frozenset(learners))
+    cluster["a"].change(target, cluster.nodes["a"].now)
+    cluster.settle(until=lambda: cluster["a"].configuration == target)
+    cluster.settle("ac")
+    cluster.network.clear()
+    for node_id in "ac":
+        cluster.crash(node_id)
+        cluster.start(node_id)
+    if not learners:
+        cluster.crash("c")  # it was not sent the last entry, so it could elect b
+    assert cluster["a"].configuration == target != cluster["b"].configuration
+    cluster.pass_time(8 * ELECTION_S)
+    assert cluster["b"].role is Role.LEADER and cluster["b"].configuration == target
+
+
 @pytest.mark.parametrize(
     "target",
     [
