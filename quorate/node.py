@@ -549,9 +549,7 @@ class Node(ProcessNode):
         self._follow_store(self._store, links)
         singletons = self._open_registry(self._store)
         version = self._settings.labels.version if self.listed else None
-        self._pools = Pools(
-            self, self._store.session, singletons, version, self._contacts_for_runners, self._seen_eras
-        )
+        self._pools = Pools(self, self._store.session, singletons, version, self._contacts_for_runners)
         self._operations.open(links)
         await singletons.start()
         if self._settings.setup.keeps_log:  # otherwise, one of them is enough, and the store chooses it

@@ -67,12 +67,6 @@ class Launcher:
         self._lists = True
         return ids
 
-    async def has_run_in(self, node: str, *eras: int) -> bool:
-        """Whether a node confirms that it has run in all these eras. One of 0.4.0 never does."""
-        with suppress(QuorateError):
-            return set(eras) <= set(await self._ask(node, OUTPUT_S, "eras"))
-        return False
-
     async def _ask_any(self, starter: str, *request: str) -> Any:
         if starter != self._kernel.name:
             with suppress(QuorateError):
@@ -90,10 +84,7 @@ class Launcher:
 
 
 def serve_backends(
-    node: ProcessNode,
-    contacts: Callable[[], tuple[str, ...]],
-    eras: Callable[[], tuple[int, ...]],
-    tasks: BackgroundTasks,
+    node: ProcessNode, contacts: Callable[[], tuple[str, ...]], tasks: BackgroundTasks
 ) -> None:
     """Let managers use the back ends of the pools that a node exports. `contacts()` are for `Orders.cluster`."""
 
@@ -113,8 +104,6 @@ def serve_backends(
             case ["output", id]:
                 output = getattr(backend, "output", None)
                 return "" if output is None else str(await output(id)).strip()[-TEXT_LIMIT:]
-            case ["eras"]:
-                return eras()
             case _:
                 raise ConfigError(f"a back end cannot {request!r:.100}")
         return None

@@ -5,7 +5,6 @@ call outstanding at each, which the runner answers when its slots change. So an 
 
 The checkpoint also has the id of the cluster and the era of its database. If this node has not run in those, the store may be a
 copy, and the runners those of the original. The manager then takes a new group. Runners without a session exit by themselves.
-One that hangs in its boot does not. So the manager stops the former group if another node has run in both eras, which rules out a copy.
 """
 
 import asyncio
@@ -63,7 +62,6 @@ RETRY_S = 0.2
 FIRST_LOOK_S, MAX_LOOK_S = 0.2, 1.0  # between the looks whether a starting runner still exists
 MAX_SWEEP_S = 120.0  # between the looks for runners without a record
 ATTEMPTS = 3  # of a back end's `stop`
-INQUIRIES = 8  # for a node that has run in the era of the former group; they span about two minutes
 
 
 def manager_class(pool: Declaration) -> type["Manager"]:
@@ -88,15 +86,12 @@ class Manager(Singleton[Any]):
         self._send_away()
         token = node.runtime.entropy.token
         eras: tuple[int, ...] = node._seen_eras() or (0,)
-        self._origin = (node.store.cluster_id if isinstance(node.store, StoreClient) else b"", eras[-1])
-        self._former: Sequence[Any] | None = None  # the checkpoint, if only its era is unknown
+        self._origin = [node.store.cluster_id if isinstance(node.store, StoreClient) else b"", eras[-1]]
         if state is not None and not self._is_own(state, eras):
-            if len(state) > 3 and state[3] == self._origin[0]:
-                self._former = state
             if state[2]:
                 current_log(LOGGER).warning(
-                    "the store was restarted, restored or copied, so the pool %r leaves the runners of the group %s alone "
-                    "until an older node rules out a copy. Unless another cluster uses them, they exit by themselves",
+                    "the store was restarted, restored or copied, so the pool %r leaves the runners of the group %s alone. "
+                    "Unless another cluster uses them, they exit by themselves. Stop any that hang in their boot",
                     *(pool.name, state[1]),
                 )
             state = None
@@ -188,8 +183,6 @@ class Manager(Singleton[Any]):
                 try:
                     if not self._is_new:
                         self._sweep_soon()
-                    if self._former is not None:
-                        self._spawn(self._stop_former(self._former))
                     while True:
                         self._wake.clear()
                         while events:
@@ -395,30 +388,14 @@ class Manager(Singleton[Any]):
     def _sweep_soon(self) -> None:
         if self._sweeping is not None:
             self._sweeping.cancel()
-        self._sweeping = self._spawn(self._sweep(self._launcher))
+        self._sweeping = self._spawn(self._sweep())
 
-    async def _stop_former(self, state: Sequence[Any]) -> None:
-        if await self._follows_era(state[4]):
-            for id, _, starter, *_ in state[2]:
-                self._spawn(self._stop(id, starter))
-            await self._sweep(Launcher(self.node.kernel, self._quorate_pool, state[1]))
-
-    async def _follows_era(self, era: int) -> bool:
-        """Whether some node has run in that era and in the manager's. It may take a while to become a member again."""
-        backoff = Backoff(MAX_LOOK_S, MAX_SWEEP_S)
-        for _ in range(INQUIRIES):
-            for node in self._machine.nodes():
-                if await self._launcher.has_run_in(node, era, self._origin[1]):
-                    return True
-            await sleep(self._clock, backoff.next_s())
-        return False
-
-    async def _sweep(self, launcher: Launcher) -> None:
+    async def _sweep(self) -> None:
         """Stop the runners that have no record. It looks again, ever more rarely, because a start may land late."""
         backoff = Backoff(MAX_LOOK_S, MAX_SWEEP_S)
         while True:
             try:
-                self._machine.listed(await launcher.list(self.node.name))
+                self._machine.listed(await self._launcher.list(self.node.name))
             except QuorateError:
                 await sleep(self._clock, min(backoff.next_s(), PATIENCE_S))
             else:

@@ -201,10 +201,6 @@ class ManagerMachine:
         else:
             self._starts[node], self._latest = since, max(self._latest, since)
 
-    def nodes(self) -> list[str]:
-        """The nodes of the application, oldest first."""
-        return sorted(self._starts, key=self._starts.__getitem__)
-
     # -- runners -------------------------------------------------------------------------------------------
 
     def adopt(self, records: Iterable[Record]) -> None:

@@ -31,13 +31,12 @@ class Pools:
         singletons: Singletons,
         version: str | None,
         contacts: Callable[[], tuple[str, ...]],
-        eras: Callable[[], tuple[int, ...]],
     ) -> None:
         self._node, self._singletons, self._version, self._contacts = node, singletons, version, contacts
         self._session = session
         self._refs: dict[str, tuple[Declaration, PoolRef]] = {}
         self._tasks = BackgroundTasks(node.kernel.loop)
-        serve_backends(node, contacts, eras, self._tasks)
+        serve_backends(node, contacts, self._tasks)
 
     def ref(self, pool: "Pool") -> "PoolRef":
         """See `Node.pool`."""

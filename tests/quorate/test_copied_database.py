@@ -128,33 +128,6 @@ def test_a_copy_leaves_the_runners_of_the_original_alone():
     play(scene, [Account, POOL, render])
 
 
-@pytest.mark.parametrize("copied", [False, True])
-def test_a_new_node_stops_a_stuck_runner_only_if_a_member_knows_that_the_database_is_no_copy(copied):
-    async def scene(sim, states):
-        sim.runners.troubles["stuck"] = 1.0
-        work = sim.start("n1", sim.node("n1").pool(POOL).run(render))
-        await sim.run_for(1)
-        work.cancel()
-        (stuck,) = sim.runners.existing()
-        if copied:
-            connect = copy_of(sim, STAGING)
-            sim.kill("n1")
-            node = await start(sim, "n2", store=connect("n2"))
-            await start(sim, "n3", store=connect("n3"))
-        else:
-            await start(sim, "n3")
-            sim.kill("n1")
-            with sim.database.trouble("refusing", nodes=["n3"]):
-                sim.database.restart()
-                node = await start(sim, "n2")
-                await sim.run_for(5)
-                assert [one.manager for one in await node.pools()] == [node.name]
-        await sim.run_for(30)
-        assert sim.runners.existing() == [stuck] * copied
-
-    play(scene, [Account, POOL, render])
-
-
 @pytest.mark.long
 def test_dumps_of_postgresql():
     async def balances(store, states):
