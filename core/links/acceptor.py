@@ -176,9 +176,9 @@ class Acceptor:
     def _relay(self, connection: Connection, ident: Ident) -> None:
         """Carry a connection from a node of this cluster to a member, if this node may link with both."""
         endpoint, refusal = self._endpoint, self._policy.refusal(ident)
-        allowed = (
-            refusal is None and ident.cluster == endpoint.cluster and endpoint.may_relay_to(ident.onward)
-        )
+        # A new member learns its cluster from a commit, for which the voters may need it as their relay.
+        is_own = endpoint.cluster in (ident.cluster, b"")
+        allowed = refusal is None and is_own and endpoint.may_relay_to(ident.onward)
         if allowed and self.relay.carry(connection, ident.onward):
             self._unfinished.pop(connection, None)  # the relay has its own limit
         else:

@@ -31,6 +31,25 @@ def test_founders_that_were_replaced_come_back_without_their_directories_and_joi
     simulate(main)
 
 
+def test_a_member_that_has_met_a_founding_that_failed_joins_the_next_one() -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=4, members=1) as sim:
+            while not sim.node("n1").store.status().term:
+                await sim.run_for(0.0005)
+            for name in ("n2", "n3"):  # before they have the log
+                sim.kill(name)
+            await sim.run_for(20.0)  # the member asks each founder
+            assert sim.node("n4").store.why_no_majority() is None  # n1 has replied
+            sim.kill("n1")
+            sim.replace_disk("n1")
+            for name in sim.founders:
+                sim.restart(name)
+            await sim.run_for(20.0)
+            assert [name for name in sim.names if not sim.node(name).store.status().session] == []
+
+    simulate(main)
+
+
 async def change(sim: Simulation, action: str, *names: str) -> None:
     """Change the voters, as `quorate members` does."""
     while (leader := sim.leader()) is None:

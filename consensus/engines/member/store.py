@@ -82,6 +82,7 @@ class MemberStore(StoreClient):
         self._engine = engine  # of the replicas, as configured here
         self._contacts = list(contacts)
         self._cluster = b""
+        self._replied = False  # some replica has, even if it knew of nothing committed
         self._configuration = Configuration(frozenset())
         self._patience_s = timing.keepalive_s + 2 * timing.election_s
         self._source: str | None = None  # the replica that this node is connected to
@@ -120,7 +121,7 @@ class MemberStore(StoreClient):
         )
 
     def why_no_majority(self) -> str | None:
-        if self._cluster:
+        if self._replied:
             return None
         return "no node of the cluster that it is to join has replied yet"
 
@@ -153,15 +154,18 @@ class MemberStore(StoreClient):
                     self._contacts += sorted(new)
                     self._connect(self._clock.monotonic())
             case LogPart(_, leader, part, held_back):
-                if not self._cluster:
-                    self._cluster = cluster_id
-                    self._transport.joined(cluster_id)
+                self._replied = True
                 now = self._clock.monotonic()
                 self._was_served = self._was_served or bool(leader)
                 if not leader:  # it may be cut off, so another one is tried soon
                     self._heard_at = min(self._heard_at, now - self._patience_s / 2)
                 elif held_back or not isinstance(part, Heartbeat) or self._confirmed_index <= self._index:
                     self._heard_at = now
+                if not self._cluster:
+                    if isinstance(part, Heartbeat) and not part.commit_index:
+                        return  # until something is committed, the founders may begin again with another id
+                    self._cluster = cluster_id
+                    self._transport.joined(cluster_id)
                 match part:
                     case AppendRequest():
                         self._take_entries(part)
