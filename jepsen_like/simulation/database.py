@@ -30,7 +30,7 @@ T = TypeVar("T")
 TroubleKind = Literal["refusing", "silent", "slow", "lost-reply", "late", "read-only", "full"]
 
 WHERE = "postgresql://database/sim"
-READS = frozenset({"read", "get_part", "load"})
+READS = frozenset({"read", "get_part", "load", "identities"})
 
 
 @dataclass(slots=True, eq=False)
@@ -101,6 +101,7 @@ class DatabaseServer:
         self.statements = 0
         self.beats_read = 0  # by those statements
         self.losses: list[Loss] = []
+        self._name = ""
         self._troubles: list[Trouble] = []
         self._listeners: dict[SimLog, None] = {}
 
@@ -133,10 +134,16 @@ class DatabaseServer:
         now, changes = self.clock.monotonic(), self.tables.state_changes
         since_s, rows = self.tables.go_back(now - lost_s, lost_rows)
         self.tables.change_server()
+        self._name = ""
         self.losses.append(Loss(since_s, now, rows, changes - self.tables.state_changes))
         return self.losses[-1]
 
     # -- for statements and accesses -----------------------------------------------------------------------
+
+    def name(self) -> str:
+        """It outlasts a restart, but not a failover."""
+        self._name = self._name or self.entropy.token(8).hex()
+        return self._name
 
     def hit(self, kind: TroubleKind, node: str, call: str) -> Trouble | None:
         """Return the trouble of this kind that strikes a call, if any."""
@@ -266,6 +273,9 @@ class SimLog:
             WHERE, has_column=self._server.tables.has_state_tables, is_founder=found == proposed
         )
         return found
+
+    async def identities(self) -> Sequence[str]:
+        return await self._ask("identities", lambda tables: [self._server.name()])
 
     def tables_for_states(self) -> SimTables:
         self.state_tables.make_with("simulated")

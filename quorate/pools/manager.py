@@ -3,8 +3,9 @@
 Its checkpoint has the pool's group and the records of the runners. It learns of runners from their keys (`runner.py`), and has one
 call outstanding at each, which the runner answers when its slots change. So an idle pool causes no traffic.
 
-The checkpoint also has the id of the cluster and the era of its database. If this node has not run in those, the store may be a
-copy, and the runners those of the original. The manager then takes a new group. Runners without a session exit by themselves.
+The checkpoint also has the id of the cluster, and the era and the names of its database. If this node has not run in that era, and
+its database has none of those names, the store may be a copy, and the runners those of the original. The manager then takes a new
+group. Runners without a session exit by themselves.
 """
 
 import asyncio
@@ -35,6 +36,7 @@ from quorate.core.processes.overload import never_refused
 from quorate.registry import Singleton, decode_member
 from quorate.registry.objects.functions import only_one_class
 from quorate.registry.records.keys import CHECKPOINTS, MEMBERS, RUNNERS, encode_name
+from quorate.registry.states.lineage import exact_names
 
 from .declaration import Declaration, manager_name
 from .launcher import LOGGER, PATIENCE_S, Launcher
@@ -81,16 +83,21 @@ class Manager(Singleton[Any]):
         self._clock = self.node.runtime.clock
         self._tasks: asyncio.TaskGroup | None = None  # while `run` acts
 
-    def take_over(self, state: Sequence[Any] | None) -> None:
+    async def take_over(self, state: Sequence[Any] | None) -> None:
         node, pool = self.node, self._quorate_pool
         self._send_away()
+        names = await self._names_of_database()
         token = node.runtime.entropy.token
         eras: tuple[int, ...] = node._seen_eras() or (0,)
-        self._origin = [node.store.cluster_id if isinstance(node.store, StoreClient) else b"", eras[-1]]
+        self._origin = (
+            node.store.cluster_id if isinstance(node.store, StoreClient) else b"",
+            eras[-1],
+            names,
+        )
         if state is not None and not self._is_own(state, eras):
             if state[2]:
                 current_log(LOGGER).warning(
-                    "the store was restarted, restored or copied, so the pool %r leaves the runners of the group %s alone. "
+                    "the store was moved, restored or copied, so the pool %r leaves the runners of the group %s alone. "
                     "Unless another cluster uses them, they exit by themselves. Stop any that hang in their boot",
                     *(pool.name, state[1]),
                 )
@@ -111,9 +118,17 @@ class Manager(Singleton[Any]):
         self._due = math.inf
         self.process.monitor_nodes(True)
 
+    async def _names_of_database(self) -> list[bytes]:
+        while True:
+            with suppress(StoreError, TimeoutError):  # the store reports a database that fails
+                return await exact_names(self.node.store, self._clock)
+            await sleep(self._clock, RETRY_S)
+
     def _is_own(self, state: Sequence[Any], eras: Sequence[int]) -> bool:
         if len(state) > 3:
-            return bool(state[3] == self._origin[0] and state[4] in eras)
+            cluster, _, names = self._origin
+            is_named = len(state) > 5 and any(one in names for one in state[5])
+            return bool(state[3] == cluster and (state[4] in eras or is_named))
         # An earlier release has written it. The revisions of an era begin at its number.
         item = self.node.store.peek(CHECKPOINTS + encode_name(manager_name(self._quorate_pool.name))).value
         return item is None or bool(item.mod_revision >= eras[0])

@@ -9,6 +9,7 @@ from quorate import DoesNotStart, Node, Pool, QuorateError
 from quorate.jepsen_like import Simulation, simulate
 from quorate.jepsen_like.simulation.database import WHERE, DatabaseServer
 from quorate.pools import Subprocess
+from quorate.registry.states.lineage import exact_names
 from tests import servers
 from tests.quorate.test_admission import Account, database, post, start
 
@@ -116,14 +117,31 @@ def test_a_restart_or_failover_needs_no_operator(survives, lost_s):
 
 
 @pytest.mark.long
-def test_a_copy_leaves_the_runners_of_the_original_alone():
+@pytest.mark.parametrize("where", [STAGING, WHERE])
+def test_a_copy_leaves_the_runners_of_the_original_alone(where):
     async def scene(sim, states):
         work = sim.start("n1", sim.node("n1").pool(POOL).run(render))
         await sim.run_for(5)
-        staging = await start(sim, "n2", store=copy_of(sim, STAGING)("n2"))
+        staging = await start(sim, "n2", store=copy_of(sim, where)("n2"))
         assert await work == "done"
         assert [one.manager for one in await staging.pools()] == [staging.name]
         assert staging.nodes() == []
+
+    play(scene, [Account, POOL, render])
+
+
+def test_a_runner_that_hangs_in_its_boot_is_stopped_after_a_restart_of_the_database_and_all_nodes():
+    async def scene(sim, states):
+        sim.runners.troubles["stuck"] = 1.0
+        work = sim.start("n1", sim.node("n1").pool(POOL).run(render))
+        await sim.run_for(1)
+        work.cancel()
+        assert len(sim.runners.existing()) == 1
+        sim.kill("n1")
+        sim.database.restart()
+        await start(sim, "n2")
+        await sim.run_for(POOL.boot_s + 10)
+        assert sim.runners.existing() == []
 
     play(scene, [Account, POOL, render])
 
@@ -151,3 +169,22 @@ def test_dumps_of_postgresql():
         assert asyncio.run(balances(copy, copy)) == {2}
         run("pg_restore", "-d", url, "--clean", "--single-transaction", dump)
         assert asyncio.run(balances(url, url)) == {2}
+
+
+@pytest.mark.long
+def test_postgresql_keeps_an_exact_name_through_a_restart_but_shares_none_with_a_clone(monkeypatch):
+    async def names(store):
+        async with Node(store=store, preset="local") as node:
+            await node.ready()
+            return set(await exact_names(node.store, node.runtime.clock))
+
+    with servers.folder() as sockets:
+        with servers.postgres(sockets) as url:
+            original = asyncio.run(names(url))
+            with servers.standby(url) as clone:
+                servers.run_postgres_program("psql", "-d", clone, "-c", "SELECT pg_promote()")
+                assert not original & asyncio.run(names(clone))
+        with servers.postgres(sockets, sockets / "data"):
+            assert original & asyncio.run(names(url))
+            monkeypatch.setattr("socket.gethostname", lambda: "staging")  # behind its own local proxy
+            assert not original & asyncio.run(names(url))
