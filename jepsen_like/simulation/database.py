@@ -30,7 +30,7 @@ T = TypeVar("T")
 TroubleKind = Literal["refusing", "silent", "slow", "lost-reply", "late", "read-only", "full"]
 
 WHERE = "postgresql://database/sim"
-READS = frozenset({"read", "get_part", "load", "identities"})
+READS = frozenset({"read", "get_part", "load", "exact_names"})
 
 
 @dataclass(slots=True, eq=False)
@@ -101,7 +101,7 @@ class DatabaseServer:
         self.statements = 0
         self.beats_read = 0  # by those statements
         self.losses: list[Loss] = []
-        self._name = ""
+        self._name = b""
         self._troubles: list[Trouble] = []
         self._listeners: dict[SimLog, None] = {}
 
@@ -134,15 +134,15 @@ class DatabaseServer:
         now, changes = self.clock.monotonic(), self.tables.state_changes
         since_s, rows = self.tables.go_back(now - lost_s, lost_rows)
         self.tables.change_server()
-        self._name = ""
+        self._name = b""
         self.losses.append(Loss(since_s, now, rows, changes - self.tables.state_changes))
         return self.losses[-1]
 
     # -- for statements and accesses -----------------------------------------------------------------------
 
-    def name(self) -> str:
+    def name(self) -> bytes:
         """It outlasts a restart, but not a failover."""
-        self._name = self._name or self.entropy.token(8).hex()
+        self._name = self._name or self.entropy.token(8)
         return self._name
 
     def hit(self, kind: TroubleKind, node: str, call: str) -> Trouble | None:
@@ -274,8 +274,8 @@ class SimLog:
         )
         return found
 
-    async def identities(self) -> Sequence[str]:
-        return await self._ask("identities", lambda tables: [self._server.name()])
+    async def exact_names(self) -> Sequence[bytes]:
+        return await self._ask("exact_names", lambda tables: [self._server.name()])
 
     def tables_for_states(self) -> SimTables:
         self.state_tables.make_with("simulated")

@@ -18,7 +18,9 @@ from functools import partial
 from typing import Any, ClassVar
 
 from quorate.consensus import Event, KeyValue, StoreError
+from quorate.consensus.capabilities import capabilities_of
 from quorate.consensus.engines.client.store_client import StoreClient
+from quorate.consensus.engines.sql.port import Recognizable
 from quorate.core import (
     Backoff,
     DecodeError,
@@ -36,7 +38,6 @@ from quorate.core.processes.overload import never_refused
 from quorate.registry import Singleton, decode_member
 from quorate.registry.objects.functions import only_one_class
 from quorate.registry.records.keys import CHECKPOINTS, MEMBERS, RUNNERS, encode_name
-from quorate.registry.states.lineage import exact_names
 
 from .declaration import Declaration, manager_name
 from .launcher import LOGGER, PATIENCE_S, Launcher
@@ -97,7 +98,7 @@ class Manager(Singleton[Any]):
         if state is not None and not self._is_own(state, eras):
             if state[2]:
                 current_log(LOGGER).warning(
-                    "the store was moved, restored or copied, so the pool %r leaves the runners of the group %s alone. "
+                    "the store was restarted, restored or copied, so the pool %r leaves the runners of the group %s alone. "
                     "Unless another cluster uses them, they exit by themselves. Stop any that hang in their boot",
                     *(pool.name, state[1]),
                 )
@@ -119,9 +120,13 @@ class Manager(Singleton[Any]):
         self.process.monitor_nodes(True)
 
     async def _names_of_database(self) -> list[bytes]:
+        database = capabilities_of(self.node.store).database
+        if not isinstance(database, Recognizable):
+            return []
         while True:
             with suppress(StoreError, TimeoutError):  # the store reports a database that fails
-                return await exact_names(self.node.store, self._clock)
+                async with timeout(self._clock, PATIENCE_S):
+                    return list(await database.exact_names())
             await sleep(self._clock, RETRY_S)
 
     def _is_own(self, state: Sequence[Any], eras: Sequence[int]) -> bool:

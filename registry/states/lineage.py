@@ -18,16 +18,14 @@ A node that finds an era in which it has not run takes its place, with two excep
 
 import asyncio
 import re
-import socket
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import NamedTuple
 
 from quorate.consensus import Delete, NoQuorum, Put, Store
 from quorate.consensus.capabilities import capabilities_of
-from quorate.consensus.engines.sql.port import Identifiable, LogDatabase
+from quorate.consensus.engines.sql.port import Identifiable
 from quorate.core import Clock, sleep, timeout
-from quorate.core.values.address import is_loopback
 from quorate.hashing import hash64
 from quorate.registry.errors import StaleFence
 
@@ -201,20 +199,6 @@ def _mark_of(tenant: Fence) -> Fence:
 async def _names(database: object, where: str) -> list[bytes]:
     identities = await database.identities() if isinstance(database, Identifiable) else ()
     return [_digest(name) for name in (where, *identities)]
-
-
-async def exact_names(store: Store, clock: Clock) -> list[bytes]:
-    """Names of a store's database, of which one outlasts a restart. Raises `DatabaseProblem` or `TimeoutError`.
-
-    They are for a part that has no heartbeat to expose a copy. So each has both the address and what the server says.
-    """
-    database = capabilities_of(store).database
-    if not isinstance(database, Identifiable) or not isinstance(database, LogDatabase):
-        return []
-    async with timeout(clock, ASK_S):
-        # A local proxy can make a clone look like its original in both.
-        machine = socket.gethostname() if is_loopback(await database.own_host()) else ""
-        return [_digest(database.where) + _digest(f"{machine} {one}") for one in await database.identities()]
 
 
 def without_user(where: str) -> str:

@@ -6,10 +6,11 @@ from copy import deepcopy
 import pytest
 
 from quorate import DoesNotStart, Node, Pool, QuorateError
+from quorate.consensus.engines.sql.port import Identity
+from quorate.consensus.engines.sql.postgres import PostgresLog
 from quorate.jepsen_like import Simulation, simulate
 from quorate.jepsen_like.simulation.database import WHERE, DatabaseServer
 from quorate.pools import Subprocess
-from quorate.registry.states.lineage import exact_names
 from tests import servers
 from tests.quorate.test_admission import Account, database, post, start
 
@@ -172,19 +173,31 @@ def test_dumps_of_postgresql():
 
 
 @pytest.mark.long
-def test_postgresql_keeps_an_exact_name_through_a_restart_but_shares_none_with_a_clone(monkeypatch):
-    async def names(store):
-        async with Node(store=store, preset="local") as node:
-            await node.ready()
-            return set(await exact_names(node.store, node.runtime.clock))
+@pytest.mark.parametrize("host_in", ["url", "variable", "service"])
+def test_postgresql_is_recognized_after_a_restart_but_not_in_a_clone(host_in, monkeypatch, tmp_path):
+    async def ask(url):
+        log = PostgresLog(url)
+        try:
+            await log.open(Identity(bytes(16), "cookie"))
+            return set(await log.exact_names())
+        finally:
+            await log.close()
+
+    def names(url):
+        bare, host = url.split("?host=")
+        (tmp_path / "services").write_text(f"[db]\nhost={host}\n")
+        monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
+        if host_in == "variable":
+            monkeypatch.setenv("PGHOST", host)
+        return asyncio.run(ask({"url": url, "variable": bare, "service": f"{bare}?service=db"}[host_in]))
 
     with servers.folder() as sockets:
         with servers.postgres(sockets) as url:
-            original = asyncio.run(names(url))
+            original = names(url)
             with servers.standby(url) as clone:
                 servers.run_postgres_program("psql", "-d", clone, "-c", "SELECT pg_promote()")
-                assert not original & asyncio.run(names(clone))
+                assert not original & names(clone)
         with servers.postgres(sockets, sockets / "data"):
-            assert original & asyncio.run(names(url))
+            assert bool(original & names(url)) == (host_in != "service")
             monkeypatch.setattr("socket.gethostname", lambda: "staging")  # behind its own local proxy
-            assert not original & asyncio.run(names(url))
+            assert not original & names(url)

@@ -113,6 +113,15 @@ class Identifiable(Protocol):
 
 
 @runtime_checkable
+class Recognizable(Protocol):
+    """A `LogDatabase` that can tell its own restart from a copy."""
+
+    async def exact_names(self) -> Sequence[bytes]:
+        """One of them outlasts a restart. Each covers both the address and what the server says, as a clone may share either."""
+        ...
+
+
+@runtime_checkable
 class LogDatabase(Protocol):
     """One node's access to the database. It connects when needed, and again after a failure.
 

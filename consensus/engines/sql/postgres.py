@@ -12,6 +12,7 @@ import struct
 import zlib
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
+from hashlib import sha256
 from math import inf
 from time import monotonic
 from typing import Any
@@ -113,6 +114,11 @@ class PostgresLog:
     async def identities(self) -> Sequence[str]:
         schema = self._schema or await self._find(self._main)
         return await self._main.run(lambda connection: identify(connection, schema))
+
+    async def exact_names(self) -> Sequence[bytes]:
+        address = await self._connector.exact_address()
+        identities = await self.identities() if address else ()
+        return [sha256(f"{address} {one}".encode()).digest()[:8] for one in identities]
 
     async def attend(self, holder: str, creation: int, changed: Callable[[], None]) -> None:
         self._hints.report_to(changed)

@@ -21,6 +21,7 @@ from quorate.core import RealClock
 from quorate.core.runtime.fork_guard import FORK_GUARD
 from quorate.core.runtime.hurry import current_hurry, pace_of, patient_timeout, unhurried
 from quorate.core.runtime.routes import source_towards
+from quorate.core.values.address import is_loopback
 from quorate.core.values.passwords import without_quoted_passwords
 
 from .patience import Contended
@@ -234,6 +235,14 @@ class Connector:
         if address is None or ipaddress.ip_address(address).is_loopback:
             raise DatabaseProblem(f"the host of the database {self.url.where} is unknown, or has no route")
         return address
+
+    async def exact_address(self) -> str:
+        """All that selects the server, or "" if a service file may. It can contain a password."""
+        if "service" in self.url.parameters or os.environ.get("PGSERVICE"):
+            return ""
+        machine = socket.gethostname() if is_loopback(await self.own_host()) else ""
+        variables = [os.environ.get(name, "") for name in ("PGHOST", "PGPORT", "PGDATABASE")]
+        return repr([machine, *map(str, self.url.hosts), self.url.parameters.get("dbname"), *variables])
 
     def problem(self, error: Exception, *, sent: bool = False, writes: bool = False) -> DatabaseProblem:
         """Explains the error of a login, or of a statement that was `sent`."""
