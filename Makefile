@@ -15,11 +15,12 @@ SECONDS ?= 600
 REAL_WORKLOADS ?= registry singletons handoff groups messages store
 NETWORKS ?= proxy netns
 REAL = $(BIN)/quorate jepsen run --seed $(or $(SEED),1)
-TESTS = $(BIN)/python -m pytest -q -p tests.durations -n $(WORKERS) --dist worksteal --ignore tests/static
+# CI stops at the first failure, because pytest names it only at the end, which a time limit may cut off.
+TESTS = $(BIN)/python -m pytest -q -p tests.durations -n $(WORKERS) --dist worksteal --ignore tests/static $(if $(CI),--exitfirst)
 # Tests start many processes. Without bytecode files, each of them would compile the library again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo test long nightly fast lint lowest pins docs bench large evidence restate sim explore jepsen jepsen-ci fuzz etcd restores soak planted mutants format clean
+.PHONY: help demo test long internals nightly fast lint lowest pins docs bench large evidence restate sim explore jepsen jepsen-ci fuzz etcd restores soak planted mutants format clean
 help:            ## what there is
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 12
 
@@ -51,6 +52,10 @@ long: $(READY)   ## the tests that are long and seldom fail; CI runs them too
 	@$(TESTS) -m 'long and not alone and not nightly' --timeout 400
 	@$(TESTS) -m alone -n 0 $$(grep -rl --include='*.py' mark.alone tests)
 
+internals: $(READY) ## the long tests that depend on the interpreter's internals; CI runs them on the newest Python too
+	@$(TESTS) -m 'long and not alone and not nightly' --timeout 400 \
+	  tests/neighbours/test_eager.py tests/registry/models tests/scenarios/test_deadlocks.py tests/docs/test_first_steps.py
+
 nightly: $(READY) ## what is too slow for CI: each benchmark at a tiny size, and more variants of long tests
 	@$(TESTS) -m nightly --timeout 400
 
@@ -60,7 +65,8 @@ fast: $(READY)   ## the tests without the slow ones
 lint: $(READY)   ## ruff, mypy strict, pyright, import-linter, tests/static/, and the files in deploy/
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
-	@$(BIN)/mypy
+	@$(BIN)/mypy --platform linux
+	@$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin
 	@$(BIN)/pyright --pythonpath $(BIN)/python
 	@$(BIN)/lint-imports --no-cache
 	@$(BIN)/python -m pytest -q tests/static
@@ -129,9 +135,10 @@ restores: $(READY) ## a campaign on a real PostgreSQL: `bank` keeps its sum thro
 soak: $(READY)   ## an hour of new keys, clients and restarts on a real PostgreSQL: memory stays flat, or this fails; MINUTES=180 for more
 	@$(BIN)/python -m benchmarks.soak --rounds $(or $(MINUTES),60)
 
-planted: $(READY) ## bugs planted in the library, one by one: the simulation finds each, or this fails
+planted: $(READY) ## bugs planted in the library and in small applications, one by one: the simulation finds each, or this fails
 	@$(BIN)/python -m tests.planted --write
 	@$(BIN)/python -m pytest -q tests/planted/test_guard.py
+	@$(BIN)/python -m tests.planted.mistakes
 
 mutants: $(READY) ## deliberate bugs in Raft, links, processes and the registry, one by one; the tests catch each, or this fails
 	@$(BIN)/python -m tests.mutants

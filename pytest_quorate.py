@@ -38,6 +38,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_terminal_summary(terminalreporter: "pytest.TerminalReporter") -> None:
     for report in terminalreporter.stats.get("passed", ()):
         properties = getattr(report, "user_properties", ())
+        if covered := [text for name, text in properties if name == "quorate_coverage"]:
+            terminalreporter.write_line(f"{report.nodeid}:")
+            for text in covered:
+                terminalreporter.write_line(f"  {text}", yellow=text.startswith("not "))
         if missed := [text for name, text in properties if name == "quorate_missed_goal"]:
             terminalreporter.write_line(
                 f"{report.nodeid}: a single --quorate-seed need not reach the goals, and this one did not:",
@@ -91,7 +95,7 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers",
         "real_cluster(nodes=3, exports=(), faults='none', network='auto', preset='lan', spares=0, seed=0, goals=(), "
-        "call_timeout_s=30): configures Quorate's fixture real_cluster.",
+        "call_timeout_s=30, fault_s=None, require_hooks=False): configures Quorate's fixture real_cluster.",
     )
     # These names are common. Fixtures in a conftest or a test module override those of plugins. Among plugins, the order
     # of loading would decide, so this one gives way.

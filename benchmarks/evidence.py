@@ -36,6 +36,7 @@ KILLED, MILLION, STOP = (
     "A million stored entities",
     "30 classes of 1,024 running entities",
 )
+NEARBY = "within one machine or container"  # only there does a lock file prove a death
 MANY, ONE_KEY, ONE = "Writes, 64 clients on 64 keys", "Writes, 64 clients on one key", "Writes, 1 client"
 TRANSFERS, SERVED = "Transfers, 64 clients", "PostgreSQL, behind HTTP"
 LINES = (
@@ -43,13 +44,13 @@ LINES = (
     Line("register-one", "Raft", "Registrations, 1 client"),
     Line("lock", "Raft", "Handovers of one lock, 64 waiters"),
     Line("look-up", "Raft", "Linearizable look-ups, 100 clients"),
-    Line("owner-killed", "Raft", KILLED),
-    Line("owner-killed-leader", "Raft", f"{KILLED} of the leader"),
-    Line("owner-lost", "Raft", "Takeover from a lost machine"),
+    Line("owner-killed", "Raft", f"{KILLED}, {NEARBY}"),
+    Line("owner-killed-leader", "Raft", f"{KILLED} of the leader, {NEARBY}"),
+    Line("owner-lost", "Raft", "Takeover from a lost machine or container"),
     Line("owner-killed-watchdog", "Raft", f"{KILLED}, with the watchdog"),
-    Line("postgres-takeover", "PostgreSQL", KILLED),
+    Line("postgres-takeover", "PostgreSQL", f"{KILLED}, {NEARBY}"),
     Line("postgres-takeover", "PostgreSQL", "Takeover after SIGTERM", figure=1),
-    Line("sqlite-takeover", "SQLite", KILLED),
+    Line("sqlite-takeover", "SQLite", f"{KILLED}, {NEARBY}"),
     Line("postgres-writes", "PostgreSQL", MANY),
     Line("postgres-one-key", "PostgreSQL", ONE_KEY),
     Line("postgres-writes-one", "PostgreSQL", ONE),
@@ -63,7 +64,10 @@ LINES = (
     Line("sqlite-writes", "SQLite", MANY),
     Line("sqlite-writes-one", "SQLite", ONE),
     Line(
-        "million-postgres", "PostgreSQL", f"{MILLION}: until all partitions answer after `kill -9`", figure=4
+        "million-postgres",
+        "PostgreSQL",
+        f"{MILLION}: until all partitions answer after `kill -9`, {NEARBY}",
+        figure=4,
     ),
     Line("million-postgres", "PostgreSQL", f"{MILLION}: failed calls in a rolling deploy", figure=5),
     Line("million-postgres", "PostgreSQL", f"{MILLION}: memory of the largest worker", figure=7),

@@ -27,6 +27,7 @@ from pathlib import Path
 
 from quorate.core import Clock, QuorateError, Timer, sleep
 from quorate.core.runtime.background import BackgroundTasks
+from quorate.core.runtime.file_owners import copy_owner
 from quorate.core.runtime.fork_guard import FORK_GUARD
 from quorate.core.runtime.lifelines import LIFELINES, PROOFS
 
@@ -67,15 +68,24 @@ class LockFiles:
         self._resume_at: float | None = None  # None unless the proof is suspended
         self._warns = True
 
-    def hold(self, name: bytes, mode: int = 0o600) -> None:
-        """Lock this node's file, and remove stale ones. Blocks only if the folder is `shared`. Raises `OSError`."""
+    def hold(self, name: bytes, database: Path | None = None) -> None:
+        """Lock this node's file, and remove stale ones. Blocks only if the folder is `shared`. Raises `OSError`.
+
+        The file and a new folder are made for the users of the `database`, whichever of them comes first.
+        """
         if self._own is not None or not HAS_LOCKS:
             return
-        self._folder.mkdir(0o777 if self._shared else 0o700, exist_ok=True)
+        mode = 0o600 if database is None else database.stat().st_mode
+        with suppress(FileExistsError):
+            self._folder.mkdir(0o777 if self._shared else 0o700)
+            if database is not None:
+                _share_folder(self._folder, database)
         self._checked_folder()
         flags = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW
         descriptor = os.open(self._folder / name.hex(), flags, mode & 0o644)
         FORK_GUARD.add(descriptor)
+        if database is not None:
+            copy_owner(database, descriptor)
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | (0 if self._shared else fcntl.LOCK_NB))
         except OSError:
@@ -222,6 +232,20 @@ class LockFiles:
         for one in (name, name + FREE):
             with suppress(OSError):
                 (self._folder / one).unlink()
+
+
+def _share_folder(folder: Path, database: Path) -> None:
+    """Open a new folder to the owner of the database, and to a group that may write to the database."""
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+    try:
+        copy_owner(database, descriptor)
+        found = os.fstat(descriptor)
+        model = database.stat()
+        if model.st_mode & stat.S_IWGRP and found.st_gid == model.st_gid:
+            with suppress(OSError):  # some file systems keep no modes
+                os.fchmod(descriptor, found.st_mode | stat.S_IRWXG)
+    finally:
+        os.close(descriptor)
 
 
 def machine_folder() -> Path:

@@ -86,6 +86,7 @@ class SessionKeeper:
         exists: Callable[[int], bool],
         life: Callable[[], Awaitable[bytes]] | None = None,
     ) -> None:
+        self.leaves_proofs = True  # of the holder's death: its life and its record
         self._life = life
         self._identity = holder
         self._timing = timing
@@ -240,6 +241,8 @@ class SessionKeeper:
         """Open one session. `tick` starts this again until there is one."""
         await self._close_last()
         life = b"" if self._life is None else await self._life()
+        if not self.leaves_proofs:
+            life = b""
         lifetime_s = self._timing.session_ttl_s if self._is_new else self._timing.busy_ttl_s
         give_up_at = self._clock.monotonic() + lifetime_s
         try:
@@ -251,7 +254,7 @@ class SessionKeeper:
         if self._last_session != NO_SESSION:
             reachable("session: a node opens a session in place of its last one")
         if self._identity.record is not None:  # before anything belongs to the session
-            await self._identity.record.write(outcome.opened.id)
+            await self._identity.record.write(outcome.opened.id if self.leaves_proofs else NO_SESSION)
         now = self._clock.monotonic()
         if not self._exists(outcome.opened.id):
             return  # it has ended meanwhile

@@ -10,9 +10,16 @@ too, so keep them cheap. A goal is identified by its kind and its name. (The ass
 In the library's own code, `reachable` marks a branch that recovers from a fault. That is no goal: see `jepsen_like/marks.py`.
 """
 
+import json
+import os
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from typing import Any
+
+from .runtime.real import append_line
+
+GoalEvent = dict[str, Any]
 
 Listener = Callable[[str, str, bool], None]
 """Receives the kind of a goal, its name, and whether its condition held."""
@@ -23,6 +30,7 @@ Watcher = Callable[[str, bool], object]
 _listener: Listener | None = None  # global, because application code has no handle on the test
 _watchers: list[Watcher] = []
 
+FILE_VARIABLE = "QUORATE_JEPSEN_GOALS"  # a real run sets it for the program that it tests
 APPLICATIONS = ("jepsen_like", "demo")  # parts of this package in which `reachable` is a goal
 
 
@@ -79,3 +87,34 @@ def set_listener(listener: Listener | None) -> Listener | None:
     global _listener
     previous, _listener = _listener, listener
     return previous
+
+
+def report_to_harness() -> None:
+    """If a real run has started this program, append each new event of a goal to that run's file, as a line of JSON."""
+    path = os.environ.get(FILE_VARIABLE, "")
+    if not path or _listener is not None:
+        return
+
+    def append(event: GoalEvent) -> None:
+        with suppress(OSError):  # a goal never raises
+            append_line(path, json.dumps([event]))
+
+    set_listener(listener_for(append))
+
+
+def listener_for(callback: Callable[[GoalEvent], object]) -> Listener:
+    """Return a listener that calls `callback` once with each new event."""
+    seen: set[tuple[str, str, bool]] = set()
+
+    def listen(kind: str, name: str, held: bool) -> None:
+        if (kind, name, held) in seen:
+            return
+        seen.add((kind, name, held))
+        caller = sys._getframe(2)
+        callback(goal_event(kind, name, held, caller.f_code.co_filename, caller.f_lineno))
+
+    return listen
+
+
+def goal_event(kind: str, name: str, held: bool | None, path: str, line: int) -> GoalEvent:
+    return {"kind": kind, "name": name, "held": held, "where": f"{os.path.basename(path)}:{line}"}

@@ -12,7 +12,6 @@ An event is plain JSON: {"kind": "sometimes", "name": "a payment arrives twice",
 
 import ast
 import inspect
-import os
 import sys
 from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -20,7 +19,7 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from quorate.core import Exports, Factory
-from quorate.core.goals import always, reachable, set_listener, sometimes
+from quorate.core.goals import always, goal_event, listener_for, reachable, set_listener, sometimes
 
 from .verdict import Verdict, judge
 
@@ -88,27 +87,17 @@ def collecting(callback: Callable[[GoalEvent], object] | None = None) -> Iterato
     If blocks are nested, only the innermost one collects.
     """
     goals = Goals()
-    seen: set[tuple[str, str, bool]] = set()
 
-    def listen(kind: str, name: str, held: bool) -> None:
-        if (kind, name, held) in seen:
-            return
-        seen.add((kind, name, held))
-        caller = sys._getframe(2)
-        event = _event(kind, name, held, caller.f_code.co_filename, caller.f_lineno)
+    def collect(event: GoalEvent) -> None:
         goals.add(event)
         if callback is not None:
             callback(event)
 
-    previous = set_listener(listen)
+    previous = set_listener(listener_for(collect))
     try:
         yield goals
     finally:
         set_listener(previous)
-
-
-def _event(kind: str, name: str, held: bool | None, path: str, line: int) -> GoalEvent:
-    return {"kind": kind, "name": name, "held": held, "where": f"{os.path.basename(path)}:{line}"}
 
 
 # -- goals in the source -------------------------------------------------------------------------------------
@@ -181,7 +170,7 @@ def _scan(function: FunctionType, follow: Callable[[object], None]) -> Iterator[
             names = [*node.args[position:], *(word.value for word in node.keywords if word.arg == "name")]
             if called is goal and names and isinstance(names[0], ast.Constant):
                 path, line = function.__code__.co_filename, first + node.lineno - 2
-                yield _event(goal.__name__, str(names[0].value), None, path, line)
+                yield goal_event(goal.__name__, str(names[0].value), None, path, line)
 
 
 def _resolve(node: ast.AST, scope: dict[str, Any]) -> object:

@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from .coverage import Coverage
 from .history import History, Process
 from .verdict import Outcome, Verdict
 
@@ -128,7 +129,7 @@ class RunRecord:
     `owners` are those of the application's singletons, if they were observed. `goals` are the events of `Goals` in a run
     that is one of a set of seeds. Only the whole set must reach the goals, so they do not affect `outcome`.
     `marks` says how often a simulated run has reached each of the library's recovery branches (see `marks.py`).
-    `stories` are those of the objects in a `sim_test` that is not valid, the most involved first.
+    `stories` are those of the objects in a `sim_test` that is not valid, the most involved first. `coverage` is observed for a user's code.
     """
 
     workload: str
@@ -152,6 +153,7 @@ class RunRecord:
     goals: tuple[dict[str, Any], ...] = ()
     marks: Mapping[str, int] = field(default_factory=dict)
     stories: tuple[StoryRecord, ...] = ()
+    coverage: Coverage | None = None
 
     @property
     def outcome(self) -> Outcome:

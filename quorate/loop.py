@@ -6,7 +6,7 @@ from typing import Any, TypeVar
 
 from quorate.core.runtime.fork_guard import FORK_GUARD
 from quorate.core.runtime.patches import Patches, free_sigterm, sigterm_is_free
-from quorate.core.runtime.real import occupy_standard_descriptors
+from quorate.core.runtime.real import let_forks_exit, occupy_standard_descriptors
 
 T = TypeVar("T")
 
@@ -18,6 +18,7 @@ def loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
     except ImportError:
         return None
     occupy_standard_descriptors()
+    let_forks_exit(uvloop.new_event_loop)
     return uvloop.new_event_loop
 
 

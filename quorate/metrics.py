@@ -29,6 +29,7 @@ from quorate.consensus import RaftStore
 from quorate.registry.entities.literals import text_of_name
 from quorate.registry.records.job_records import RESULTS
 from quorate.registry.records.keys import decode_name
+from quorate.registry.records.state_events import Drop
 from quorate.registry.records.statuses import PAUSED
 
 from .monitoring.checks import ANSWER_S, call_on_loop
@@ -65,6 +66,7 @@ GAUGES = {
     "singletons_failing": "The number of singletons and partitions whose last start has failed.",
     "singletons_paused": "The number of paused singletons.",
     "outboxes_failing": "The number of objects on the node that have a failing or refused message in their outbox.",
+    "states_parked": "The number of states of singletons and partitions that are parked on the node.",
     "troubles": "The number of things that keep failing in the cluster, up to 50.",
     "trouble": "1 for each thing that keeps failing in the cluster, with the type of its last error, and its cure.",
     "jobs": "The number of periodic jobs in the cluster.",
@@ -96,6 +98,7 @@ COUNTERS = {  # since the node was opened; those of lanes since the link was mad
     "supervisor_restarts": "How often a supervisor on the node has decided to restart a child.",
     "session_losses": "Sessions that the node has lost.",
     "ownership_changes": "How often a singleton or partition of the cluster has lost or changed its owner.",
+    "states_dropped": "States that the node has dropped although they may have had unsaved changes, by the reason.",
     "job_runs": "Runs of jobs that have ended on the node, or that it has found interrupted.",
     "lane_bytes_sent": "Bytes sent to the peer.",
     "lane_bytes_received": "Bytes received from the peer.",
@@ -264,6 +267,7 @@ def _samples(node: Node) -> Iterator[_Sample]:
         "singletons_failing": len(tally.failing),
         "singletons_paused": len(tally.paused),
         "outboxes_failing": len(singletons.catalog.site.post.failing),
+        "states_parked": singletons.survey.keeper.count(),
         "ownership_changes": tally.ownerships_ended,
         "store_has_leader": status.leader is not None,
         "store_is_leader": status.leader == node.name,
@@ -285,6 +289,8 @@ def _samples(node: Node) -> Iterator[_Sample]:
             yield _Sample("replica_running", bool(one.running), {"replica": one.node})
             yield _Sample("replica_behind_entries", one.behind, {"replica": one.node})
     yield from (_Sample("job_runs", tally.job_runs[result], {"result": result}) for result in RESULTS)
+    drops = singletons.catalog.site.reports.events.drops
+    yield from (_Sample("states_dropped", drops[reason], {"reason": reason.value}) for reason in Drop)
     for pool in node.managed_pools():
         yield from _pool_samples(pool)
 

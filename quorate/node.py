@@ -44,6 +44,7 @@ from quorate.core import (
     timeout,
 )
 from quorate.core.authentication.cookie import keys_of, report_exposure
+from quorate.core.goals import report_to_harness
 from quorate.core.lanes.signal_lane import SignalLane
 from quorate.core.links.connection import Connection
 from quorate.core.links.endpoint import Endpoint
@@ -143,6 +144,9 @@ class Node(ProcessNode):
     * `timing`, `links`: override the two parts of a preset.
     * `watchdog`: start a second process that reports the death of this one, so that its singletons move immediately, even if
       no other node runs on its machine (`docs/deploy.md`). SQLite needs none, so none is started.
+    * `quick_takeover` (on by default): if this node dies, and another node or its own restart proves that, its objects, names and
+      locks get new owners immediately. With False, they wait until its session has expired, which gives its last requests time
+      to finish. Set that on each node whose work cannot be fenced. See `docs/fences.md`.
     * `processes`: settings for processes, such as the limit of their mailboxes.
     * `snapshot_after_bytes`: the size of the log (default 16 MiB) at which a voter writes a snapshot and discards the
       entries before it.
@@ -389,6 +393,7 @@ class Node(ProcessNode):
                 f"{self.name} was opened before; nothing was changed. Create a new Node to start it again"
             )
         self._failure = asyncio.Event()
+        report_to_harness()
         if self._settings.tune_gc:
             self._tuning = Tuning(self.runtime.clock, self._census, self._steps)
         try:
@@ -660,6 +665,9 @@ class Node(ProcessNode):
     def _follow_store(self, store: AnyStore, links: Links) -> None:
         """Start the parts that react to the store's members, session and failure."""
         settings, clock = self._settings, self.runtime.clock
+        withhold_proofs = getattr(store, "withhold_proofs", None)  # a store in memory has none
+        if withhold_proofs is not None and not settings.quick_takeover:
+            withhold_proofs()
         replicas = store.replicas if is_member(store) or is_replica(store) else tuple
         self._topology.start(links, Members(store, self.kernel.codec), replicas)
         self._seen_eras = SeenEras(store)

@@ -28,6 +28,11 @@ class Description:
     durable: bool = False
     schema: Any = None  # the `Schema` of its model
 
+    @property
+    def keeps_changes(self) -> bool:
+        """Whether its unsaved changes survive each failure of the cluster. A `Durable` has none."""
+        return self.hands_over and self.reconciles and not self.durable
+
 
 NO_SINGLETON = Description()
 

@@ -45,7 +45,10 @@ class RegistryError(QuorateError):
 
 
 class NameTaken(RegistryError):
-    """`owner` has had the name since `fence`. Use that process, or monitor it and retry after it has exited."""
+    """Another process, `owner`, has `name`, so nothing was registered. `fence` is the fence of that process's claim.
+
+    Use that process, or register with `wait=True` to get the name after it.
+    """
 
     def __init__(self, name: object, owner: Pid, fence: int, advice: str = "") -> None:
         since = f" (fence {fence})" if fence else ""

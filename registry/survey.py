@@ -38,6 +38,7 @@ class Survey:
 
     def __init__(self, host: Host, controller: Controller, demand: Demand) -> None:
         self.directory = host.site.directory
+        self.keeper = host.keeper
         self._host = host
         self._controller = controller
         self._demand = demand

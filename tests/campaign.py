@@ -31,6 +31,19 @@ from quorate.jepsen_like.runs.spec import RunSpec
 from quorate.jepsen_like.workloads import WORKLOADS
 
 LONG_ROWS, LONG_SEEDS = ("crowd", "groups-large"), 20
+BUSY = "busy,partition,restart,kill-one"
+OWNER_ROWS = (
+    "registry",
+    "singletons",
+    "handoff",
+    "entities",
+    "jobs",
+    "partitioned",
+    "durable",
+    "keyed",
+    "bank",
+)
+"""The workloads that also get the plans of a user's run."""
 
 Results = dict[tuple[str, int], Result]
 """By row and seed."""
@@ -44,6 +57,12 @@ def all_rows() -> dict[str, RunSpec]:
             rows[f"{workload}-sql"] = RunSpec(workload, store="sql")
             for voters in (3, 5, 7):
                 rows[f"{workload}-{voters}"] = RunSpec(workload, nodes=voters + 3, members=1, spares=2)
+    for workload in OWNER_ROWS:
+        rows[f"{workload}-owners"] = RunSpec(workload, nodes=3, aim="owners")
+        rows[f"{workload}-owners-sql"] = RunSpec(workload, nodes=3, store="sql", aim="owners")
+    for workload in ("registry", "singletons", "handoff"):
+        rows[f"{workload}-busy"] = RunSpec(workload, nodes=3, faults=BUSY)
+        rows[f"{workload}-busy-sql"] = RunSpec(workload, nodes=3, store="sql", faults=f"{BUSY},database-cut")
     return rows | {
         "pysyncobj": RunSpec("registry", store="pysyncobj"),
         "watchdog": RunSpec("singletons", members=2, watchdog=True),
@@ -78,13 +97,13 @@ def carry_out(
     runs: Sequence[tuple[str, int]], rows: Mapping[str, RunSpec], folder: Path, jobs: int
 ) -> Results:
     """Run, print and save each run. After Ctrl-C, return the results so far."""
-    names = {spec: row for row, spec in rows.items()}
+    names = {replace(rows[row], seed=seed, aim=""): row for row, seed in runs}  # a run may change its aim
     specs = [replace(rows[row], seed=seed) for row, seed in runs]
     results: Results = {}
     try:
         with quiet(), closing(run_campaign(specs, jobs=jobs, keep=Keep(pages="failing"))) as finished:
             for whole in finished:
-                row, seed = names[replace(whole.spec, seed=0, attempt=0)], whole.spec.seed
+                row, seed = names[replace(whole.spec, attempt=0, aim="")], whole.spec.seed
                 result = results[row, seed] = replace(whole, history="", page="")
                 save_file(folder / row / f"result-{seed}.json", json.dumps(result_as_json(result)))
                 if whole.page:

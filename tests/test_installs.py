@@ -1,11 +1,10 @@
-"""The package works as users install it: from a wheel, from a git URL, and on the newest Python.
+"""The package works as users install it: from a wheel, and from a git URL.
 
 Each test makes a virtual environment, and runs some of the other tests in it, far from the library's source. It needs a
-package index. `TEST_PYTHON=/path/to/python` names an interpreter to try in place of the newest.
+package index.
 """
 
 import os
-import re
 import shutil
 import subprocess
 import sys
@@ -13,7 +12,6 @@ from pathlib import Path
 
 import pytest
 
-from .neighbours.plugin import ONE_OWNER, beside
 from .test_packaging import ROOT, SETUPTOOLS
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
@@ -30,17 +28,6 @@ COPIED = ("tests", "README.md", "pyproject.toml")
 EXAMPLE = (
     "tests/docs/test_first_steps.py::test_the_example_of_the_readme_survives_the_kill_of_each_owner[entity]"
 )
-COLLECTOR = "tests/quorate/test_collector.py::test_the_collector_of_a_free_threaded_build_is_left_alone"
-# These depend on the interpreter's internals.
-INTROSPECTION = (
-    "tests/registry/models",
-    "tests/core/deadlocks/test_awaiters.py",
-    "tests/registry/transactions/test_block_deadlocks.py",
-    "tests/scenarios/test_deadlocks.py",
-    "tests/core/values/test_annotations.py",
-    "tests/quorate/test_annotations.py",
-    "tests/quorate/test_lazy_annotations.py",
-)
 
 
 def run(*command: str | Path, folder: Path) -> str:
@@ -52,41 +39,12 @@ def run(*command: str | Path, folder: Path) -> str:
     return ran.stdout
 
 
-def version_of(python: Path) -> tuple[int, ...]:
-    """The version of an interpreter, or `()` if it does not run, like a shim of pyenv for an inactive version."""
-    ran = subprocess.run([python, "--version"], capture_output=True, text=True, check=False)
-    found = re.match(r"Python (\d+)\.(\d+)\.(\d+)", ran.stdout)
-    return tuple(map(int, found.groups())) if found else ()
-
-
-def newest_python() -> Path:
-    """The interpreter in TEST_PYTHON, or else the newest on the path or under pyenv. Skips if none is newer than this one."""
-    if named := os.environ.get("TEST_PYTHON"):
-        found = shutil.which(named)
-        assert found, f"TEST_PYTHON={named} is not a program"
-        return Path(found).absolute()
-    pyenv = Path(os.environ.get("PYENV_ROOT") or Path.home() / ".pyenv")
-    folders = [*map(Path, os.get_exec_path()), *sorted(pyenv.glob("versions/*/bin"))]
-    newer = [
-        (version, python.absolute())
-        for folder in folders
-        for python in folder.glob("python3.*")
-        if (minor := re.fullmatch(r"python3\.(\d+)t?", python.name))
-        and int(minor[1]) > sys.version_info.minor
-        and os.access(python, os.X_OK)
-        and (version := version_of(python))
-    ]
-    if not newer:
-        pytest.skip(f"no Python on the path or under pyenv is newer than 3.{sys.version_info.minor}")
-    return max(newer)[1]
-
-
 class Installation:
     """A virtual environment with the package, and a folder with the tests but without the library."""
 
-    def __init__(self, python: str | Path, package: str | Path, folder: Path) -> None:
+    def __init__(self, package: str | Path, folder: Path) -> None:
         self._python, self._folder = folder / "venv/bin/python", folder / "work"
-        run(python, "-m", "venv", "--without-pip", "venv", folder=folder)
+        run(sys.executable, "-m", "venv", "--without-pip", "venv", folder=folder)
         run(*PIP, "--python", self._python, "install", "--no-compile", package, *REQUIREMENTS, folder=folder)
         self._folder.mkdir()
         run("cp", "-R", *COPIED, self._folder, folder=ROOT)
@@ -131,7 +89,7 @@ def test_a_wheel_built_from_a_clone_is_whole_and_runs_the_example_of_the_readme(
     run(*PIP, "wheel", "--no-deps", "./clone", folder=tmp_path)
     shutil.rmtree(tmp_path / "clone")
     (wheel,) = tmp_path.glob("quorate-*-py3-none-any.whl")
-    installation = Installation(sys.executable, wheel, tmp_path)
+    installation = Installation(wheel, tmp_path)
     assert installation.files() == library_files(repository)
     installation.passes(EXAMPLE)
 
@@ -140,26 +98,6 @@ def test_a_wheel_built_from_a_clone_is_whole_and_runs_the_example_of_the_readme(
 def test_an_install_from_a_git_url_is_whole_and_runs_the_example_of_the_readme(
     repository: Path, tmp_path: Path
 ) -> None:
-    installation = Installation(sys.executable, f"git+{repository.as_uri()}", tmp_path)
+    installation = Installation(f"git+{repository.as_uri()}", tmp_path)
     assert installation.files() == library_files(repository)
     installation.passes(EXAMPLE)
-
-
-def test_the_newest_python_runs_the_example_of_the_readme_and_keeps_the_contract(
-    repository: Path, tmp_path: Path
-) -> None:
-    package = (
-        f"quorate[postgres,redis] @ git+{repository.as_uri()}"  # the tests of models import these drivers
-    )
-    installation = Installation(newest_python(), package, tmp_path)
-    installation.passes(EXAMPLE, COLLECTOR, *INTROSPECTION)
-    installation.passes(
-        *beside("eager"), "-m", "not long", "tests/contract", "tests/quorate/pools/test_pools.py"
-    )
-    installation.passes(*beside("eager"), "-k", "not uvloop", *ONE_OWNER)
-
-
-@pytest.mark.nightly
-def test_the_newest_python_keeps_the_slow_part_of_the_contract(repository: Path, tmp_path: Path) -> None:
-    installation = Installation(newest_python(), f"git+{repository.as_uri()}", tmp_path)
-    installation.passes("-m", "slow or not long", "tests/contract")

@@ -4,7 +4,7 @@ The pages are plain Markdown that can be read in the repository. This script cop
 only the site needs:
 
 * a page for each file outside of `docs/` that a page links to, such as an example or a test;
-* the docstrings of the names that `reference.md` lists;
+* the API reference, from the docstrings of the names that `reference.md` lists;
 * `llms.txt`, and each page as Markdown beside its HTML.
 """
 
@@ -17,6 +17,8 @@ import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
+
+from .api import api_pages, link_docstrings, with_linked_tables
 
 ROOT = Path(__file__).resolve().parents[1]
 DOCS, HERE, BUILD = ROOT / "docs", ROOT / "website", ROOT / "build"
@@ -88,21 +90,6 @@ def source_page(file: Path) -> str:
     return page
 
 
-def listed_names(reference: str) -> dict[str, list[str]]:
-    """The names in the first two tables of the reference, by their topic."""
-    front, rest = reference.split("\n## Names by topic\n")
-    rows = [("The twelve names", " ".join(re.findall(r"^\| (`.*?) \|", front, re.MULTILINE)))]
-    rows += re.findall(r"^\| (.*?) \| (`.*) \|$", rest.split("\n## ")[0], re.MULTILINE)
-    return {topic: re.findall(r"`([\w.]+)`", names) for topic, names in rows}
-
-
-def with_docstrings(reference: str) -> str:
-    """Append the docstrings of the listed names."""
-    for topic, names in listed_names(reference).items():
-        reference += f"\n## API: {topic}\n" + "".join(f"\n::: quorate.{name}\n" for name in names)
-    return reference
-
-
 def pages(nav: list[dict[str, Any]]) -> Iterator[tuple[str, str]]:
     """The title and the file of each page in a part of the navigation."""
     for entry in nav:
@@ -115,27 +102,39 @@ def llms_txt(project: dict[str, Any]) -> str:
     text = f"# {project['site_name']}\n\n> {project['site_description']}\n"
     for section in project["nav"]:
         text += f"\n## {next(iter(section))}\n\n"
-        text += "".join(f"- [{title}]({file})\n" for title, file in pages([section]))
+        for title, file in pages([section]):
+            published = (
+                file if (DOCS / file).exists() else file.replace(".md", ".html")
+            )  # the API is only HTML
+            text += f"- [{title}]({published})\n"
     return text
 
 
 def main() -> None:
     project = tomllib.loads((HERE / "zensical.toml").read_text())["project"]
     files = [file for _, file in pages(project["nav"])]
-    if differing := set(files) ^ {page.name for page in DOCS.glob("*.md")}:
-        sys.exit(f"docs/ and the navigation in website/zensical.toml differ: {', '.join(sorted(differing))}")
+    manual = sorted(page.name for page in DOCS.glob("*.md"))
+    api = api_pages((DOCS / "reference.md").read_text())
+    if differing := set(files) ^ {*manual, *api}:
+        sys.exit(
+            f"the pages and the navigation in website/zensical.toml differ: {', '.join(sorted(differing))}"
+        )
 
     shutil.rmtree(STAGED, ignore_errors=True)
-    for file in files:
+    for file in manual:
         stage(DOCS / file)
     shutil.copy(HERE / "style.css", STAGED)
     shutil.copy(HERE / "zensical.toml", BUILD)
     markdown = {page.relative_to(STAGED): page.read_text() for page in STAGED.rglob("*.md")}
-    (STAGED / "reference.md").write_text(with_docstrings(markdown[Path("reference.md")]))
+    (STAGED / "reference.md").write_text(with_linked_tables(markdown[Path("reference.md")]))
+    (STAGED / "api").mkdir()
+    for file, text in api.items():
+        (STAGED / file).write_text(text)
 
     command = [sys.executable, "-m", "zensical", "build", "--clean", "--strict"]
     if code := subprocess.run(command, cwd=BUILD, check=False).returncode:
         sys.exit(code)
+    link_docstrings(SITE)
     for page, text in markdown.items():
         (SITE / page).write_text(text.removeprefix(NOT_SEARCHED))
     (SITE / "llms.txt").write_text(llms_txt(project))

@@ -13,7 +13,9 @@ import quorate
 from quorate.cli.app import app
 
 PAGE = Path(__file__).resolve().parents[1] / "docs" / "options.md"
-ACCESS = ["--node", "--store", "--cookie-file", "--tls-cert", "--tls-key", "--tls-ca"]
+COMMON = ["--node", "--store", "--cookie-file", "--tls-cert", "--tls-key", "--tls-ca", "--json"]
+# Help texts are plain text. Their options, variables and wildcards become code, so that Markdown leaves them alone.
+LITERAL = re.compile(r"`[^`]*`|(?<![\w-])--[a-z][a-z-]*|\$[A-Z_]+|(?<= )\*(?= )")
 TEMPLATE = """\
 # Options
 
@@ -21,17 +23,27 @@ TEMPLATE = """\
 
 ## Node
 
-`quorate.start` and `lifespan` take these arguments too. `help(quorate.Node)` has their full rules.
+`quorate.start` and `lifespan` take these arguments too.
 
 {node}
 
 ## Commands
 
-The [reference](reference.md#commands) says what each command is for, and `quorate COMMAND --help` explains each option.
-`ACCESS` stands for `{access}`.
+These are the texts of `quorate COMMAND --help`. The [reference](reference.md#commands) lists the commands by task.
+
+### Common options
+
+{common}
 
 {commands}
 """
+
+
+def prose(text: str) -> str:
+    """A paragraph of a docstring or a help text as one line of Markdown."""
+    line = " ".join(text.split())
+    line = LITERAL.sub(lambda found: f"`{found[0].strip('`')}`", line)
+    return re.sub(r"`?docs/(\w+)\.md(#[\w-]+)?`?", r"[\1](\1.md\2)", line)
 
 
 def with_default(parameter: inspect.Parameter) -> str:
@@ -40,13 +52,12 @@ def with_default(parameter: inspect.Parameter) -> str:
 
 
 def node_options() -> Iterator[str]:
-    """The first sentence of each item in the docstring of `Node`, with the defaults from its signature."""
+    """Each item in the docstring of `Node`, with the defaults from its signature."""
     left = dict(inspect.signature(quorate.Node).parameters)
     items = re.findall(r"^\* (.*?): (.*(?:\n  .*)*)", inspect.getdoc(quorate.Node) or "", re.MULTILINE)
     for head, text in items:
         names = ", ".join(with_default(left.pop(name)) for name in re.findall(r"`(\w+)`", head))
-        sentence = " ".join(text.split()).split(". ")[0].removesuffix(".")
-        yield re.sub(r"`docs/(\w+)\.md`", r"[\1](\1.md)", f"- {names}: {sentence}.")
+        yield f"- {names}: {prose(text)}"
     if left:
         raise ValueError(f"the docstring of Node has no item for {', '.join(left)}")
 
@@ -58,25 +69,56 @@ def spelling(parameter: Any) -> str:
     return name if parameter.required else f"[{name}]"
 
 
-def command_options(group: Any, prefix: str = "") -> Iterator[str]:
-    """The arguments and options of each command in the group, and of its subcommands."""
+def row(parameter: Any) -> str:
+    """An argument or an option with its help text, as a row of a table."""
+    name = spelling(parameter)
+    text = re.sub(r"\[env: (\w+)\]", r"Variable: `\1`.", parameter.help or "")
+    if parameter.param_type_name == "option":
+        if not parameter.is_flag:
+            name += f" {parameter.metavar or 'VALUE'}"
+        if parameter.required:
+            text += " Required."
+    if parameter.envvar and parameter.show_envvar:
+        text += f" Variable: `{parameter.envvar}`."
+    default = parameter.default.value if isinstance(parameter.default, Enum) else parameter.default
+    if isinstance(parameter.show_default, str):
+        text += f" Default: {parameter.show_default}."
+    elif parameter.show_default and default not in (None, "", (), []) and not isinstance(default, bool):
+        text += f" Default: `{default}`."
+    cells = [cell.replace("|", r"\|") for cell in (f"`{name}`", prose(text))]
+    return f"| {' | '.join(cells)} |"
+
+
+def table(parameters: list[Any]) -> str:
+    return "\n".join(["| argument | meaning |", "|---|---|", *map(row, parameters)])
+
+
+def command_help(group: Any, prefix: str, common_rows: set[str]) -> Iterator[str]:
+    """The paragraphs about each command in the group, and about its subcommands."""
     for name, command in sorted(getattr(group, "commands", {}).items()):
         if command.hidden:
             continue
-        words = [spelling(one) for one in command.params if not getattr(one, "hidden", False)]
-        words.sort(key=lambda word: word.startswith("-"))
-        if set(ACCESS) <= set(words):
-            words = [*(word for word in words if word not in ACCESS), "ACCESS"]
-        if words or not hasattr(command, "commands"):
-            yield f"- **{prefix}{name}**" + (f" `{' '.join(words)}`" if words else "")
-        yield from command_options(command, f"{prefix}{name} ")
+        yield f"### {prefix} {name}"
+        yield from map(prose, command.help.split("\n\n"))
+
+        shown = [one for one in command.params if not one.hidden]
+        shown.sort(key=lambda one: one.param_type_name == "option")
+        own = [one for one in shown if row(one) not in common_rows]
+        common = [f"`{spelling(one)}`" for one in shown if one not in own]
+        if own:
+            yield table(own)
+        if common:
+            yield f"[Common options](#common-options): {', '.join(common)}."
+        yield from command_help(command, f"{prefix} {name}", common_rows)
 
 
 def page() -> str:
+    root: Any = typer.main.get_command(app)
+    common = [one for one in root.commands["whereis"].params if spelling(one) in COMMON]
     return TEMPLATE.format(
         node="\n".join(node_options()),
-        access=" ".join(ACCESS),
-        commands="\n".join(command_options(typer.main.get_command(app))),
+        common=table(common),
+        commands="\n\n".join(command_help(root, "quorate", set(map(row, common)))),
     )
 
 

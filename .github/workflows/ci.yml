@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14"]
+        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
     container:
       image: python:${{ matrix.python }}-bookworm  # .ci/install needs root and Debian's packages
       options: --init --shm-size=1g  # tests leave orphans to be reaped, and Chromium needs shared memory
@@ -31,4 +31,4 @@ jobs:
           persist-credentials: false
       - name: Let root use the runner's checkout
         run: git config --system --add safe.directory "$GITHUB_WORKSPACE"
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.python }}

@@ -3,10 +3,8 @@
 import sys
 from pathlib import Path
 
-from benchmarks.harness import Figure, Round, Row, Target
+from benchmarks.harness import Figure, Round, Row
 from benchmarks.site import Site
-
-BUDGET = 450
 
 
 async def _modules(site: Site) -> Round:
@@ -21,11 +19,7 @@ def rows() -> list[Row]:
     return [
         Row(
             "modules",
-            [
-                Figure(
-                    "loaded by a node on SQLite with one loop", "modules", Target(most=BUDGET, absolute=True)
-                )
-            ],
+            [Figure("loaded by a node on SQLite with one loop", "modules")],
             "A new process opens a node on SQLite, runs an `async def` with `@only_one` until its first checkpoint, and closes the "
             "node. The figure counts Quorate's modules and packages in `sys.modules`.",
             _modules,

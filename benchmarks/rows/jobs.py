@@ -37,7 +37,8 @@ def _family(root: psutil.Process) -> tuple[int, float, float]:
     count, size_bytes, busy_s = 0, 0, 0.0
     for process in (root, *root.children(recursive=True)):
         with suppress(psutil.NoSuchProcess):
-            size_bytes += process.memory_full_info().pss
+            memory = process.memory_full_info()
+            size_bytes += getattr(memory, "pss", memory.uss)  # only Linux apportions the shared pages
             count, busy_s = count + 1, busy_s + sum(process.cpu_times()[:4])
     return count, size_bytes / 1e6, busy_s
 

@@ -25,12 +25,14 @@ import hashlib
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from pathlib import Path
 
 from crc32c import crc32c
 
 from quorate.consensus.errors import DataDirInUse, LogCorrupt, NewerFormat, WrongDataDir
 from quorate.consensus.seal import refusal
 from quorate.core import DataDirError, DecodeError, DirectoryLock, Disk, pack
+from quorate.core.runtime.file_owners import chown_advice
 
 from . import segments, snapshots
 from .records import unpack
@@ -263,6 +265,10 @@ def refused(disk: Disk, error: OSError) -> DataDirError:
         )
     if isinstance(error, NotADirectoryError):
         return DataDirError(f"{disk.describe()} cannot be created, because it would be inside a file")
+    if isinstance(error, PermissionError) and error.filename:
+        directory = Path(disk.describe())
+        if advice := chown_advice(directory, Path(error.filename)):
+            return DataDirError(f"{directory} cannot be used: {error.strerror}. {advice}")
     return DataDirError(
         f"{disk.describe()} cannot be used: {error.strerror or error}. Check its permissions, its free space and "
         f"its disk, then start the node again"

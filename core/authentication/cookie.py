@@ -36,6 +36,7 @@ from pathlib import Path
 from typing import Any
 
 from quorate.core.errors import ConfigError, CookieError
+from quorate.core.runtime.file_owners import chown_advice
 from quorate.core.runtime.ports import Entropy
 from quorate.core.runtime.real import (
     belongs_to_root,
@@ -208,7 +209,10 @@ def read_cookie(path: Path) -> bytes:
             f"the cookie file {path} does not exist: copy the cluster's cookie file there, with mode 0600"
         ) from error
     except OSError as error:
-        raise CookieError(f"cannot read the cookie file {path}: {error.strerror or error}") from error
+        text = f"cannot read the cookie file {path}: {error.strerror or error}"
+        if isinstance(error, PermissionError) and (advice := chown_advice(path)):
+            text += f". {advice}"
+        raise CookieError(text) from error
     except ConfigError as error:
         raise CookieError(str(error)) from None
     return _parse([data], f"the cookie file {path}", is_file=True)

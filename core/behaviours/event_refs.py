@@ -37,7 +37,7 @@ _ERRORS: dict[str, type[CallError]] = {
 
 class Events(Generic[E]):
     """The address of an event manager, as seen from one node. Its calls raise the same errors, and have the
-    same timeout, as those of its `Ref`.
+    same timeout, as those of its `Ref`. Create it from that reference: `Events(ref)`.
     """
 
     __slots__ = ("_owner", "ref")

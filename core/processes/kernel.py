@@ -587,6 +587,10 @@ class Kernel:
 
     # -- timers --------------------------------------------------------------------------------------------
 
+    def uses_timers(self, pid: Pid) -> bool:
+        """Whether a timer was ever set for this local process."""
+        return pid.serial in self._timers
+
     def send_after(self, delay_s: float, to: Pid | RemoteName | Alias | str, message: object) -> MessageTimer:
         """Send a message in `delay_s` seconds, unless the timer is cancelled.
 

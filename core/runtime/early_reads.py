@@ -4,14 +4,19 @@ No loop has a method for that. If a loop lacks what is used here, or a connectio
 """
 
 import asyncio
+import logging
 import os
 import select
+import time
+from asyncio.proactor_events import BaseProactorEventLoop
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from .internals import expect
+
+log = logging.getLogger("quorate.node")
 
 READ_BYTES = 1 << 16
 
@@ -21,8 +26,13 @@ Readers = dict[int, Callable[[], None]]  # by descriptor
 def check_loop(loop: asyncio.AbstractEventLoop) -> None:
     """Warn if its connections cannot be read early."""
     otherwise = "a node may lose its session while the turns of its event loop take over 0.1 s"
-    expect(select, "poll", otherwise=otherwise)
-    if not any(kind.__module__ == "uvloop.loop" for kind in type(loop).__mro__):
+    if isinstance(loop, BaseProactorEventLoop):
+        log.warning(
+            "the event loop is busy. With the default loop of Windows, %s. If that happens, use "
+            "asyncio.Runner(loop_factory=asyncio.SelectorEventLoop), or SQLite as the store",
+            otherwise,
+        )
+    elif not any(kind.__module__ == "uvloop.loop" for kind in type(loop).__mro__):
         expect(loop, "_selector", otherwise=otherwise, of="the event loop")
         expect(asyncio.Handle, "_run", otherwise=otherwise)
 
@@ -41,12 +51,24 @@ def readers_of(loop: Any, transports: Iterable[asyncio.BaseTransport]) -> Reader
 
 
 def with_data(readers: Readers, wait_ms: int) -> list[int]:
-    if not ((readers or wait_ms) and hasattr(select, "poll")):
+    if not (readers or wait_ms):
         return []
+    if not hasattr(select, "poll"):
+        return _with_data_on_windows(readers, wait_ms / 1000)
     poll = select.poll()
     for descriptor in readers:
         poll.register(descriptor, select.POLLIN)
     return [descriptor for descriptor, _ in poll.poll(wait_ms)]
+
+
+def _with_data_on_windows(readers: Readers, wait_s: float) -> list[int]:
+    if not readers:  # `select` refuses to wait for nothing
+        time.sleep(wait_s)
+        return []
+    try:
+        return select.select(list(readers), [], [], wait_s)[0]
+    except (OSError, ValueError):  # one was closed, or there are too many
+        return []
 
 
 def read_ready(readers: Readers) -> bool:

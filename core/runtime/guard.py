@@ -24,6 +24,7 @@ if sys.platform != "win32":
 ORDER = struct.Struct("d?")  # the deadline, and whether to stop
 LOOK_S = 0.1  # between looks at the clock, because `poll` does not count the time that the machine sleeps
 EXITED, STOPPED, EXPIRED, UNGUARDED, REFUSED = "exited", "stopped", "expired", "unguarded", "refused"
+KILLED = -9  # the exit code after SIGKILL. Windows lacks that signal, but runs simulated children
 _PR_SET_CHILD_SUBREAPER = 36
 
 

@@ -38,7 +38,7 @@ class Ending(NamedTuple):
     @property
     def overdue(self) -> bool:
         """Whether it was killed because it did not stop in time."""
-        return self == (guard.STOPPED, -signal.SIGKILL)
+        return self == (guard.STOPPED, guard.KILLED)
 
     def __str__(self) -> str:
         match self.why:
@@ -241,9 +241,7 @@ class GuardedChild(Leased):
             wait()
             self._linger()
             ending = (
-                Ending(words[0].decode(), int(words[1]))
-                if words
-                else Ending(guard.UNGUARDED, -signal.SIGKILL)
+                Ending(words[0].decode(), int(words[1])) if words else Ending(guard.UNGUARDED, guard.KILLED)
             )
         try:
             self._loop.call_soon_threadsafe(self._ended, ending, context=Context())

@@ -237,9 +237,10 @@ def _surroundings() -> dict[str, object]:
 
 def _has_processes() -> bool:
     """Whether this process has children, or its guard has adopted some."""
-    with suppress(ChildProcessError):
-        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
-        return True
+    if sys.platform == "linux":  # no other system forks its runs: see `template.py`
+        with suppress(ChildProcessError):
+            os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+            return True
     with suppress(OSError), open("/proc/{0}/task/{0}/children".format(os.getppid()), "rb") as file:
         return len(file.read().split()) > 1
     return False

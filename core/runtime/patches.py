@@ -8,6 +8,7 @@ only passes calls on. Python cannot remove its hooks for forks and for the exit,
 """
 
 import asyncio
+import atexit
 import gc
 import os
 import signal
@@ -197,6 +198,12 @@ def at_every_fork(**hooks: Hook) -> bool:
     if forks := hasattr(os, "register_at_fork"):
         os.register_at_fork(**hooks)
     return forks
+
+
+def at_exit_of_forks(hook: Hook) -> None:
+    """Call `hook` when a process exits that was forked from this one. It cannot be undone."""
+    parent = os.getpid()
+    atexit.register(lambda: None if os.getpid() == parent else hook())
 
 
 def sigterm_is_free() -> bool:

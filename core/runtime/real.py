@@ -19,9 +19,9 @@ import tempfile
 import time
 from asyncio import sslproto
 from collections.abc import Callable, Generator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from contextvars import Context
-from functools import lru_cache, partial
+from functools import cache, lru_cache, partial
 from pathlib import Path
 from typing import Any, BinaryIO, cast
 from uuid import UUID as UUID  # noqa: PLC0414 -- exports the type alone; its module also draws random numbers
@@ -32,6 +32,7 @@ from .fork_guard import FORK_GUARD
 from .green import green_threads
 from .hurry import PatientTimer
 from .loop_monitor import RealLoopMonitor
+from .patches import at_exit_of_forks
 from .ports import Clock, Disk, Entropy, Network, Runtime, Server, ServerTLS, Timer
 from .program import can_guard
 from .real_disk import RealDisk, sync_fd
@@ -429,6 +430,24 @@ def file_stamp(path: str | Path) -> tuple[int, ...]:
     return found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
 
 
+@cache
+def let_forks_exit(new_loop: Callable[[], asyncio.AbstractEventLoop]) -> None:
+    """Keep a forked child from crashing at its exit, even after the parent's uvloop was closed.
+
+    libuv resolves addresses in a pool of threads, and joins them when the process exits. A child has inherited the list of
+    those threads, but not the threads. Its first request replaces the list, so it makes one that needs no name server.
+    """
+
+    def renew_threads() -> None:
+        with suppress(OSError, RuntimeError):  # the child has no descriptors left, or still runs a loop
+            occupy_standard_descriptors()
+            with closing(new_loop()) as loop:
+                numeric = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV
+                loop.run_until_complete(loop.getnameinfo(("127.0.0.1", 0), numeric))
+
+    at_exit_of_forks(renew_threads)
+
+
 def file_mode(path: str | Path) -> int:
     """Permission bits of a file, such as 0o600. Raises `OSError`."""
     return os.stat(path).st_mode & 0o7777
@@ -579,3 +598,9 @@ def occupy_standard_descriptors() -> None:
     while (fd := os.open(os.devnull, os.O_RDWR)) < 3:
         os.set_inheritable(fd, True)
     os.close(fd)
+
+
+def append_line(path: str, text: str) -> None:
+    """Append to a file that processes share, in one write. The first newline ends a line that a kill has cut short."""
+    with open(path, "ab", buffering=0) as file:
+        file.write(f"\n{text}\n".encode())

@@ -20,6 +20,8 @@ from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import TypeVar, cast
 
+from .directory_access import DirectoryAccess
+from .file_owners import copy_owner
 from .fork_guard import FORK_GUARD
 from .hurry import reply_to
 from .lifelines import LIFELINES
@@ -41,6 +43,7 @@ TOO_MANY_FILES = (errno.EMFILE, errno.ENFILE)
 RESERVE = 5  # descriptors: for a log segment, the record of its end, a snapshot, a directory, and a spare one
 DESCRIPTORS_RETRY_S = 1.0
 FREE_SPACE_S = 3.0  # between two measurements
+OWNER_FILE = "identity"  # belongs to the node's user, even in a directory that belongs to root
 
 
 def sync_fd(fd: int, whole: bool) -> None:
@@ -324,6 +327,7 @@ class RealDisk:
 
     def __init__(self, root: str | Path) -> None:
         self._root = Path(root)
+        self._access = DirectoryAccess(self._root)
         self._space = FreeSpace(self._root)
         self._thread = DiskThread(self._space)
         self._descriptors = Descriptors()
@@ -336,11 +340,11 @@ class RealDisk:
     def open(self, path: str, *, create: bool = False) -> File:
         flags = os.O_RDWR | os.O_APPEND | (os.O_CREAT if create else 0)
         try:
-            fd = self._descriptors.take(partial(_open_own, self._at(path), flags))
+            fd = self._descriptors.take(partial(self._open, path, flags))
         except OSError as error:
             if error.errno != errno.EROFS or create:
                 raise
-            fd = self._descriptors.take(partial(_open_own, self._at(path), os.O_RDONLY))  # can still be read
+            fd = self._descriptors.take(partial(self._open, path, os.O_RDONLY))  # can still be read
         return RealFile(fd, self._thread, self._descriptors)
 
     async def create(self, path: str) -> File:
@@ -373,9 +377,12 @@ class RealDisk:
             directory.mkdir(mode=0o700, exist_ok=True)
             if directory == self._root or directory in self._root.parents:
                 self._outer.append(directory.parent)
+        self._access.check_path(path)
 
     def rename(self, source: str, target: str) -> None:
         os.replace(self._at(source), self._at(target))
+        self._access.forget(source)
+        self._access.forget(target)
 
     def remove(self, path: str) -> None:
         os.unlink(self._at(path))
@@ -396,12 +403,12 @@ class RealDisk:
     def lock(self) -> DirectoryLock:
         """See `Disk.lock`. `BlockingIOError.strerror` names the process that holds the lock, if it is known.
 
-        Raises `PermissionError` if the directory belongs to another user, or all users may write to it.
+        Raises `PermissionError` if another user could have changed the log: see `directory_access.py`.
         """
         self.make_dir()
-        _require_private(self._root)
+        self._access.check_all()
         self._descriptors.fill()
-        fd = _open_own(self._at("lock"), os.O_RDWR | os.O_CREAT)
+        fd = self._open("lock", os.O_RDWR | os.O_CREAT)
         try:
             if sys.platform == "win32":
                 os.lseek(fd, 1 << 30, os.SEEK_SET)  # beyond the text, so that other processes can read it
@@ -420,6 +427,12 @@ class RealDisk:
             os.ftruncate(fd, 0)
             os.lseek(fd, 0, os.SEEK_SET)
             os.write(fd, b"%d\n" % os.getpid())
+        if self._access.is_exposed:
+            log.warning(
+                "all users may write to %s. They cannot change the node's files, but could delete them. If other users can "
+                "reach that directory, give it to the node's user with `chown`, and then run `chmod o-w` on it",
+                self._root,
+            )
         self._lock = RealDirectoryLock(fd)
         return self._lock
 
@@ -454,9 +467,21 @@ class RealDisk:
         )
         await asyncio.sleep(DESCRIPTORS_RETRY_S)
 
+    def _open(self, path: str, flags: int) -> int:
+        fd = _open_own(self._at(path), flags)
+        try:
+            self._access.check_opened(path, fd)
+            if flags & os.O_CREAT and not self._access.is_exposed:  # there, anyone could add the model
+                copy_owner(self._root / OWNER_FILE, fd)
+        except BaseException:
+            os.close(fd)
+            raise
+        return fd
+
     def _at(self, path: str) -> Path:
         if path.startswith("/") or ".." in path.split("/"):
             raise ValueError(f"{path!r} is outside the data directory; use a path relative to it")
+        self._access.check_path(path)
         return self._root / path
 
 
@@ -470,21 +495,3 @@ def _open_own(path: Path, flags: int) -> int:
         if error.errno == errno.ELOOP:
             raise OSError(errno.ELOOP, f"{path} is a symbolic link; it must be a regular file") from error
         raise
-
-
-def _require_private(directory: Path) -> None:
-    """Raise `PermissionError` if other users could change the log in a data directory.
-
-    Its group may write to it: Kubernetes (`fsGroup`) and a umask of 002 set such permissions.
-    """
-    if sys.platform == "win32":
-        return
-    found = os.stat(directory)
-    if found.st_uid not in (0, os.geteuid()):
-        raise PermissionError(errno.EACCES, "it belongs to another user, who could change the log")
-    if found.st_mode & 0o002:
-        raise PermissionError(
-            errno.EACCES,
-            f"all users could change the log (mode {found.st_mode & 0o7777:04o}): run `chmod o-w {directory}`, or use a new "
-            f"directory inside it",
-        )

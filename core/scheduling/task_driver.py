@@ -444,6 +444,11 @@ class TaskDriver(Coroutine[Any, Any, None]):
         return bool(self._code("cr_suspended"))
 
     @property
+    def cr_state(self) -> str:
+        """From Python 3.15 on, `inspect.getcoroutinestate` reads only this."""
+        return self._code("cr_state") or "CORO_CLOSED"
+
+    @property
     def cr_await(self) -> Any:
         return self._code("cr_await")
 

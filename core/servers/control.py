@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from contextvars import Context
-from typing import Any, Protocol, TypeVar, overload
+from typing import Any, NamedTuple, Protocol, TypeVar, overload
 
 from quorate.core.errors import CalleeExited, CallError
 from quorate.core.processes.calls import Request
@@ -53,6 +53,13 @@ class SystemTask:
             self.done.set_exception(error)
 
 
+class LastTask(NamedTuple):
+    """What the library runs in a process that exits, before `terminate`. After `limit_s`, the process is abandoned."""
+
+    run: Callable[[], Awaitable[None]]
+    limit_s: float
+
+
 class Observer(Protocol):
     """Observes the messages of a process."""
 
@@ -88,6 +95,10 @@ class Controlled(Runnable, Protocol):
 
     def interrupt(self) -> None: ...
 
+    def break_off_reentrant(self) -> None: ...
+
+    def mark_exiting(self, reason: object) -> None: ...
+
     def at_rest(self) -> bool: ...
 
     def owed_answers(self) -> int: ...
@@ -121,6 +132,7 @@ class ProcessControl:
         "cut_off",
         "dependents",
         "kept",
+        "last_task",
         "observer",
         "on_exit",
         "queued",
@@ -134,6 +146,7 @@ class ProcessControl:
         self.cut_off = False  # the gate has ended a message in the middle. Reentrant calls do not count
         self.dependents: Dependents | None = None  # what the process has started, if it is gated
         self.kept = False  # in use outside the process, so it must not be dropped
+        self.last_task: Callable[[object], LastTask | None] | None = None  # gets the exit reason, once
         self.observer: Observer | None = None
         self.on_exit: Callable[[object], object] | None = None
         """Called with the reason when the process is dead. It is for one owner, and much smaller than a monitor.
@@ -419,6 +432,7 @@ class ProcessControl:
     def close(self, error: CalleeExited) -> None:
         """The process has exited."""
         self._ended = error
+        self.last_task = None
         while self.queued:
             self.queued.popleft().fail(error)
         if self.dependents is not None:

@@ -4,6 +4,9 @@ A *thread* is a call of `loop.run_in_executor` with a pool of threads, as by `as
 It cannot be stopped, so it is waited for, and then reported. A *command* is a subprocess of the loop, or a `subprocess.Popen`
 that is made on the loop or in such a thread. It is ended with its descendants (`runtime/commands.py`).
 
+Work on a pool's runner outlasts its task too. An open *stream* is closed when the commands are stopped. The *cleanup* of a
+cancelled call or a closed stream is waited for, as a thread is.
+
 `Dependents` has the `Offshoots` of a whole process. A *part* has those of one job's run, or of one work of a pool. What is
 started in a part belongs to the process too, so a part that nobody ends needs no cleanup.
 
@@ -47,26 +50,38 @@ class Owner(Protocol):
 
 
 class Offshoots:
-    """Some threads and commands. `changed` is called when a thread has ended, or commands that were stopped."""
+    """Some threads and commands. `changed` is called when a thread or a cleanup has ended, or commands that were stopped."""
 
-    __slots__ = ("_commands", "_ending", "_of_threads", "changed", "done", "threads")
+    __slots__ = ("_commands", "_ending", "_of_threads", "changed", "cleanups", "done", "streams", "threads")
 
     def __init__(self, changed: Callable[[], None] | None = None) -> None:
         self.changed = changed
         self.done = False  # `end` was called
         self.threads: dict[ThreadCall, None] = {}
+        self.streams: dict[Callable[[], None], None] = {}  # by the function that closes each
+        self.cleanups: dict[asyncio.Future[Any], str] = {}  # with the name of the work
         self._commands: Commands | None = None
         self._of_threads: Commands | None = None  # a subset
         self._ending: dict[Commands, None] = {}
 
     def __len__(self) -> int:
+        """An open stream does not count, so that an entity which keeps one can become idle."""
         commands = bool(self._ending) or (self._commands is not None and self._commands.running())
-        return len(self.threads) + commands
+        return len(self.threads) + len(self.cleanups) + commands
 
     @property
     def awaited(self) -> bool:
-        """Whether a thread runs, or a command that was told to stop."""
-        return bool(self.threads or self._ending)
+        """Whether a thread or a cleanup runs, or a command that was told to stop."""
+        return bool(self.threads or self.cleanups or self._ending)
+
+    def add_cleanup(self, ended: "asyncio.Future[Any]", name: str) -> None:
+        """Let a stop wait for `ended`."""
+        self.cleanups[ended] = name
+        ended.add_done_callback(self._cleaned_up)
+
+    def _cleaned_up(self, ended: "asyncio.Future[Any]") -> None:
+        if self.cleanups.pop(ended, None) is not None and self.changed is not None:
+            self.changed()
 
     def sets(self, *, in_thread: bool) -> list[Commands]:
         """The sets to which a new command belongs."""
@@ -80,9 +95,17 @@ class Offshoots:
     def stop(
         self, kernel: Kernel, log: SubjectLogger, who: str, *, everything: bool = True, kill: bool = False
     ) -> None:
-        """Send SIGTERM or SIGKILL to all commands, or only to those that threads have started."""
+        """Send SIGTERM or SIGKILL to all commands, or only to those that threads have started.
+
+        `everything` includes the streams. After a `kill`, no cleanup is waited for.
+        """
+        if everything:
+            for close in list(self.streams):
+                close()
+        if kill:
+            self.cleanups.clear()
         commands = self._commands if everything else self._of_threads
-        if not (everything or self.awaited):  # it is only done so that the threads can end
+        if not (everything or self.threads or self._ending):  # it is only done so that the threads can end
             return
         if commands is None:
             return
@@ -98,6 +121,14 @@ class Offshoots:
         if overdue and not all(one.kills for one in self._ending):
             log.warning(
                 "a command of %s has not ended within the exit deadline of %g s, so it was killed",
+                who,
+                deadline_s,
+            )
+        if overdue and self.cleanups:
+            log.warning(
+                "%s may still be cleaning up, although %s has stopped (it was waited for %g s). It may act beside later work or "
+                "the next owner. Shorten its cleanup, or raise exit_deadline_s",
+                next(iter(self.cleanups.values())),
                 who,
                 deadline_s,
             )
@@ -176,8 +207,8 @@ async def end_part(part: Offshoots, who: str) -> None:
         await ended.wait()
 
 
-def _homes() -> list[Offshoots]:
-    """To which an offshoot of the code that runs on the loop belongs."""
+def current_homes() -> list[Offshoots]:
+    """To which an offshoot of the code that runs on the loop belongs: its process, and then its part."""
     if (owner := cast("Owner | None", DEPENDENTS.get())) is None:
         return []
     return [owner.offshoots()] if (part := PART.get()) is None else [owner.offshoots(), part]
@@ -361,7 +392,7 @@ class Hooks:
     ) -> "asyncio.Future[Any]":
         if DEPENDENTS.get() is None or not _is_threaded(executor, func):
             return run(executor, func, *args)
-        call = ThreadCall(self._loop, func, _homes())
+        call = ThreadCall(self._loop, func, current_homes())
         future = run(executor, call, *args)
         call.follow(future)
         return future
@@ -379,7 +410,7 @@ def _is_threaded(executor: object, function: object) -> bool:
 def _sets_of_command() -> list[Commands]:
     """The sets to which a command of the running code belongs. Raises `ChildProcessError` in a thread that was given up."""
     if (call := _THREAD.own_call()) is None:
-        homes = _homes() if asyncio._get_running_loop() is not None else []
+        homes = current_homes() if asyncio._get_running_loop() is not None else []
     elif call.abandoned:
         raise ChildProcessError(
             "the command was not started, because the owner or the work that has started this thread has stopped"

@@ -63,13 +63,14 @@ class ReentrantCall(CallContext):
     While a `block` occupies the server, the chain holds that too, but only for the code whose `BLOCK` it is.
     """
 
-    __slots__ = ("_callers", "begun", "block", "cell", "driver", "request")
+    __slots__ = ("_callers", "begun", "block", "broken_off", "cell", "driver", "request")
 
     def __init__(self, cell: Concurrent, request: Request) -> None:
         super().__init__(request.chain)
         self.cell = cell
         self.request = request
         self.begun = False
+        self.broken_off = False  # the gate is closed for this call alone
         self.driver: TaskDriver | None = None
         self.block: Pid | None = None
 
@@ -95,8 +96,13 @@ class ReentrantCall(CallContext):
         if self.driver is not None:
             self.driver.cancel()
 
+    def break_off(self) -> None:
+        if not (self.done or self.broken_off):
+            self.broken_off = True
+            self.cancel()
+
     def gate_open(self) -> bool:
-        return self.cell.gate is None or self.cell.gate.is_open()
+        return not self.broken_off and (self.cell.gate is None or self.cell.gate.is_open())
 
     def replaceable(self) -> bool:
         return self.cell.replaceable()

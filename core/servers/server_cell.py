@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 from inspect import isawaitable
+from math import inf
 from types import CoroutineType
 from typing import TYPE_CHECKING, Any
 
@@ -29,7 +30,7 @@ from quorate.core.values.pid import Down, Exit, ExitSignal, Pid
 from quorate.core.values.text import safe_repr
 
 from .channel import Outlet
-from .control import ProcessControl, SystemTask
+from .control import LastTask, ProcessControl, SystemTask
 from .invocation import ServerCallbacks, invoke_traced, no_such_method
 from .optional_state import Continue, IdleTimeout, OptionalState
 from .outcomes import Circumstances, outcome_of
@@ -555,6 +556,11 @@ class ServerCell(Cell):
         """Cancel the handlers in progress, but no system task."""
         self.cancel_steps(own=type(self._current) is not SystemTask)
 
+    def break_off_reentrant(self) -> None:
+        """End the reentrant calls in progress as a closed gate does. The process goes on."""
+        for call in list(self.need_optional().running):
+            call.break_off()
+
     def begin_shutdown(self) -> None:
         if self.driver is not None:
             self.arm_deadline()
@@ -574,6 +580,10 @@ class ServerCell(Cell):
         if self._terminated or self.is_killed():
             self._gone()
             return None
+        if self.control is not None and (ask := self.control.last_task) is not None:
+            self.control.last_task = None
+            if (task := ask(self.reason)) is not None:
+                return self._begin_last(task)
         self._terminated = True
         self._current = _TERMINATE
         if self.control is not None and self.control.dependents is not None:
@@ -591,6 +601,27 @@ class ServerCell(Cell):
         self.arm_deadline()
         # (A coroutine is not wrapped, or cancelling it early would cause a "never awaited" warning.)
         return result if type(result) is CoroutineType else awaiting(result)
+
+    def _begin_last(self, task: LastTask) -> Steps | None:
+        """It runs as a system task, which neither the gate nor `interrupt` stops. `terminate` gets its full time afterwards."""
+
+        async def run(_: object) -> None:
+            await task.run()
+            self._cancel_deadline()
+
+        self._cancel_deadline()
+        if task.limit_s != inf:
+            self.deadline = self.kernel.clock.call_later(task.limit_s, self.overdue, task.limit_s)
+        done = self.kernel.loop.create_future()
+        done.add_done_callback(asyncio.Future.exception)
+        steps = self._begin(SystemTask(run, done))
+        assert not isinstance(steps, Withheld)
+        return steps
+
+    def _cancel_deadline(self) -> None:
+        if self.deadline is not None:
+            self.deadline.cancel()
+            self.deadline = None
 
     async def terminate_early(self, reason: object) -> None:
         """See `ProcessControl.terminate`. Runs as a system task."""

@@ -8,8 +8,9 @@
 
 A fault contains everything that is decided before the run: the time, the duration and the nodes. The nodes are a
 preference. If they cannot be hit when the time comes (because they are down, say), others are, and the record of the
-fault names them. For `partition-leader` and the like, the nodes only matter if there is no leader. All kinds of faults
-have the same fields, so any plan can be written and read back. In a simulation, a fault may wait for a `Moment`. Pure.
+fault names them. For `partition-leader` and the like, the nodes only matter if the leader cannot be hit; the record
+then says `partition-one`. All kinds of faults have the same fields, so any plan can be written and read back.
+In a simulation, a fault may wait for a `Moment`. Pure.
 """
 
 import json
@@ -19,6 +20,11 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 from .kinds import PlanError, kind_of
+
+OWNER = "harness: an owner"
+"""The `Moment.mark` of a fault that hits an owner or a holder. It is never skipped for its moment: see `owner_aim.py`."""
+OWN_WORK = "harness: a job or a loop"
+"""Like `OWNER`, but the fault waits until a job begins a run, or a loop has saved a checkpoint."""
 
 _FIELDS = ("at_s", "kind", "for_s", "nodes", "amount", "every_s", "moment")
 
@@ -52,6 +58,10 @@ class Moment:
 
     def describe(self) -> str:
         """Return the moment as the end of a sentence."""
+        if self.mark == OWN_WORK:
+            return "preferring a job or a loop at work"
+        if self.mark == OWNER:
+            return "preferring an owner at work" if self.within_s else "preferring an owner"
         when = f"{1000 * self.delay_s:g} ms after" if self.delay_s else "when"
         which = f"{'new ' * self.new}mark {self.nth}" + (f" of {self.mark!r}" if self.mark else "")
         whom = "sparing" if self.peer else "preferring"

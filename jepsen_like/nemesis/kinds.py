@@ -28,7 +28,7 @@ class Kind:
     `doc` describes the kind. `says` is the template that describes one fault, with `{nodes}`, `{amount}` and `{every}` in
     place of its fields. In a random plan, `shortest` and `longest` limit the duration, in session lifetimes; `amounts`
     limits `Fault.amount`, whose meaning is `amount_is`; and `periods_s` limits `Fault.every_s`. `min_nodes` is the
-    smallest cluster with such faults.
+    smallest cluster with such faults. Without `in_all`, only its name or its group selects it.
     """
 
     name: str
@@ -42,6 +42,7 @@ class Kind:
     amounts: tuple[float, float] | None = None
     amount_is: str = ""
     periods_s: tuple[float, float] | None = None
+    in_all: bool = True
 
 
 def _partition(name: str, doc: str, says: str, takes: Takes, min_nodes: int = 2) -> Kind:
@@ -455,6 +456,17 @@ _OTHERS = (
         amount_is="the factor by which computing takes longer",
     ),
     Kind(
+        "busy-loop",
+        "busy",
+        "each turn of a node's event loop is long, as in a busy web worker; not part of `all`",
+        "each turn of the event loop of {nodes} takes {amount:.3f} s longer",
+        shortest=1.0,
+        longest=4.0,
+        amounts=(0.12, 1.0),
+        amount_is="seconds added to each turn",
+        in_all=False,
+    ),
+    Kind(
         "peer-hostile",
         "peer",
         "a node sends the others invalid data, in addition to its own messages",
@@ -622,6 +634,12 @@ def kind_of(name: str) -> Kind:
     return kind
 
 
+def without_leader(name: str) -> str:
+    """Return the kind as which a fault is recorded if it has not hit the leader, such as "kill-one" for "kill-leader"."""
+    plain = name.removesuffix("-leader")
+    return plain if plain in ALL_KINDS else f"{plain}-one"
+
+
 def select(words: str | Iterable[str], among: Mapping[str, Kind] = KINDS) -> tuple[str, ...]:
     """Return the kinds that `words` select: `all`, groups or kinds. A word with a leading `-` removes its kinds.
 
@@ -629,7 +647,7 @@ def select(words: str | Iterable[str], among: Mapping[str, Kind] = KINDS) -> tup
     from all. Raises `PlanError` for an unknown word, or if nothing is left.
     """
     parts = [word.strip() for word in (words.split(",") if isinstance(words, str) else words)]
-    chosen: set[str] = set(among) if parts and parts[0].startswith("-") else set()
+    chosen: set[str] = set(_named("all", among)) if parts and parts[0].startswith("-") else set()
     for part in parts:
         named = _named(part.removeprefix("-"), among)
         chosen = chosen.difference(named) if part.startswith("-") else chosen.union(named)
@@ -639,7 +657,9 @@ def select(words: str | Iterable[str], among: Mapping[str, Kind] = KINDS) -> tup
 
 
 def _named(word: str, among: Mapping[str, Kind]) -> Sequence[str]:
-    if named := [kind.name for kind in among.values() if word in ("all", kind.group, kind.name)]:
+    if word == "all":
+        return [kind.name for kind in among.values() if kind.in_all]
+    if named := [kind.name for kind in among.values() if word in (kind.group, kind.name)]:
         return named
     if any(word in (kind.group, kind.name) for kind in _DATABASE):
         raise PlanError(f"the fault {word!r} needs the store in a database: use --store sql, or store='sql'")

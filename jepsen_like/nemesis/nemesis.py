@@ -29,13 +29,14 @@ from quorate.jepsen_like.history import History
 from quorate.jepsen_like.record import FaultRecord
 from quorate.jepsen_like.simulation import Simulation
 
-from .fault import Fault
+from .fault import OWN_WORK, OWNER, Fault
 from .injectors.clocks import Rate, WallClock
 from .injectors.context import FaultContext, Inapplicable
 from .injectors.database import TROUBLES, DatabaseTrouble, NewServer
 from .injectors.disks import BrokenDisk, SlowDisk
 from .injectors.hostile import Hostile
 from .injectors.injector import LOOK_S, FaultInjector
+from .injectors.loops import BusyLoop
 from .injectors.network import Deaf, Fading, Hold, Partition, Reset, Slow, SlowReader, Swizzle
 from .injectors.processes import (
     Drain,
@@ -50,6 +51,7 @@ from .injectors.processes import (
 )
 from .injectors.voters import DemotedVoter, RemovedVoter, ReplacedVoter
 from .kinds import DATABASE, KINDS, SIM_KINDS, select
+from .owner_aim import OwnerAim
 from .runners import echoes_of
 
 PATIENCE_S = 10.0
@@ -104,6 +106,7 @@ class Nemesis:
         self._patience_s = patience_s
         self._heal_s = heal_s
         self._context = FaultContext(sim, history)
+        self._owners = OwnerAim(sim)
         self._records: list[FaultRecord] = []
         self._under_way: dict[FaultInjector, None] = {}
         self._tasks: list[asyncio.Task[None]] = []
@@ -197,7 +200,7 @@ class Nemesis:
         self._under_way[injector] = None
         injector.inject()
         try:
-            self._context.note("fault", {"kind": fault.kind, "nodes": list(injector.nodes)})
+            self._context.note("fault", {"kind": injector.kind, "nodes": list(injector.nodes)})
             await self._last(injector, fault.for_s)
         finally:
             injector.observe()
@@ -215,6 +218,12 @@ class Nemesis:
             await sleep(self._sim.clock, LOOK_S)
         if fault.moment is None:
             return make_injector(self._context, fault)
+        if fault.moment.mark in (OWNER, OWN_WORK):
+            owner = await self._owners.wait(fault.moment)
+            if self.held:
+                return await self._prepare(fault)
+            aimed = fault if owner is None else self._context.moments.aim(fault, owner)
+            return make_injector(self._context, aimed)
         reached = await self._context.moments.wait(fault.moment)
         if reached is None:
             raise Inapplicable("its moment did not come")
@@ -243,12 +252,12 @@ class Nemesis:
             self.skipped.append(Skipped(injector.fault, "there was no activity that it could have disturbed"))
             return
         self._records.append(self._record(injector, round(self._sim.now * _NS)))
-        self._context.note("fault over", {"kind": injector.fault.kind, "nodes": list(injector.nodes)})
+        self._context.note("fault over", {"kind": injector.kind, "nodes": list(injector.nodes)})
 
     def _record(self, injector: FaultInjector, until_ns: int | None) -> FaultRecord:
         from_ns = round(injector.began_s * _NS)
         detail = "; ".join(filter(None, (injector.detail, injector.occasion)))
-        return FaultRecord(injector.fault.kind, injector.nodes, from_ns, until_ns, injector.evidence, detail)
+        return FaultRecord(injector.kind, injector.nodes, from_ns, until_ns, injector.evidence, detail)
 
 
 def make_injector(context: FaultContext, fault: Fault) -> FaultInjector:
@@ -269,6 +278,7 @@ def _table() -> dict[str, type[FaultInjector]]:
         "voter": ReplacedVoter,
         "restart": Drain,
         "cpu": SlowProcessor,
+        "busy": BusyLoop,
         "peer": Hostile,
         DATABASE: NewServer,
     }

@@ -22,6 +22,7 @@ from typing import NamedTuple
 from quorate.consensus import Timing
 from quorate.jepsen_like.simulation import Stream
 
+from .cuts import long_cuts
 from .fault import Fault, Moment, Plan
 from .kinds import DATABASE, KINDS, SIM_KINDS, Kind, PlanError, select
 from .scenes import LAGGING_LEADER, LOST_RELAY, SCENES, Step
@@ -89,8 +90,8 @@ class Swarm:
             chosen.append(rng.choice([kind for kind in kinds if kind not in NOT_ALONE]))
         return cls(
             tuple(chosen),
-            gap_s=lifetime_s * _skewed(rng, 0.25, 2.5),
-            stretch=_skewed(rng, 0.4, 1.5),
+            gap_s=lifetime_s * skewed(rng, 0.25, 2.5),
+            stretch=skewed(rng, 0.4, 1.5),
             overlap=rng.choice((1, 1, 2, 3, 4)),
         )
 
@@ -106,6 +107,8 @@ def plan(
     database: bool = False,
     aimed: bool = False,
     moments: Sequence[str] = (),
+    long_cuts_at: str = "",
+    fault_s: float | None = None,
 ) -> Plan:
     """Return a random plan for a run of `time_s` seconds, with no faults in the last `calm_s` of them.
 
@@ -114,7 +117,8 @@ def plan(
     is two session lifetimes, but at most a quarter of the time. The plan has at least one fault. Raises `PlanError` if
     no kind remains, or if there is no time for a fault. With `database`, the kinds of that group exist too.
     With `aimed`, some more faults wait for the library's marks. Still more wait for `moments`, which are names of the
-    application's own `reachable`.
+    application's own `reachable`. With such a name in `long_cuts_at`, the plan also has the faults of `cuts.py`, even in the calm time.
+    `fault_s` is the length of the faults that wait for no moment.
     """
     timing = timing or Timing.lan()
     lifetime_s = timing.session_ttl_s
@@ -125,20 +129,15 @@ def plan(
     ]
     if not usable:
         raise PlanError(f"all of these kinds of fault need more than {len(nodes)} node(s)")
-    if calm_s is None:
-        calm_s = min(2.0 * lifetime_s, time_s / 4.0)
-    end_s = time_s - calm_s
-    begin_s = min(0.5 * lifetime_s, end_s / 4.0)
-    if end_s - begin_s < 2.0 * SHORTEST_S:
-        raise PlanError(f"there is no time for a fault in {time_s} s, of which the last {calm_s} s have none")
+    begin_s, end_s = fault_time(time_s, lifetime_s, calm_s, fault_s)
     swarm = Swarm.draw(rng, usable, lifetime_s)
-    faults = _fill(rng, swarm, tuple(nodes), timing, begin_s, end_s)
+    faults = _fill(rng, swarm, tuple(nodes), timing, begin_s, end_s, fault_s)
     drafts = [
         *(_at_recoveries(rng, usable, faults, lifetime_s) if aimed else ()),
         *(_at_moments(rng, usable, moments, lifetime_s, begin_s, end_s) if moments else ()),
     ]
     for kind, at_s, for_s, moment in drafts:
-        delay_s = 0.0 if rng.chance(0.3) else round(_skewed(rng, 1e-4, 1e-2), 4)
+        delay_s = 0.0 if rng.chance(0.3) else round(skewed(rng, 1e-4, 1e-2), 4)
         within_s = round(end_s - at_s - delay_s - for_s, 3)
         if within_s >= SHORTEST_S:
             fault = draw_fault(rng, SIM_KINDS[kind], tuple(nodes), timing, at_s, for_s)
@@ -155,7 +154,27 @@ def plan(
     can_lose_relay = aimed and len(nodes) > 3 and all(step.kind in usable for step in LOST_RELAY)
     if can_lose_relay and rng.chance(LOST_RELAY_CHANCE):
         faults += stage(rng, LOST_RELAY, tuple(nodes), timing, begin_s, end_s)
+    if long_cuts_at:
+        faults += long_cuts(rng, nodes, usable, time_s, lifetime_s, long_cuts_at)
     return tuple(sorted(faults, key=lambda fault: fault.at_s))
+
+
+def fault_time(
+    time_s: float, lifetime_s: float, calm_s: float | None = None, fault_s: float | None = None
+) -> tuple[float, float]:
+    """Return when the faults of a run may begin, and when they must end. Raises `PlanError` if none fits."""
+    if calm_s is None:
+        calm_s = min(2.0 * lifetime_s, time_s / 4.0)
+    end_s = time_s - calm_s
+    begin_s = min(0.5 * lifetime_s, end_s / 4.0)
+    if end_s - begin_s < 2.0 * SHORTEST_S:
+        raise PlanError(f"there is no time for a fault in {time_s} s, of which the last {calm_s} s have none")
+    if fault_s is not None and fault_s > end_s - begin_s:
+        raise PlanError(
+            f"a run of {time_s:g} s has only {end_s - begin_s:g} s for faults, so none can last {fault_s:g} s: "
+            "raise time_s, or --time"
+        )
+    return begin_s, end_s
 
 
 def stage(
@@ -202,9 +221,9 @@ def _at_recoveries(rng: Stream, usable: Sequence[str], faults: Plan, lifetime_s:
     for _ in range(rng.choice(AIMED)):
         cause = rng.choice(causes)
         at_s = cause.at_s if rng.chance(0.5) else cause.until_s
-        moment = Moment(0.0, new=rng.chance(0.7), nth=int(_skewed(rng, 1.0, 12.0)), peer=rng.chance(0.2))
+        moment = Moment(0.0, new=rng.chance(0.7), nth=int(skewed(rng, 1.0, 12.0)), peer=rng.chance(0.2))
         at_s = max(0.001, at_s - 0.001)  # it waits before the cause strikes, or ends
-        yield _Draft(rng.choice(kinds), at_s, _skewed(rng, SHORTEST_S, lifetime_s), moment)
+        yield _Draft(rng.choice(kinds), at_s, skewed(rng, SHORTEST_S, lifetime_s), moment)
 
 
 def _at_moments(
@@ -221,13 +240,19 @@ def _at_moments(
         kind for kind in ("pause-one", "pause-one", store, store, "kill-one", "crash-one") if kind in usable
     ]
     for _ in range(max(rng.choice(AIMED), len(moments) // 4) if kinds else 0):
-        for_s = lifetime_s * (rng.uniform(1.2, 2.5) if rng.chance(0.7) else _skewed(rng, 0.05, 1.0))
+        for_s = lifetime_s * (rng.uniform(1.2, 2.5) if rng.chance(0.7) else skewed(rng, 0.05, 1.0))
         at_s = rng.uniform(begin_s, max(begin_s, end_s - for_s - lifetime_s / 3.0))
         yield _Draft(rng.choice(kinds), at_s, for_s, Moment(0.0, rng.choice(moments)))
 
 
 def _fill(
-    rng: Stream, swarm: Swarm, nodes: tuple[str, ...], timing: Timing, begin_s: float, end_s: float
+    rng: Stream,
+    swarm: Swarm,
+    nodes: tuple[str, ...],
+    timing: Timing,
+    begin_s: float,
+    end_s: float,
+    fault_s: float | None,
 ) -> Plan:
     faults: list[Fault] = []
     under_way: list[float] = []  # when each of them ends
@@ -238,7 +263,7 @@ def _fill(
         if len(under_way) >= swarm.overlap:
             at_s = min(under_way)
             continue
-        if end_s - at_s < SHORTEST_S:
+        if end_s - at_s < (fault_s or SHORTEST_S):
             break
         kind = SIM_KINDS[rng.choice(swarm.kinds)]
         if kind.group == ROT:
@@ -250,10 +275,10 @@ def _fill(
             kind = SIM_KINDS[rng.choice(rest)]
         longest_s = min(kind.longest * swarm.stretch * timing.session_ttl_s, end_s - at_s)
         shortest_s = min(max(SHORTEST_S, kind.shortest * timing.session_ttl_s), longest_s)
-        fault = draw_fault(rng, kind, nodes, timing, at_s, _skewed(rng, shortest_s, longest_s))
+        fault = draw_fault(rng, kind, nodes, timing, at_s, fault_s or skewed(rng, shortest_s, longest_s))
         faults.append(fault)
         under_way.append(fault.until_s)
-        at_s += min(_skewed(rng, 0.1 * swarm.gap_s, 3.0 * swarm.gap_s), (end_s - begin_s) / LEAST_FAULTS)
+        at_s += min(skewed(rng, 0.1 * swarm.gap_s, 3.0 * swarm.gap_s), (end_s - begin_s) / LEAST_FAULTS)
     return tuple(faults)
 
 
@@ -268,11 +293,11 @@ def draw_fault(
     elif kind.group == ROT:
         amount = rng.random()
     elif kind.amounts is not None:
-        amount = _skewed(rng, max(1e-3, kind.amounts[0]), kind.amounts[1])
+        amount = skewed(rng, max(1e-3, kind.amounts[0]), kind.amounts[1])
     if kind.group == "clock" and kind.name != "clock-rate" and rng.chance(0.5):
         amount = -amount
     if kind.periods_s is not None:
-        every_s = _skewed(rng, *kind.periods_s)
+        every_s = skewed(rng, *kind.periods_s)
     return Fault(
         round(at_s, 3),
         kind.name,
@@ -319,6 +344,6 @@ def _subset(rng: Stream, names: Sequence[str]) -> list[str]:
     return [name for name in names if rng.chance(0.5)] or [rng.choice(names)]
 
 
-def _skewed(rng: Stream, low: float, high: float) -> float:
+def skewed(rng: Stream, low: float, high: float) -> float:
     """Draw a number between the two, uniform on a logarithmic scale, so that small and large ones are both common."""
     return float(low * (high / low) ** rng.random()) if high > low > 0.0 else high

@@ -5,6 +5,7 @@ clients together. The harness sends it lines of JSON through a socket:
 
     ["call", id, method, arguments]     run a method of the workload, or "agent.NAME"
     ["answer", id, value]               the result of an "ask"
+    ["busy", seconds]                   block the event loop for this long in each turn; 0 ends that
 
 The agent writes to the journal, with its node's name in front of each record:
 
@@ -14,6 +15,8 @@ The agent writes to the journal, with its node's name in front of each record:
     "return", id, value / "raise", id, text         the end of a call
     "event", time, kind, detail, damaged            the node is "ready", or has "failed", "refused" or "stopped"
     "status", fields                                a `Status`, ten times a second
+    "counts", start, counts                         how often the hooks had run when the node stopped
+    "long turn"                                     the event loop was blocked, as "busy" has ordered
     "acknowledged", key, began, ended               a background write has succeeded
     "goal", event                                   the application has reached a goal, or broken one
 """
@@ -28,7 +31,7 @@ import socket
 import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import asdict, dataclass
 from functools import partial
 from typing import Any, TypeVar
@@ -40,6 +43,7 @@ from quorate.core.authentication.tls import resolve_tls
 from quorate.jepsen_like.goals import collecting
 from quorate.jepsen_like.history import History, Op
 from quorate.jepsen_like.runs.checking import told
+from quorate.jepsen_like.sightings import ask_counts, counter_of
 from quorate.jepsen_like.simulation import Stream
 from quorate.jepsen_like.workloads import find_workload
 from quorate.node import Node
@@ -60,7 +64,9 @@ STATUS_S = 0.1
 WRITE_S = 0.5  # between two background writes
 WRITES = b"jepsen/acknowledged/"
 ATTACHED = b"jepsen/attached"
+COUNT_S = 0.001  # between two requests for the counts of a program that is stopping
 DRAIN_S = 10.0
+EXPORTS_S = 5.0  # for a program that has just started to announce its exports
 SNAPSHOT_AFTER_BYTES = 64_000  # so that a run of a minute has snapshots
 LINE_LIMIT_BYTES = 1 << 28
 STORE_VARIABLE = "QUORATE_JEPSEN_STORE"  # has the address, whose password must not be in a command line
@@ -85,6 +91,7 @@ class Setup:
     arguments: Sequence[Any] = ()  # of the workload's class
     attached: bool = False  # the cluster is the user's, and so are the cookie and the TLS files
     store: str = "raft"  # the engine
+    only_calls: bool = False  # it leaves all singletons to the program
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,6 +107,14 @@ class Status:
     commit_index: int = 0
     applied_index: int = 0
     voters: Sequence[str] = ()
+
+
+def _unexported(node: Node) -> list[str]:
+    """Return the classes of this node that have singletons or entities, and no node to run them."""
+    singletons = node.singletons
+    used = {one.kind for one in (*singletons.status(), *singletons.partitions())}
+    offered = {kind for member in singletons.members() if member.weight for kind in member.exports}
+    return sorted(used.intersection(node.exports.servers()) - offered)
 
 
 class AgentContext(RealContext):
@@ -157,6 +172,7 @@ class Agent:
         self._workload = find_workload(setup.workload)(*setup.arguments)
         self._tasks: set[asyncio.Task[None]] = set()
         self._program: asyncio.subprocess.Process | None = None
+        self._next_block: asyncio.Handle | None = None  # while the loop is kept busy
 
     async def run(self) -> int:
         """Serve until SIGTERM, or until the node or the program fails. Returns the exit code."""
@@ -181,6 +197,7 @@ class Agent:
         self._start(self._report())
         if context.open_node is not None and self._setup.writes:
             self._start(self._write(context.open_node))
+        counter = None if context.open_node is None else counter_of(context.open_node)
         self._event("ready")
         failure = asyncio.create_task(self._failure())
         await asyncio.wait([failure, asyncio.create_task(terminated.wait())], return_when="FIRST_COMPLETED")
@@ -189,6 +206,7 @@ class Agent:
                 log.info("drained: %s", await context.open_node.drain(DRAIN_S))
             except StoreError as error:  # another fault may keep it from the store
                 log.warning("not drained: %s", error)
+        self._keep_busy(0.0)  # from now on, no order could end that
         for task in self._tasks:
             task.cancel()
         await asyncio.sleep(0)
@@ -196,6 +214,8 @@ class Agent:
         self._event("stopped" if failed is None else "failed", failed)
         failure.cancel()
         await self._close()
+        if counter is not None and not context.layout.as_clients:
+            context.write("counts", self._setup.boot, counter())
         return int(failed is not None)
 
     async def _open(self) -> None:
@@ -213,6 +233,7 @@ class Agent:
                 tls=resolve_tls(env=os.environ) if setup.attached else None,
                 listen_host=setup.listen_host,
                 preset=setup.preset,
+                weight=0.0 if setup.only_calls else 1.0,
                 exports=self._workload.exports_at(self._context, setup.node, setup.boot),
                 **self._store_options(),
             )
@@ -247,12 +268,33 @@ class Agent:
         return await (next(asyncio.as_completed(tasks)) if tasks else asyncio.Future())
 
     async def _close(self) -> None:
-        if self._context.open_node is not None:
-            await self._context.open_node.close()
-        if self._program is not None and self._program.returncode is None:
-            self._program.terminate()
-            if (code := await self._program.wait()) not in (0, -signal.SIGTERM, 128 + signal.SIGTERM):
-                raise ChildProcessError(f"{self._setup.program[0]} exited with code {code} after SIGTERM")
+        node, program = self._context.open_node, self._program
+        async with AsyncExitStack() as afterwards:
+            if node is not None and program is not None and await self._awaits_hand_over(node):
+                afterwards.push_async_callback(node.close)
+                afterwards.callback(asyncio.create_task(self._follow_counts(node)).cancel)
+            elif node is not None:
+                await node.close()
+            if program is not None and program.returncode is None:
+                program.terminate()
+                if (code := await program.wait()) not in (0, -signal.SIGTERM, 128 + signal.SIGTERM):
+                    raise ChildProcessError(f"{self._setup.program[0]} exited with code {code} after SIGTERM")
+
+    async def _awaits_hand_over(self, node: Node) -> bool:
+        """Report the counts of the program. Returns whether it has answered, and has a `hand_over` that never ran."""
+        try:
+            counts = await ask_counts(node, self._context.layout.server(self._setup.node))
+        except QuorateError:
+            return False
+        self._context.write("counts", self._setup.boot, counts)
+        return any(one.get("hand_over") == 0 for one in counts["classes"].values())
+
+    async def _follow_counts(self, node: Node) -> None:
+        """A program hands its objects over just before it exits, and its counts end with it."""
+        while True:
+            if not await self._awaits_hand_over(node):
+                return
+            await asyncio.sleep(COUNT_S)
 
     def _event(self, kind: str, error: Exception | None = None) -> None:
         detail = "" if error is None else f"{type(error).__name__}: {error}"
@@ -280,7 +322,20 @@ class Agent:
                     case ["answer", id_, value]:
                         if (answer := self._context.asked.pop(id_, None)) and not answer.done():
                             answer.set_result(value)
+                    case ["busy", turn_s]:
+                        self._keep_busy(turn_s)
         os.killpg(0, signal.SIGKILL)  # the harness is gone
+
+    def _keep_busy(self, turn_s: float) -> None:
+        if self._next_block is not None:
+            self._next_block.cancel()
+        if turn_s > 0:
+            self._next_block = asyncio.get_running_loop().call_soon(self._block, turn_s)
+
+    def _block(self, turn_s: float) -> None:
+        time.sleep(turn_s)  # computing would also slow the other nodes of this computer
+        self._context.write("long turn")
+        self._next_block = asyncio.get_running_loop().call_soon(self._block, turn_s)
 
     async def _call(self, id_: int, method: str, args: list[Any]) -> None:
         context = self._context
@@ -309,6 +364,14 @@ class Agent:
         for peer in map(context.full, context.nodes):
             if peer != here.name and not here.is_linked(peer):
                 links.reach(peer)
+
+    async def find_unexported(self, context: AgentContext, node: str) -> list[str]:
+        """Return the classes that the workload uses, and the program does not export."""
+        here = context.node(node)
+        end_s = context.now + EXPORTS_S
+        while _unexported(here) and context.now < end_s:
+            await context.sleep(STATUS_S)
+        return _unexported(here)
 
     async def mark_cluster(self, context: AgentContext, node: str, workload: str) -> str | None:
         """Note in the store that a workload leaves its data there. If one already has, return its name instead."""

@@ -20,21 +20,24 @@ from typing import Any, Self, TypeVar
 
 import quorate
 from quorate.core import ConfigError
+from quorate.core.goals import FILE_VARIABLE
 from quorate.jepsen_like.goals import Goals, declared
 from quorate.jepsen_like.history import History, Op
 from quorate.jepsen_like.nemesis import topology
 from quorate.jepsen_like.record import LeaderRecord
 from quorate.jepsen_like.simulation import SimEvent
-from quorate.jepsen_like.workloads import Workload, find_workload
+from quorate.jepsen_like.testing.workload import SimpleWorkload
+from quorate.jepsen_like.workloads import WORKLOADS, Workload, find_workload
 
 from .agent import STORE_VARIABLE, Setup
-from .errors import HarnessError
+from .errors import CallFailed, HarnessError
 from .hosts.clocks import FakeClock
 from .hosts.disks import SmallDisk
 from .hosts.store import Site, server_logs
 from .hosts.workspace import Workspace, sweep
 from .journal import JournalReader
 from .layout import Layout, RealContext, filled
+from .lookout import Lookout
 from .machine import Machine, Surroundings
 from .networks import find_network
 from .networks.backend import PORTS, Backend, Shape
@@ -117,6 +120,7 @@ class RealCluster:
         self.machines: dict[str, Machine] = {}
         self.findings: list[str] = []
         self.goals = Goals(declared(type(self.workload), *self.workload.exports))
+        self.lookout = Lookout(self.machines)
         self.swept: list[str] = []
         self.leaders: list[LeaderRecord] = []
         self.acknowledged: dict[str, tuple[float, float]] = {}
@@ -157,6 +161,8 @@ class RealCluster:
         self.workspace = stack.enter_context(Workspace())
         self._journal = JournalReader(self.workspace.path / "journal")
         stack.callback(self._journal.close)
+        self._program_goals = JournalReader(self.workspace.path / "goals")
+        stack.callback(self._program_goals.close)
         stack.push_async_callback(network.close)
         await network.open()
         await self.store.open(Site(self.workspace, network, stack, self._fail))
@@ -164,6 +170,8 @@ class RealCluster:
         # The agents import the same library as the harness, wherever it was found.
         path = [str(Path(quorate.__file__).parents[1]), *filter(None, [os.environ.get("PYTHONPATH")])]
         environment = {**self._settings(), "PYTHONPATH": os.pathsep.join(path)}
+        if self._program_owns():
+            environment[FILE_VARIABLE] = str(self._program_goals.path)
         if sys.dont_write_bytecode:  # each start of a node would compile the library again
             environment |= {
                 "PYTHONDONTWRITEBYTECODE": "",
@@ -182,6 +190,14 @@ class RealCluster:
             machine.small_disk = SmallDisk(self.workspace, machine.data_dir.parent)
             await machine.small_disk.open(machine.wrapped)
         self._start(self._keep_reading())
+
+    def _program_owns(self) -> bool:
+        """Whether the agents leave all singletons to the user's program, which then reports its goals.
+
+        The classes of a built-in workload write to the history, so only agents can run them. An attached cluster cannot report goals.
+        """
+        built_in = isinstance(self.workload, tuple(WORKLOADS.values()))
+        return runs_a_program(self.spec) and not built_in and not self.spec.attach
 
     def _network(self) -> Backend:
         return find_network(self.spec.network)([*self.spec.names, *self.store.machines])
@@ -219,6 +235,7 @@ class RealCluster:
             preset=spec.preset,
             path=list(sys.path),
             writes=self.writes,
+            only_calls=self._program_owns(),
             arguments=self._arguments,
             store=self.store.engine,
             program=[filled(part, layout, name, host, data_dir) for part in program],
@@ -240,9 +257,25 @@ class RealCluster:
 
     # -- its state -----------------------------------------------------------------------------------------
 
+    async def observe(self) -> None:
+        """Start the `lookout`, for a user's workload whose clients have nodes."""
+        if self.spec.is_users and self.workload.needs_node:
+            for name in self.machines:
+                self._start(self.lookout.watch(name, self.context.layout))
+
     async def collect(self) -> dict[str, str]:
         """Return the logs of the nodes and of the store's servers by name, at the end of a run."""
         return {name: machine.log() for name, machine in self.machines.items()} | server_logs(self.workspace)
+
+    async def check_exports(self) -> None:
+        """Raise `CallFailed` if the clients wait for a class that the program lacks. All nodes must serve."""
+        if not (self.workload.needs_node and self._program_owns()):
+            return
+        if kinds := await self.machines[self.spec.names[0]].call("agent.find_unexported"):
+            raise CallFailed(
+                f"the workload uses {', '.join(kinds)}, which no node of the program runs. The harness's clients "
+                "run no singletons, so the program must export each class."
+            )
 
     def leader(self) -> str | None:
         """Return the node that considers itself the store's leader, in the highest term and most recently, or None."""
@@ -301,6 +334,8 @@ class RealCluster:
     def _read(self) -> None:
         if self._closing:
             return
+        for events in self._program_goals.read():
+            self.goals.add(*events)
         for name, *record in self._journal.read():
             try:
                 self._receive(self.machines[name], record)
@@ -372,5 +407,9 @@ def runs_a_program(spec: RealSpec) -> bool:
     if not runs and not workload.needs_node:
         raise ConfigError(
             f"the workload {spec.workload} opens no node, so it needs --node-command or --attach"
+        )
+    if not runs and issubclass(workload, SimpleWorkload) and workload.node_url:
+        raise ConfigError(
+            f"the workload {spec.workload} has a node_url, so it needs --node-command or --attach"
         )
     return runs

@@ -1,6 +1,6 @@
 """The kinds of faults of real runs: what each needs of this computer, how it is injected, and plans of them.
 
-Faults run in four lanes: network, clocks, database, and processes with their disks. The faults of one lane follow each other,
+Faults run in five lanes: network, clocks, database, event loops, and processes with their disks. The faults of one lane follow each other,
 and the lanes run concurrently. A real run is too slow for the swarm of random plans that the simulation has. So a plan takes
 turns among the groups, and has every kind before it repeats one.
 """
@@ -61,6 +61,7 @@ WAYS: dict[str, Way] = {
     **_ways(injectors.kill, "", "kill-one", "kill-leader", "kill-minority", "kill-all"),
     **_ways(injectors.pause, "", *_group("pause")),
     **_ways(injectors.starve, "", "cpu-slow"),
+    **_ways(injectors.busy_loop, "own-loops", "busy-loop"),
     **_ways(injectors.restart, "", *_group("restart")),
     **_ways(injectors.wall_clock, "faketime", "clock-jump", "clock-strobe"),
     **_ways(injectors.failing_disk, "logs strace", *_group("disk")),
@@ -98,6 +99,8 @@ def ways_of(spec: RealSpec) -> dict[str, Way]:
 def lane_of(kind: str) -> str:
     if kind == "database-cut":
         return "network"
+    if kind == "busy-loop":
+        return "event loops"
     lanes = {"partition": "network", "link": "network", "clock": "clocks", "database": "database"}
     return lanes.get(ALL_KINDS[kind].group, "processes")
 
@@ -121,6 +124,9 @@ class Limits:
         self._lacks["spares"] = None if spec.spares else "it needs --spares"
         self._lacks["own-nodes"] = (
             "the harness cannot repair another program" if runs_a_program(spec) else None
+        )
+        self._lacks["own-loops"] = (
+            "the harness cannot block the event loop of another program" if runs_a_program(spec) else None
         )
         self._lacks["postgresql"] = None if spec.store == "postgresql" else "it needs --store postgresql"
         self._lacks["logs"] = None if spec.store in REPLICATED else "the nodes of this store keep no log"
@@ -219,7 +225,7 @@ def drawn(rng: Stream, kind: str, spec: RealSpec, timing: Timing) -> Fault:
     lifetime_s = timing.session_ttl_s
     for_s = lifetime_s * (HANG if kind.startswith("disk-hang") else rng.uniform(SHORTEST, LONGEST))
     gap_s = lifetime_s * rng.uniform(*(DATABASE_GAP if lane_of(kind) == "database" else GAP))
-    fault = draw_fault(rng, ALL_KINDS[kind], spec.names, timing, gap_s, for_s)
+    fault = draw_fault(rng, ALL_KINDS[kind], spec.names, timing, gap_s, spec.fault_time_s or for_s)
     if kind.startswith("clock-"):
         return replace(fault, amount=fault.amount + (LEAST_JUMP_S if fault.amount > 0 else -LEAST_JUMP_S))
     if kind.startswith("rot-"):

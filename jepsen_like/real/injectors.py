@@ -16,6 +16,7 @@ from quorate.cluster_store import REPLICATED
 from quorate.consensus import DiskFailed
 from quorate.jepsen_like.losses import LOG_LOST
 from quorate.jepsen_like.nemesis import Fault, topology
+from quorate.jepsen_like.nemesis.kinds import without_leader
 from quorate.jepsen_like.simulation import NodeDied, NodeIsDown
 from quorate.presets import Preset, times_of
 
@@ -51,6 +52,8 @@ class Strike:
         self.detail = ""
         self.began_s = cluster.context.now
         self.nodes = self._aim()
+        self.kind = fault.kind if cluster.leader() in self.nodes else without_leader(fault.kind)
+        """The kind in its record. A fault of the leader counts as one only if it hits the leader."""
         self.in_place = False
         """Whether it is injected, and only waits for its end."""
         self._hurry = hurry
@@ -295,6 +298,23 @@ async def starve(strike: Strike) -> None:
         strike.detail = f"stopped {strike.evidence} times"
 
     await strike.last(cycle, every_s=SLICE_S)
+
+
+async def busy_loop(strike: Strike) -> None:
+    machines = strike.machines
+    before = sum(machine.long_turns for machine in machines)
+
+    async def look() -> None:
+        strike.evidence = sum(machine.long_turns for machine in machines) - before
+        strike.detail = f"{strike.evidence} long turns"
+
+    try:
+        for machine in machines:
+            machine.keep_busy(strike.fault.amount)
+        await strike.last(look)
+    finally:
+        for machine in machines:
+            machine.keep_busy(0.0)
 
 
 # -- clocks ------------------------------------------------------------------------------------------------

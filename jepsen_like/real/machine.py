@@ -52,6 +52,11 @@ class Machine:
         """How the last start has ended; None while it lasts."""
         self.damaged = False
         """Whether it has ended because of its data directory."""
+        self.long_turns = 0
+        """How many turns `keep_busy` has made long, in all starts."""
+        self.last_counts: dict[int, dict[str, Any]] = {}
+        """By start: how often the hooks had run when it stopped."""
+        self._turn_s = 0.0  # see `keep_busy`
         self.small_disk: SmallDisk | None = None
         self.clock: FakeClock | None = None
         self.home = around.workspace.path / self.name
@@ -114,6 +119,7 @@ class Machine:
         self.files.mkdir(parents=True, exist_ok=True)
         ours, theirs = socket.socketpair()
         _, self._orders = await asyncio.open_connection(sock=ours)
+        self.send("busy", self._turn_s)
         with theirs:
             setup = replace(self._setup, boot=self.boots, socket=theirs.fileno())
             argv = [sys.executable, "-m", AGENT, json.dumps([asdict(around.context.layout), asdict(setup)])]
@@ -164,6 +170,11 @@ class Machine:
         if self._process is not None:
             self._process.resume()
         self.paused = False
+
+    def keep_busy(self, turn_s: float) -> None:
+        """Make each turn of its event loop take this much longer, also after restarts. 0 ends that."""
+        self._turn_s = turn_s
+        self.send("busy", turn_s)
 
     async def is_stopped(self) -> bool:
         """Whether the operating system confirms that it is paused."""
@@ -232,6 +243,10 @@ class Machine:
         match record:
             case ["status", fields]:
                 self.status = Status(**fields)
+            case ["counts", start, counts]:
+                self.last_counts[start] = counts
+            case ["long turn"]:
+                self.long_turns += 1
             case ["event", at_s, "ready", _, _]:
                 self.ready = self._killed_s is None
                 self._happened("ready", at_s=at_s)

@@ -55,11 +55,11 @@ class RealNemesis:
                 await cluster.until(cluster.leader, LEADER_S * cluster.workload.needs_node)
             strike = Strike(cluster, fault, hurry or self._hurry)
             self.under_way.append(strike)
-            self._note("fault", {"kind": fault.kind, "nodes": list(strike.nodes)})
+            self._note("fault", {"kind": strike.kind, "nodes": list(strike.nodes)})
             await ways_of(cluster.spec)[fault.kind].inject(strike)
             if ALL_KINDS[fault.kind].group in ("kill", "pause") and {*strike.nodes} == {*cluster.spec.names}:
                 await cluster.until(self._served, PATIENCE_S)
-            self._note("fault over", {"kind": fault.kind, "nodes": list(strike.nodes)})
+            self._note("fault over", {"kind": strike.kind, "nodes": list(strike.nodes)})
             self.under_way.remove(strike)
             self._records.append(_record(strike, cluster.context.now))
             return self._records[-1]
@@ -92,7 +92,7 @@ class RealNemesis:
                 group.create_task(lane(faults))
 
     async def heal(self) -> None:
-        """End the faults in progress early, and wait until every node serves. Raises `StillDown`."""
+        """End the faults in progress early, and wait until every node serves. Raises `StillDown`, `CallFailed`."""
         cluster = self._cluster
         self._hurry.set()
         for lock in list(self._lanes.values()):
@@ -102,6 +102,7 @@ class RealNemesis:
         self._note("healed", {"lost": []})
         if not await cluster.until(lambda: not cluster.not_serving(), HEAL_S):
             raise StillDown(tuple(cluster.not_serving()), HEAL_S, cluster.findings)
+        await cluster.check_exports()
 
     def _note(self, f: str, value: object) -> None:
         self._cluster.context.note("nemesis", f, None, value, type_="info")
@@ -114,4 +115,4 @@ def _kinds_of(words: Collection[str]) -> list[str]:
 def _record(strike: Strike, until_s: float | None) -> FaultRecord:
     until_ns = None if until_s is None else round(until_s * 1e9)
     from_ns = round(strike.began_s * 1e9)
-    return FaultRecord(strike.fault.kind, strike.nodes, from_ns, until_ns, strike.evidence, strike.detail)
+    return FaultRecord(strike.kind, strike.nodes, from_ns, until_ns, strike.evidence, strike.detail)

@@ -19,6 +19,7 @@ from quorate.core import ConfigError
 from quorate.jepsen_like.checkers import check_evidence, served_during
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.losses import LostEnd, excusing, lost_ends
+from quorate.jepsen_like.nemesis.kinds import kind_of
 from quorate.jepsen_like.record import RunRecord, Window
 from quorate.jepsen_like.runs.checking import Checked, check_run, guarded, told, unfinished
 from quorate.jepsen_like.runs.runner import LATE_S, SERVED_MIN
@@ -33,6 +34,7 @@ from .cluster import RealCluster
 from .errors import CallFailed, HarnessError
 from .faults import choose, plan_faults
 from .nemesis import RealNemesis
+from .owner_faults import OwnerFaults
 from .spec import RealSpec
 
 OVERTIME_S = 600.0  # operations are planned for this much longer, because faults may take longer
@@ -92,13 +94,13 @@ class RealRun:
         )
         if cluster.key_prefix:
             operations = tuple(replace(op, key=cluster.key_prefix + op.key) for op in operations)
+        await cluster.observe()
         await _within(SETTLE_S, workload.begin(context), "the workload's preparation was not done")
         context.started_s = context.now
         self.phase = "faults"
         async with asyncio.TaskGroup() as group:
             clients = group.create_task(carry_out(context, workload, operations))
-            lanes = plan_faults(spec, self.choice, times_of(Preset(spec.preset)).timing)
-            await nemesis.run(lanes, spec.time_s, self.choice.required)
+            await self._inject()
             self.phase, self._time_s = "healing", round(context.now - context.started_s, 1)
             await nemesis.heal()
             await asyncio.sleep(AFTER_S)
@@ -106,8 +108,20 @@ class RealRun:
             await _within(LATE_S, clients, "clients were not done")
         self.phase = "settling"
         await _within(SETTLE_S, workload.settle(context), "the workload's last probes were not done")
+        await cluster.lookout.refresh()
         if cluster.writes:
             self._verdicts.append(await self._check_writes())
+
+    async def _inject(self) -> None:
+        """A user's workload first gets the faults of owners. All other kinds share the rest of the time."""
+        spec, context = self.spec, self.cluster.context
+        end_s = context.now + spec.time_s
+        if spec.is_users:
+            await OwnerFaults(self.cluster, self.nemesis, self.choice.kinds).run(spec.time_s)
+        had = {name for fault in self.nemesis.records for name in (fault.kind, kind_of(fault.kind).group)}
+        required = [name for name in self.choice.required if name not in had]
+        lanes = plan_faults(spec, self.choice, times_of(Preset(spec.preset)).timing)
+        await self.nemesis.run(lanes, max(0.0, end_s - context.now), required)
 
     def _served(self) -> bool:
         """Whether enough operations were acknowledged during faults. On a busy machine, that takes longer."""
@@ -203,6 +217,9 @@ class RealRun:
             verdicts.append(judge("harness", [], 1, "it failed at the end of the run", doubts=cluster.doubts))
         if cluster.findings:
             verdicts.append(judge("nodes", cluster.findings, 1, "events that no fault explains"))
+        coverage = cluster.lookout.sightings.coverage(history)
+        if spec.require_hooks:
+            verdicts.append(coverage.verdict())
         injected = Counter(fault.kind for fault in faults)
         figures = {
             "starts": sum(machine.boots for machine in cluster.machines.values()),
@@ -222,6 +239,7 @@ class RealRun:
             command=spec.command(),
             figures=figures,
             logs=logs,
+            coverage=coverage if spec.is_users else None,
             homes=cluster.context.homes,
             where=f"real processes, {spec.network}" + f", {spec.store}" * (spec.store != "raft"),
         )

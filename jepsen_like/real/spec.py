@@ -5,6 +5,7 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 
 from quorate.core import ConfigError
+from quorate.jepsen_like.runs.spec import require_fault_length
 from quorate.jepsen_like.workloads import Workload, find_workload
 from quorate.presets import Preset
 
@@ -24,6 +25,7 @@ class RealSpec:
     The run lasts until each group of faults has had its turn, or with `each_kind` each kind.
     `attach` is the file of a cluster that already runs. It decides `nodes` and `network`.
     `store` is the name of an engine, whose servers the harness starts itself.
+    `fault_time_s` is the length of each fault. With `require_hooks`, a hook that never ran makes the run unknown.
     """
 
     workload: str = "registry"
@@ -40,9 +42,14 @@ class RealSpec:
     each_kind: bool = False
     attach: str = ""
     store: str = "raft"
+    fault_time_s: float | None = None
+    require_hooks: bool = False
     attachment: Attachment | None = field(default=None, init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
+        require_fault_length(self.fault_time_s)
+        if self.require_hooks and not self.is_users:
+            raise ConfigError("--require-hooks is for your own workload: add --workload module:Class")
         self._check_store()
         if self.attach:
             self._attach()
@@ -109,6 +116,11 @@ class RealSpec:
         if self.attachment is not None:
             return tuple(self.attachment.nodes)
         return tuple(f"n{number}" for number in range(1, self.nodes + 1))
+
+    @property
+    def is_users(self) -> bool:
+        """Whether the workload is a user's own."""
+        return ":" in self.workload
 
     def command(self) -> str:
         """Return the command that runs the same plans again."""

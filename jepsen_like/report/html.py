@@ -13,6 +13,7 @@ from typing import Any
 from quorate.core.runtime.escapes import printable_lines
 from quorate.jepsen_like.record import SIMULATION, RunRecord
 
+from .coverage import coverage_section
 from .excerpts import linked, shown_windows
 from .gaps import Gap, gaps_of
 from .marks import Mark, marks_of, page_data
@@ -43,7 +44,7 @@ def render(record: RunRecord) -> str:
             _masthead(record, marks, gaps),
             *(window_section(record, window, marks, first=not n) for n, window in enumerate(windows)),
             *((_timeline(marks), verdicts) if record.outcome == "valid" else (verdicts, _timeline(marks))),
-            story_section(record.stories),
+            story_section(record.stories) + coverage_section(record.coverage),
             f'<section id="gaps"><h2>Availability</h2>{gap_table(gaps, record.faults)}</section>'
             if marks
             else "",
@@ -100,6 +101,7 @@ def _masthead(record: RunRecord, marks: list[Mark], gaps: list[Gap]) -> str:
         "timeline": marks and "Timeline",
         "verdicts": "Verdicts",
         "stories": record.stories and "Stories",
+        "coverage": record.coverage and "Coverage",
         "gaps": marks and "Availability",
         "faults": "Faults",
         "operations": "Operations",

@@ -6,8 +6,10 @@ Invalid runs come first, then unknown ones, then valid ones.
 from collections.abc import Sequence
 from urllib.parse import quote
 
+from quorate.jepsen_like.coverage import Coverage
 from quorate.jepsen_like.verdict import Verdict
 
+from .coverage import coverage_section
 from .html import page
 from .summary import RunSummary
 from .text import count, escape, figure, seconds
@@ -42,10 +44,12 @@ def index_page(
     shown = "".join(f"<div><dt>{name}</dt><dd>{value}</dd></div>" for name, value in tiles)
     squares = "".join(_square(run, link) for run, link in listed)
     reasons = "".join(
-        f'<p class="reason"><strong>goals:</strong> {escape(problem)}</p>'
+        f'<p class="reason"><strong>{escape(verdict.checker)}:</strong> {escape(problem)}</p>'
         for verdict in missed
         for problem in verdict.problems
     )
+    covered = [run.coverage for run in runs if run.coverage is not None]
+    coverage = coverage_section(sum(covered, Coverage()) if covered else None)
     body = f"""<header class="masthead {worst}">
 <p class="brand">quorate <span>runs</span></p>
 <div class="headline"><span class="badge big">{worst}</span>
@@ -53,7 +57,7 @@ def index_page(
 {reasons}<dl class="tiles">{shown}</dl>
 </header>
 <section><h2>Seeds</h2><div class="squares">{squares}</div></section>
-<section><h2>Runs</h2>{_table(listed)}</section>"""
+{coverage}<section><h2>Runs</h2>{_table(listed)}</section>"""
     return page(f"{worst}: {count(len(runs), 'run')} of {workloads}", body)
 
 

@@ -12,6 +12,7 @@ from typing import Any
 from xml.etree import ElementTree
 
 from quorate.core.runtime.escapes import printable_lines
+from quorate.jepsen_like.coverage import Coverage
 from quorate.jepsen_like.record import FaultRecord, RunRecord, Window
 from quorate.jepsen_like.verdict import Outcome, Verdict
 
@@ -36,6 +37,7 @@ class RunSummary:
     trace_hash: str
     command: str
     figures: dict[str, Any] = field(default_factory=dict)
+    coverage: Coverage | None = None
 
     @property
     def operation_count(self) -> int:
@@ -72,6 +74,7 @@ def summarise(record: RunRecord) -> RunSummary:
         trace_hash=record.trace_hash,
         command=record.command,
         figures=dict(record.figures),
+        coverage=record.coverage,
     )
 
 
@@ -98,6 +101,7 @@ def document(run: RunSummary) -> dict[str, Any]:
         "figures": run.figures,
         "trace_hash": run.trace_hash,
         "command": run.command,
+        **({} if run.coverage is None else {"coverage": asdict(run.coverage)}),
     }
 
 

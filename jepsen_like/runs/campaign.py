@@ -22,6 +22,7 @@ from typing import Any
 
 from quorate.core import ConfigError
 from quorate.core.runtime.real import RealClock
+from quorate.jepsen_like.coverage import Coverage
 from quorate.jepsen_like.goals import GoalEvent, Goals
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.kept import kept
@@ -30,7 +31,7 @@ from quorate.jepsen_like.report import RunSummary, render, summarise
 from quorate.jepsen_like.report.excerpts import shown_windows, span_of
 from quorate.jepsen_like.report.marks import marks_of, window_marks
 from quorate.jepsen_like.simulation.trace import deliveries
-from quorate.jepsen_like.verdict import Outcome, judge
+from quorate.jepsen_like.verdict import Outcome, Verdict, judge
 from quorate.presets import Preset
 
 from .checking import told
@@ -188,7 +189,8 @@ def quiet() -> Iterator[None]:
 class Tally:
     """The totals of many runs. `faults` counts the injected faults by kind, and `proven` those with evidence.
 
-    `repeated` counts the runs that needed other faults: see `run`. `goals` are those of all runs together.
+    `repeated` counts the runs that needed other faults: see `run`. `goals` and `coverage` are those of all runs together.
+    With `require_hooks`, a hook that never ran makes the outcome unknown.
     """
 
     outcomes: Counter[Outcome] = field(default_factory=Counter)
@@ -200,10 +202,14 @@ class Tally:
     messages: int = 0
     repeated: int = 0
     goals: Goals = field(default_factory=Goals)
+    coverage: Coverage | None = None
+    require_hooks: bool = False
 
     def add(self, run: RunSummary, goals: Iterable[GoalEvent] = ()) -> None:
         self.goals.add(*goals)
         self.outcomes[run.outcome] += 1
+        if run.coverage is not None:
+            self.coverage = (self.coverage or Coverage()) + run.coverage
         for verdict in run.verdicts:
             self.verdicts.setdefault(verdict.checker, Counter())[verdict.outcome] += 1
         self.faults.update(fault.kind for fault in run.faults)
@@ -212,7 +218,13 @@ class Tally:
             self.operations.setdefault(f, Counter()).update(counts)
         self.simulated_s += run.figures.get("simulated_s", 0.0)
         self.messages += run.figures.get("messages", 0)
-        self.repeated += "attempt" in run.figures
+        self.repeated += "attempt" in run.figures or "aim" in run.figures
+
+    def missed(self) -> tuple[Verdict, ...]:
+        """Return the verdicts on the goals and the required hooks that no run has reached."""
+        if self.require_hooks and self.coverage is not None and self.coverage.gaps():
+            return (*self.goals.missed(), self.coverage.verdict())
+        return self.goals.missed()
 
     @property
     def runs(self) -> int:
@@ -223,7 +235,7 @@ class Tally:
         """The worst outcome: invalid, else unknown (also without runs, or if no run reached a goal), else valid."""
         if self.outcomes["invalid"]:
             return "invalid"
-        if self.outcomes["unknown"] or not self.runs:
+        if self.outcomes["unknown"] or not self.runs or self.missed():
             return "unknown"
         return self.goals.verdict().outcome if self.goals else "valid"
 
@@ -244,5 +256,6 @@ class Tally:
             "simulated_s": round(self.simulated_s, 3),
             "messages": self.messages,
             "repeated": self.repeated,
+            **({} if self.coverage is None else {"coverage": asdict(self.coverage)}),
             **({"goals": asdict(self.goals.verdict())} if self.goals else {}),
         }

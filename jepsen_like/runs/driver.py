@@ -21,7 +21,8 @@ from quorate.jepsen_like.goals import GoalEvent, Goals, collecting
 from quorate.jepsen_like.history import History, Process
 from quorate.jepsen_like.nemesis import Nemesis
 from quorate.jepsen_like.record import FaultRecord, LeaderRecord, RunRecord
-from quorate.jepsen_like.simulation import Simulation, simulate
+from quorate.jepsen_like.sightings import Sightings, counter_of, moves_seen
+from quorate.jepsen_like.simulation import SimEvent, Simulation, simulate
 from quorate.jepsen_like.verdict import judge
 from quorate.jepsen_like.watchdogs import Watchdogs
 
@@ -50,6 +51,7 @@ class Body(ABC):
     goals: Sequence[GoalEvent] = ()
     command = ""
     timing: Timing | None = None  # if not that of the preset
+    covers = False  # the record has the coverage
     explains = False  # the record has the nodes' logs and, unless the run is valid, the stories of objects
 
     @abstractmethod
@@ -92,6 +94,8 @@ class Run(Generic[B_co]):
         self._findings: Sequence[str] = ()
         self._leaders: list[LeaderRecord] = []
         self._owners = Owners()
+        self._sightings = Sightings()
+        self._counters: dict[tuple[str, int], Callable[[], dict[str, Any]]] = {}  # by node and start
         self._logs = NodeLogs()
         self._stories = Stories()
         self._watching: asyncio.Task[None] | None = None
@@ -150,6 +154,7 @@ class Run(Generic[B_co]):
             goals=tuple(self.goals.events),
             marks=dict(sorted(self._marks.items())),
             stories=self._stories.involved(named, self.history) if problems else (),
+            coverage=self._sightings.coverage(self.history) if body.covers else None,
         )
 
     async def _main(self, trace: bool) -> None:
@@ -169,6 +174,7 @@ class Run(Generic[B_co]):
             trace=trace,
         ) as sim:
             self.sim = sim
+            sim.program.stand_ins[Simulation] = sim  # so that a `FencedTable` finds the holders of names
             watchdogs = Watchdogs(sim, late=LATE_WATCHDOGS) if spec.watchdog else None
             logging = self._logs.collecting(sim.loop) if self.body.explains else nullcontext()
             if self.body.explains:
@@ -187,6 +193,10 @@ class Run(Generic[B_co]):
 
     async def _play(self, nemesis: Nemesis) -> None:
         self.nemesis = nemesis
+        if self.body.covers:
+            self.sim.on_event(self._happened)
+            for name in filter(self.sim.ready, self.sim.names):
+                self._keep_counter(name)
         try:
             await self.body.play(self)
             if self._watching is not None and self._watching.done():  # it ends only with an error
@@ -194,6 +204,9 @@ class Run(Generic[B_co]):
         finally:
             if self._watching is not None:
                 self._watching.cancel()
+            self._sight()
+            for (name, start), counter in self._counters.items():
+                self._sightings.set_counts(name, start, counter())
             self.faults, self._findings = nemesis.records, nemesis.findings
 
     async def _watch(self, witness: Callable[[], object], every_s: float, owners: bool) -> None:
@@ -211,7 +224,21 @@ class Run(Generic[B_co]):
                         self._leaders.append(LeaderRecord(round(sim.now * 1e9), name, term, term > 0))
                 if owners:
                     self._owners.look(sim)
+                self._sight()
             await sim.run_for(every_s)
+
+    def _sight(self) -> None:
+        if not self.body.covers:
+            return
+        for name in filter(self.sim.ready, self.sim.names):
+            self._sightings.add_moves(moves_seen(self.sim.node(name)))
+
+    def _happened(self, event: SimEvent) -> None:
+        if event.kind == "ready" and self.sim.ready(event.node):
+            self._keep_counter(event.node)
+
+    def _keep_counter(self, name: str) -> None:
+        self._counters[name, self.sim.boot(name)] = counter_of(self.sim.node(name))
 
     def _measure(self, watchdogs: Watchdogs | None) -> None:
         sim, stats = self.sim, self.sim.stats()
@@ -241,11 +268,20 @@ def drive(spec: RunSpec, make_body: Callable[[RunSpec], B_co], *, trace: bool = 
     """Run a body, and return the finished run.
 
     If random faults prove nothing, the run is repeated with those of the next `attempt`, which is then in the record's
-    `figures`. With `trace`, so are the lines of the trace.
+    `figures`. With `trace`, so are the lines of the trace. If faults of owners leave the outcome unknown, those of the cluster follow.
     """
+    figures = {}
+    if spec.aims_at_owners:
+        run = Run(make_body(spec))
+        run.carry_out(trace=trace)
+        if run.record.outcome != "unknown":
+            return run
+        spec = replace(spec, aim="cluster")
+        figures["aim"] = spec.aim
     while True:
         run = Run(make_body(spec))
         run.carry_out(trace=trace)
+        run.record.figures.update(figures)
         random = spec.plan is None and run.body.spec.plan
         if not random or spec.attempt + 1 >= ATTEMPTS or not run.body.proves_nothing(run.record):
             return run

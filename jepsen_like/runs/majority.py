@@ -73,6 +73,7 @@ class MajorityProbe:
         self._memory_s = LAG_MEMORY * timing.election_s
         self._lagged_s: dict[str, float] = {}  # when it last stepped down for a lag, since it started
         self._voteless: Collection[str] = ()  # voters whose new directory or log is not admitted yet
+        self._voteless_s = dict.fromkeys(sim.names, sim.now)  # when it was last one of those
         self._finishing = False
         self._checked = 0
         self._problems: dict[str, str] = {}  # by problem and node, so that each is reported once
@@ -113,6 +114,7 @@ class MajorityProbe:
             name for name in filter(sim.ready, voters) if sim.node(name).store.status().role == "learner"
         }
         self._voteless = learners | self._nemesis.emptied()
+        self._voteless_s.update(dict.fromkeys(self._voteless, now))
         touched = self._touched(NO_FAULT_IN_SQL if sim.has_database else NO_FAULT)
         if self._lags_again():
             touched = set(sim.names)
@@ -135,7 +137,7 @@ class MajorityProbe:
                 self._asking[name] = asyncio.create_task(self._ask(name), name=f"probe of {name}")
         for name in self._untouched_majority(self.bound_s):
             silent_s = now - self._served_s[name]
-            if silent_s > self.bound_s:
+            if silent_s > self.bound_s and self._had_votes_throughout():
                 self._tell(f"{name} writes", f"{name} has written nothing for {silent_s:.1f} s")
         hurt = self._touched((*NO_FAULT, "partition"))
         healthy = [one for one in sim.names if one not in hurt and sim.ready(one) and not sim.paused(one)]
@@ -143,6 +145,12 @@ class MajorityProbe:
             if probe is not None:
                 probe.look(healthy)
         self._nemesis.held = self._finishing or self._stalled()
+
+    def _had_votes_throughout(self) -> bool:
+        """Whether the untouched nodes were a majority for all of `bound_s`. Before a cluster's first start, they have no votes."""
+        since_s = self._sim.now - self.bound_s
+        votes = sum(max(self._touched_s[name], self._voteless_s[name]) <= since_s for name in self._voters)
+        return not self._voters or 2 * votes > len(self._voters)
 
     def _touched(self, harmless: Collection[str]) -> set[str]:
         """The nodes that a fault names, unless it is in one of these groups."""

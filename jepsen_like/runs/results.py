@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any, Literal
 
+from quorate.jepsen_like.coverage import Coverage
 from quorate.jepsen_like.goals import GoalEvent
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.kept import from_json
@@ -87,4 +88,5 @@ def summary_from_json(found: dict[str, Any]) -> RunSummary:
         trace_hash=found["trace_hash"],
         command=found["command"],
         figures=found["figures"],
+        coverage=from_json(Coverage, found["coverage"]) if "coverage" in found else None,
     )

@@ -62,6 +62,7 @@ class _WorkloadBody(Body):
         self.exports, self.goals = workload.exports, declared(type(workload), *workload.exports)
         if workload.has_bursts:
             self.exports = (*self.exports, Bottleneck)
+        self.covers = ":" in spec.workload
         self._bursts: Bursts | None = None
         self._context: RunContext | None = None
         self._majority: MajorityProbe | None = None

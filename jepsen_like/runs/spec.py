@@ -6,6 +6,7 @@ shrunk or replayed.
 """
 
 import json
+import math
 import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -17,6 +18,8 @@ from quorate.core.values.passwords import without_password
 from quorate.jepsen_like.json_values import read_json
 from quorate.jepsen_like.nemesis import KINDS, Fault, PlanError, dump_plan, parse_plan, plan, select
 from quorate.jepsen_like.nemesis.kinds import LOSSY, SIM_KINDS
+from quorate.jepsen_like.nemesis.owner_plans import COVERED, THEMES, owner_plan
+from quorate.jepsen_like.observers import has_own_work
 from quorate.jepsen_like.simulation import Stream
 from quorate.jepsen_like.simulation.simulation import SQL
 from quorate.jepsen_like.workloads import PlannedOp, find_workload
@@ -27,6 +30,7 @@ TIME_S = 20.0
 AFTER_S = 4.0  # how long clients go on after the heal
 SNAPSHOTS = (1_000, 4_000, 64_000, 16 << 20)
 SQL_SNAPSHOTS = (1_000, 4_000, 32_000)  # so that nearly every run compacts its log
+AIMS = ("cluster", "owners", "both")
 NEED_KEEPERS = (
     "disk",
     "rot",
@@ -40,8 +44,9 @@ _WHOLE = ("nodes", "members", "spares", "seed", "attempt", "client")
 _TYPES: Mapping[str, tuple[str, tuple[type, ...]]] = {
     **dict.fromkeys(_WHOLE, ("a whole number", (int,))),
     **dict.fromkeys(("time_s", "rate", "at_s"), ("a number", (int, float))),
-    **dict.fromkeys(("workload", "faults", "preset", "store"), ("a string", (str,))),
+    **dict.fromkeys(("workload", "faults", "preset", "store", "aim"), ("a string", (str,))),
     "snapshot_after_bytes": ("a whole number or null", (int, type(None))),
+    "fault_s": ("a number or null", (int, float, type(None))),
     "watchdog": ("true or false", (bool,)),
 }
 
@@ -58,6 +63,9 @@ class RunSpec:
     begin per second. `store` is raft, pysyncobj or sql. PySyncObj cannot replace a voter, so no data directory is lost then.
     With sql, faults of the database replace those of disks.
     With `watchdog`, each node has one, which reports that it was killed. Each `attempt` has other random faults and choices: see `drive`.
+
+    `aim` says what random faults test: the "cluster" (`planning.py`), the "owners" (`owner_plans.py`), or "both", where every tenth
+    seed tests the cluster. The default is "both" for a user's workload, and otherwise "cluster". `fault_s` is the length of random faults.
     """
 
     workload: str = "registry"
@@ -76,8 +84,13 @@ class RunSpec:
     order: Order | None = None
     snapshot_after_bytes: int | None = None
     watchdog: bool = False
+    aim: str = ""
+    fault_s: float | None = None
 
     def __post_init__(self) -> None:
+        require_fault_length(self.fault_s)
+        if self.aim and self.aim not in AIMS:
+            raise ConfigError(f"the aim of faults must be cluster, owners or both, not {self.aim!r:.40}")
         if find_workload(self.workload).real_only:
             raise ConfigError(
                 f"the workload {self.workload} runs only on real processes: use `quorate jepsen run`"
@@ -100,6 +113,14 @@ class RunSpec:
     def names(self) -> tuple[str, ...]:
         return tuple(f"n{number}" for number in range(1, self.nodes + 1))
 
+    @property
+    def aims_at_owners(self) -> bool:
+        """Whether this seed has random faults that are meant for owners."""
+        if self.plan is not None or self.faults == "none":
+            return False
+        aim = self.aim or ("both" if ":" in self.workload else "cluster")
+        return aim == "owners" or (aim == "both" and self.seed % (len(THEMES) + 1) != 0)
+
     def settled(self) -> "RunSpec":
         """Return the spec with everything filled in that follows from the seed."""
         knobs = Stream(self.seed, "knobs")
@@ -109,7 +130,13 @@ class RunSpec:
         untouched = (*workload.fatal, *workload.untouched)
         return replace(
             self,
-            plan=self.random_faults(untouched, lossy=workload.excuses_losses, moments=workload.moments)
+            plan=self.random_faults(
+                untouched,
+                lossy=workload.excuses_losses,
+                moments=workload.moments,
+                long_cuts_at=workload.long_cuts_at,
+                exports=workload().exports if self.aims_at_owners else (),
+            )
             if self.plan is None
             else self.plan,
             operations=self._planned_operations() if self.operations is None else self.operations,
@@ -120,8 +147,8 @@ class RunSpec:
         )
 
     def attempted(self, figures: Mapping[str, Any]) -> "RunSpec":
-        """Return the spec with the `attempt` that the run with these figures ended with."""
-        return replace(self, attempt=figures.get("attempt", self.attempt))
+        """Return the spec with the `attempt` and the `aim` that the run with these figures ended with."""
+        return replace(self, attempt=figures.get("attempt", self.attempt), aim=figures.get("aim", self.aim))
 
     def command(self) -> str:
         """Return the command that repeats exactly this run, or "" if it does not follow from the seed alone."""
@@ -142,6 +169,10 @@ class RunSpec:
             parts += ["--rate", f"{self.rate:g}"]
         if self.preset != "lan":
             parts += ["--preset", self.preset]
+        if self.aim:
+            parts += ["--aim", self.aim]
+        if self.fault_s is not None:
+            parts += ["--fault-time", f"{self.fault_s:g}"]
         return shlex.join(parts)
 
     def dump(self) -> str:
@@ -163,6 +194,8 @@ class RunSpec:
                 "snapshot_after_bytes",
                 "attempt",
                 "watchdog",
+                "aim",
+                "fault_s",
             )
         }
         if self.plan is not None:
@@ -176,6 +209,8 @@ class RunSpec:
         """Return the spec that `dump` wrote. Raises `ConfigError`."""
         try:
             record = _saved_fields(text)
+            if ":" in record.get("workload", ""):
+                record.setdefault("aim", "cluster")  # the only one before runs saved it
             if "plan" in record:
                 record["plan"] = parse_plan(json.dumps(record["plan"]))
             if "operations" in record:
@@ -187,11 +222,18 @@ class RunSpec:
             raise ConfigError(f"this is not a saved run: {error}") from error
 
     def random_faults(
-        self, untouched: Sequence[str] = (), *, lossy: bool = False, moments: Sequence[str] = ()
+        self,
+        untouched: Sequence[str] = (),
+        *,
+        lossy: bool = False,
+        moments: Sequence[str] = (),
+        long_cuts_at: str = "",
+        exports: Sequence[object] = (),
     ) -> tuple[Fault, ...]:
         """Return the faults that follow from the seed, without the groups and kinds in `untouched`. Raises `PlanError`.
 
-        Without `lossy`, a kind that loses acknowledged writes must be selected by its own name. `moments` are those of `plan`.
+        Without `lossy`, a kind that loses acknowledged writes must be selected by its own name.
+        Some faults wait for the jobs and loops among `exports`. The other arguments are those of `plan`.
         """
         if self.faults == "none":
             return ()
@@ -211,20 +253,52 @@ class RunSpec:
         ]
         if not kinds:
             raise PlanError(f"the faults {self.faults!r} have no effect here; {hint}")
-        return plan(
+        timing = times_of(Preset(self.preset)).timing
+        general = plan(
             Stream(self.seed, f"plan {self.attempt}" if self.attempt else "plan"),
             nodes=self.names,
             kinds=kinds,
             time_s=self.time_s,
-            timing=times_of(Preset(self.preset)).timing,
+            timing=timing,
             database=self.store == SQL,
-            aimed=True,
+            aimed=self.fault_s is None,
             moments=moments,
+            long_cuts_at=long_cuts_at,
+            fault_s=self.fault_s,
         )
+        if not self.aims_at_owners:
+            return general
+        at_owners = owner_plan(
+            Stream(self.seed, "owners"),
+            self.seed if self.aim == "owners" else self.seed % (len(THEMES) + 1),
+            nodes=self.names,
+            kinds=kinds,
+            time_s=self.time_s,
+            timing=timing,
+            fault_s=self.fault_s,
+            own_work=has_own_work(exports),
+        )
+        if not at_owners:
+            return general
+        asked_for = [fault for fault in general if self._is_asked_for(fault, moments)]
+        return tuple(sorted([*at_owners, *asked_for], key=lambda fault: fault.at_s))
+
+    def _is_asked_for(self, fault: Fault, moments: Sequence[str]) -> bool:
+        """Whether the user has named its moment, or has named its kind or group, which plans for owners lack."""
+        if fault.moment is not None:
+            return fault.moment.mark in moments
+        named = {word.strip() for word in self.faults.split(",")}
+        return bool({fault.kind, SIM_KINDS[fault.kind].group} & (named - COVERED))
 
     def _planned_operations(self) -> tuple[PlannedOp, ...]:
         workload = find_workload(self.workload)()
         return workload.plan(Stream(self.seed, "operations"), self.names, self.time_s + AFTER_S, self.rate)
+
+
+def require_fault_length(fault_s: float | None) -> None:
+    """Raises `ConfigError` unless it is None, or a length of time."""
+    if fault_s is not None and not (type(fault_s) in (int, float) and 0.001 <= fault_s < math.inf):
+        raise ConfigError(f"the length of faults must be at least 0.001 seconds, not {fault_s!r:.40}")
 
 
 def _saved_fields(text: str) -> dict[str, Any]:

@@ -3,17 +3,20 @@
 Each child (`worker.py`) gets one run at a time as a line of JSON, and replies with one. It has a process group of its own, so that
 Ctrl-C at a terminal reaches only the parent, which then kills the children. `Workers` keeps track of which child has which spec. No
 child outlives it, and if a child dies, the spec that it had still gets a result.
+
+Threads read the pipes, because on Windows a selector takes only sockets.
 """
 
 import contextlib
 import json
 import os
-import selectors
 import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import asdict, dataclass, field
+from queue import Empty, SimpleQueue
 from types import TracebackType
 from typing import Any, Self
 
@@ -28,6 +31,7 @@ LOOK_S = 1.0  # how often overdue children are looked for
 START_LIMIT_S = 60.0
 CHUNK_BYTES = 1 << 18
 LAST_WORDS_BYTES = 4_000
+LAST_WORDS_S = 1.0  # how long to wait for the end of stderr, which another process may hold open
 
 
 class WorkerError(QuorateError):
@@ -44,8 +48,25 @@ class _Child:
     until_s: float = 0.0
     ready: bool = False
     overdue: bool = False
-    heard: bytearray = field(default_factory=bytearray)
     last_words: bytes = b""
+    stderr_ended: threading.Event = field(default_factory=threading.Event)
+
+    def read_stdout(self, lines: "SimpleQueue[tuple[_Child, bytes]]") -> None:
+        """For a thread: pass on each whole line, and b"" at the end."""
+        assert self.process.stdout is not None
+        with self.process.stdout as pipe:
+            for line in pipe:
+                if line.endswith(b"\n"):
+                    lines.put((self, line))
+        lines.put((self, b""))
+
+    def read_stderr(self) -> None:
+        """For a thread: keep the `last_words`."""
+        assert self.process.stderr is not None
+        with self.process.stderr as pipe:
+            while data := os.read(pipe.fileno(), CHUNK_BYTES):
+                self.last_words = (self.last_words + data)[-LAST_WORDS_BYTES:]
+        self.stderr_ended.set()
 
     def said(self) -> str:
         """Return its last line on stderr."""
@@ -62,7 +83,7 @@ class Workers:
         self._run_limit_s = run_limit_s
         self._clock = RealClock()
         self._children: list[_Child] = []
-        self._selector = selectors.DefaultSelector()
+        self._lines: SimpleQueue[tuple[_Child, bytes]] = SimpleQueue()
 
     def __enter__(self) -> Self:
         return self
@@ -72,7 +93,6 @@ class Workers:
     ) -> None:
         for child in list(self._children):
             self._bury(child)
-        self._selector.close()
 
     @property
     def pids(self) -> tuple[int, ...]:
@@ -89,13 +109,13 @@ class Workers:
                 self._start(spec, None if command is None else command(spec))
             if not self._children:
                 return
-            for child in self._heard_of():
-                yield from self._attend(child)
-                if child.ready and child.spec is None:
-                    if (spec := next(waiting, None)) is not None:
-                        self._give(child, spec, None if command is None else command(spec))
-                    else:
-                        self._bury(child)
+            child, line = self._next_line()
+            yield from self._attend(child, line) if line else self._died(child)
+            if child.ready and child.spec is None:
+                if (spec := next(waiting, None)) is not None:
+                    self._give(child, spec, None if command is None else command(spec))
+                else:
+                    self._bury(child)
 
     # -- children ------------------------------------------------------------------------------------------
 
@@ -108,12 +128,14 @@ class Workers:
             stderr=subprocess.PIPE,
             env=os.environ | {"PYTHONPATH": os.pathsep.join(path or os.curdir for path in sys.path)},
             process_group=0,
+            creationflags=getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0),  # the same on Windows
         )
         child = _Child(process)
         self._children.append(child)
-        assert process.stdout is not None and process.stderr is not None
-        self._selector.register(process.stdout, selectors.EVENT_READ, child)
-        self._selector.register(process.stderr, selectors.EVENT_READ, child)
+        threading.Thread(
+            target=child.read_stdout, args=[self._lines], name="quorate stdout", daemon=True
+        ).start()
+        threading.Thread(target=child.read_stderr, name="quorate stderr", daemon=True).start()
         self._tell(child, self._hello)
         self._give(child, spec, command)
 
@@ -125,73 +147,54 @@ class Workers:
 
     def _tell(self, child: _Child, message: dict[str, Any]) -> None:
         assert child.process.stdin is not None
-        with contextlib.suppress(BrokenPipeError):  # it is dead; the end of its output will report that
+        with contextlib.suppress(OSError):  # it is dead; the end of its output will report that
             child.process.stdin.write(json.dumps(message).encode("ascii") + b"\n")
             child.process.stdin.flush()
 
     def _bury(self, child: _Child) -> None:
-        """Kill a child and close its pipes."""
+        """Kill a child. Its threads then close the pipes that they read."""
         self._children.remove(child)
         process = child.process
         process.kill()
-        for pipe in (process.stdin, process.stdout, process.stderr):
-            assert pipe is not None
-            with contextlib.suppress(KeyError, ValueError):  # unregistered when its end was read
-                self._selector.unregister(pipe)
-            with contextlib.suppress(BrokenPipeError):
-                pipe.close()
+        assert process.stdin is not None
+        with contextlib.suppress(OSError):  # the pipe is broken
+            process.stdin.close()
         process.wait()
+        child.stderr_ended.wait(LAST_WORDS_S)
 
     # -- their replies -------------------------------------------------------------------------------------
 
-    def _heard_of(self) -> list[_Child]:
-        """Wait for output, and kill overdue children. Returns those with a whole line of output or with its end."""
-        heard: dict[_Child, None] = {}
-        for key, _ in self._selector.select(LOOK_S):
-            child: _Child = key.data
-            data = os.read(key.fd, CHUNK_BYTES)
-            if not data:
-                self._selector.unregister(key.fileobj)
-            if key.fileobj is child.process.stderr:
-                child.last_words = (child.last_words + data)[-LAST_WORDS_BYTES:]
-            elif data:
-                child.heard += data
-                if b"\n" in data:
-                    heard[child] = None
-            else:
-                heard[child] = None
+    def _next_line(self) -> tuple[_Child, bytes]:
+        """Wait for a line of a current child, or for b"" at the end of its output."""
+        while True:
+            if self._lines.empty():  # a child whose reply waits here is not overdue
+                self._kill_overdue()
+            with contextlib.suppress(Empty):
+                child, line = self._lines.get(timeout=LOOK_S)
+                if child in self._children:
+                    return child, line
+
+    def _kill_overdue(self) -> None:
         now_s = self._clock.monotonic()
         for child in self._children:
             if child.spec is not None and now_s > child.until_s and not child.overdue:
                 child.overdue = True
                 child.process.kill()
-        return list(heard)
 
-    def _attend(self, child: _Child) -> Iterator[Result]:
-        """Yield the result that a child sent, or handle its exit."""
-        *lines, rest = bytes(child.heard).split(b"\n")
-        child.heard = bytearray(rest)
-        for line in lines:
-            answer = json.loads(line)
-            if "error" in answer:
-                raise WorkerError(answer["error"])
-            if not child.ready:
-                child.ready = True
-                child.until_s = self._clock.monotonic() + self._run_limit_s  # its first run begins now
-            if "summary" in answer:
-                assert child.spec is not None, "a result without a spec"
-                spec, child.spec = child.spec, None
-                yield result_from_json(spec, answer)
-        if not lines:  # the end of its output
-            yield from self._died(child)
+    def _attend(self, child: _Child, line: bytes) -> Iterator[Result]:
+        """Yield the result in a child's line, if it has one."""
+        answer = json.loads(line)
+        if "error" in answer:
+            raise WorkerError(answer["error"])
+        if not child.ready:
+            child.ready = True
+            child.until_s = self._clock.monotonic() + self._run_limit_s  # its first run begins now
+        if "summary" in answer:
+            assert child.spec is not None, "a result without a spec"
+            spec, child.spec = child.spec, None
+            yield result_from_json(spec, answer)
 
     def _died(self, child: _Child) -> Iterator[Result]:
-        assert child.process.stderr is not None
-        if child.process.stderr.fileno() in self._selector.get_map():
-            self._selector.unregister(child.process.stderr)
-            os.set_blocking(child.process.stderr.fileno(), False)
-            with contextlib.suppress(BlockingIOError):  # another process holds the pipe open
-                child.last_words += os.read(child.process.stderr.fileno(), CHUNK_BYTES)
         self._bury(child)
         if not child.ready and child.process.returncode > 0:  # the next one would fail, too
             raise WorkerError(f"a child process {_end(child)} before its first run")

@@ -98,9 +98,9 @@ class SimChild(Leased):
         """Kill the child if its time is over."""
         now = self._place.monotonic()
         if self._place.stalled or now >= self._deadline:
-            self._end(guard.EXPIRED, -signal.SIGKILL)
+            self._end(guard.EXPIRED, guard.KILLED)
         elif now >= self._grace_ends:
-            self._end(guard.STOPPED, -signal.SIGKILL)
+            self._end(guard.STOPPED, guard.KILLED)
         return not self._gone
 
     def _watch(self) -> bool:

@@ -5,6 +5,7 @@ delays data as in TCP: after the heal, it arrives when the sender's retransmissi
 0.2 s and doubles. Data that a hold delays arrives as soon as it is released.
 """
 
+from asyncio import Future
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
@@ -33,6 +34,8 @@ class LinkState:
     free_at: float = 0.0  # if the bandwidth is limited: when all bytes sent so far have left
     # Called when the link is no longer blocked.
     waiting: list[Callable[[], None]] = field(default_factory=list)
+    # Those of `blocked_connects` since the link was last open. One is done when its caller has given up.
+    connects: list[Future[None]] = field(default_factory=list)
 
     @property
     def blocked(self) -> bool:
@@ -41,7 +44,7 @@ class LinkState:
     def changed(self) -> None:
         """Call the waiting callbacks, if the link is no longer blocked."""
         if not self.blocked:
-            waiting, self.waiting = self.waiting, []
+            waiting, self.waiting, self.connects = self.waiting, [], []
             for tell in waiting:
                 tell()
 

@@ -85,6 +85,7 @@ class Group:
         "ended",
         "held",
         "held_count",
+        "load_s",
         "longest_s",
         "name",
         "paused",
@@ -107,6 +108,7 @@ class Group:
         self.busy_until = 0.0  # the global time at which its computing so far is done
         self.computed_s = 0.0
         self.longest_s = 0.0  # the longest computing in one turn, at normal speed
+        self.load_s = 0.0  # the part of its current computing that `occupy` has added
         self.slowness = 1.0  # the factor by which its computing takes longer than normal
         self._fuse = 0  # callbacks that it still runs before a scheduled pause begins
         self._begins: Callable[[], object] | None = None  # called when the scheduled pause begins
@@ -329,10 +331,16 @@ class SimLoop(asyncio.BaseEventLoop):
             now, until = self.now, group.busy_until
             group.busy_until = (until if until > now else now) + seconds  # noqa: FURB136 -- `max` is slow
 
+    def occupy(self, group: Group, seconds: float) -> None:
+        """Make the group's running callback take longer. Unlike `spend`, this is a fault, so it does not count for `longest_s`."""
+        group.busy_until = max(group.busy_until, self.now) + seconds
+        group.load_s = seconds
+
     def _compute(self, group: Group) -> None:
         """Hold the group's callbacks until global time has caught up with its computing."""
         group.busy = group.stopped = True
-        group.longest_s = max(group.longest_s, (group.busy_until - self.now) / group.slowness)
+        group.longest_s = max(group.longest_s, (group.busy_until - self.now - group.load_s) / group.slowness)
+        group.load_s = 0.0
         self.call_at_world(group.busy_until, self._computed, (group,), self._outside)
 
     def _computed(self, group: Group) -> None:

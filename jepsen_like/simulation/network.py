@@ -187,6 +187,7 @@ class SimNetwork:
 
             if blocking is not None:
                 blocking.blocked_connects += 1
+                blocking.connects.append(healed)
             (target if blocking is None else blocking).waiting.append(tell)
             await healed
             await self._until(retry_at(started, self.loop.now, CONNECT_RETRY_S))

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 import random
-from asyncio import events
+from asyncio import _enter_task, _leave_task, events
 from collections import defaultdict
 from collections.abc import Coroutine, Iterator
 from concurrent.futures import Future
@@ -114,15 +114,29 @@ class Steps(LoopThread):
 
     @contextmanager
     def _entered(self) -> Iterator[None]:
-        outer = events._get_running_loop()  # that of an `async def` test
-        events._set_running_loop(None)
-        try:
-            with entered(self._program):
-                if self._random is not None:
-                    random.setstate(self._random)
-                try:
-                    yield
-                finally:
-                    self._random = random.getstate()
-        finally:
-            events._set_running_loop(outer)
+        with _outside_of_running_loop(), entered(self._program):
+            if self._random is not None:
+                random.setstate(self._random)
+            try:
+                yield
+            finally:
+                self._random = random.getstate()
+
+
+@contextmanager
+def _outside_of_running_loop() -> Iterator[None]:
+    """Sets aside the loop and the task of an `async def` test, so that another loop can run in this thread.
+
+    From Python 3.14 on, the current task belongs to the thread, and no task of any loop can run until it has left.
+    """
+    loop = events._get_running_loop()
+    task = asyncio.current_task(loop) if loop is not None else None
+    if task is not None:
+        _leave_task(task.get_loop(), task)
+    events._set_running_loop(None)
+    try:
+        yield
+    finally:
+        events._set_running_loop(loop)
+        if task is not None:
+            _enter_task(task.get_loop(), task)

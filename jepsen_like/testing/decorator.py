@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, overload
 from quorate.core import ConfigError
 from quorate.core.runtime.real import read_file, write_file
 from quorate.core.runtime.signatures import signature
+from quorate.jepsen_like.coverage import Coverage
 from quorate.jepsen_like.goals import Goals, declared
 from quorate.jepsen_like.nemesis import Fault, describe, dump_plan, parse_plan
 from quorate.jepsen_like.report.text import count
@@ -51,6 +52,8 @@ def sim_test(
     store: str = ...,
     goals: Collection[str] | None = ...,
     shrink_s: float = ...,
+    fault_s: float | None = ...,
+    require_hooks: bool = ...,
 ) -> Callable[[Body], Callable[..., None]]: ...
 
 
@@ -69,6 +72,8 @@ def sim_test(
     store: str = "raft",
     goals: Collection[str] | None = None,
     shrink_s: float = 10.0,
+    fault_s: float | None = None,
+    require_hooks: bool = False,
 ) -> Callable[..., object]:
     """Run an `async def` test in a simulated cluster under faults, for the seeds from 1 to `seeds`, or for those listed.
 
@@ -79,6 +84,9 @@ def sim_test(
     first `time_s` simulated seconds of the test. `nodes`, `exports`, `members`, `spares`, `preset` and `store` are those of
     `Simulation`. All goals in the test and the exports must be reached by some seed, or only those that `goals` names.
 
+    Most random faults hit owners and holders. `fault_s` sets the length of each, in seconds. If a goal is missed, the seeds run again
+    with faults of the whole cluster. pytest's summary names each hook that never ran. With `require_hooks`, that fails the test.
+
     The first invalid seed ends the test. Its faults are shrunk for about `shrink_s` real seconds, and its report is kept.
     An unknown outcome fails the test, too. Raises `ConfigError` for invalid arguments. See `docs/testing.md`.
 
@@ -88,6 +96,7 @@ def sim_test(
     if not own_seeds:
         raise ConfigError("a sim_test needs at least one seed")
     spec = RunSpec(nodes=nodes, time_s=time_s, members=members, spares=spares, preset=preset, store=store)
+    spec = replace(spec, aim="both", fault_s=fault_s)
     require_list("exports", exports)
     if goals is not None:
         require_list("goals", goals)
@@ -98,6 +107,11 @@ def sim_test(
         plan = tuple(fault for fault in faults if isinstance(fault, Fault))
         spec = (
             replace(spec, plan=plan) if len(plan) == len(faults) else replace(spec, faults=kinds_text(faults))
+        )
+
+    if spec.plan is not None and fault_s is not None:
+        raise ConfigError(
+            "fault_s is the length of random faults, but each listed Fault has its own: leave it out"
         )
 
     def decorate(function: Body) -> Callable[..., None]:
@@ -120,6 +134,8 @@ def sim_test(
             scenario = Scenario(request.node.name, body, spec, exports, (Exception, pytest.fail.Exception))
             search = _Search(request, scenario, shrink_s)
             search.run(own_seeds, Goals(declared(function, *exports)), goals)
+            if require_hooks:
+                search.require_hooks()
 
         kept = [one for one in named.values() if one.name not in (*ARGUMENTS, "request")]
         kept.append(inspect.Parameter("request", inspect.Parameter.KEYWORD_ONLY))
@@ -142,25 +158,26 @@ class _Search:
             plan = parse_plan(read_file(Path(self._plan_file)).decode())
             scenario = replace(scenario, spec=replace(scenario.spec, plan=plan))
         self._scenario = scenario
+        self._coverage = Coverage()
+        self._is_replay = False
 
     def run(self, own_seeds: Sequence[int], goals: Goals, required: Collection[str] | None) -> None:
         __tracebackhide__ = True
         chosen = self._option("seed")
         seeds = own_seeds if chosen is None else parse_seeds(chosen)
-        replay = chosen is not None and len(seeds) == 1
+        replay = self._is_replay = chosen is not None and len(seeds) == 1
         unknown: Trial | None = None  # a later seed may be invalid, which matters more
         with nullcontext() if replay else quiet():
             for seed in seeds:
-                trial = try_seed(self._scenario, seed)
+                trial = self._try(self._scenario, seed)
                 goals.add(*trial.goals.events)
                 if trial.record.outcome == "invalid":
-                    lines = self._describe(trial)
-                    mistake = trial.symptom == "await" or isinstance(trial.error, ConfigError | NotSimulated)
-                    if trial.plan and self._shrink_s > 0 and not (replay or mistake):
-                        lines += self._shrink(trial)
-                    fail(lines, trial.error)
+                    self._fail(trial, shrinks=not replay)
                 if trial.record.outcome == "unknown":
                     unknown = unknown or trial
+            if unknown is None and not replay and (goals or required):
+                self._reach(seeds, goals, required)
+        self._properties += [("quorate_coverage", line) for line in self._coverage.lines()]
         if unknown is not None:
             fail(self._describe(unknown))
         if not (goals or required) or (verdict := goals.verdict(required)).valid:
@@ -170,6 +187,42 @@ class _Search:
         else:
             head = f"unknown: no seed failed, but {count(len(seeds), 'seed')} did not reach every goal"
             fail([head, *(f"  {problem}" for problem in verdict.problems)])
+
+    def require_hooks(self) -> None:
+        __tracebackhide__ = True
+        if (gaps := self._coverage.gaps()) and not self._is_replay:
+            fail(["unknown: no seed failed, but not every hook was reached", *(f"  {gap}" for gap in gaps)])
+
+    def _try(self, scenario: Scenario, seed: int) -> Trial:
+        trial = try_seed(scenario, seed)
+        self._coverage += trial.record.coverage or Coverage()
+        return trial
+
+    def _reach(self, seeds: Sequence[int], goals: Goals, required: Collection[str] | None) -> None:
+        """Run the seeds with faults of the whole cluster, until the goals are reached."""
+        __tracebackhide__ = True
+        spec = self._scenario.spec
+        general = replace(self._scenario, spec=replace(spec, aim="cluster"))
+        for seed in seeds:
+            if goals.verdict(required).valid:
+                return
+            if not replace(spec, seed=seed).aims_at_owners:
+                continue
+            trial = self._try(general, seed)
+            goals.add(*trial.goals.events)
+            if trial.record.outcome == "invalid":  # its seed alone would replay other faults
+                plan_file = self._path(trial, ".json")
+                write_file(plan_file, dump_plan(trial.plan).encode())
+                self._plan_file = self._reports.shown(plan_file)
+                self._fail(trial, shrinks=True)
+
+    def _fail(self, trial: Trial, *, shrinks: bool) -> None:
+        __tracebackhide__ = True
+        lines = self._describe(trial)
+        mistake = trial.symptom == "await" or isinstance(trial.error, ConfigError | NotSimulated)
+        if shrinks and trial.plan and self._shrink_s > 0 and not mistake:
+            lines += self._shrink(trial)
+        fail(lines, trial.error)
 
     def _describe(self, trial: Trial) -> list[str]:
         lines = [f"seed {trial.seed}: {trial.record.outcome}", *reasons(trial.record)]

@@ -11,18 +11,21 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from quorate.core import ConfigError
-from quorate.core.logs import log_fields
 from quorate.jepsen_like.goals import GoalEvent
 from quorate.jepsen_like.simulation.errors import caller
 from quorate.jepsen_like.simulation.program import RUNNING, Program
 from quorate.jepsen_like.simulation.threads import CURRENT
 from quorate.jepsen_like.verdict import Verdict, judge
 
+from .senders import Owner, Senders
+
 LATENCY_S = (0.001, 0.02)
 SLOW_SHARE, SLOW_S = 0.1, (0.2, 2.0)  # of writes
 HELD_SHARE, HELD_S = 0.8, 20.0  # of the writes whose sender has gone: they wait this long for the next owner
 LOOK_S = 0.05
 GOAL = "an old owner's write reaches the table after the new owner"
+
+Row = tuple[str, Hashable]  # a name and a key
 
 
 class FencedTable:
@@ -35,6 +38,10 @@ class FencedTable:
 
     A statement takes up to 20 ms, and one write in ten up to 2 s. If its sender is cancelled, paused or killed meanwhile, a
     write usually arrives just after the next owner's first statement. A statement without a fence is always accepted.
+
+    Owners are singletons, entities, and the holders of locks and strong names. A lock need not guard all that its holder writes.
+    It guards the rows that its holders read or write with a fence, or all rows if they never pass one.
+    A holder's late write is wrong only if it changes a guarded row that a later holder has used.
 
     Each run begins with an empty table, and faults do not affect it. `sim_test` and `SimpleWorkload` add the verdict of
     `check` by themselves. Outside of a simulation, all methods raise `ConfigError`.
@@ -76,18 +83,6 @@ class FencedTable:
         return database
 
 
-@dataclass(frozen=True, slots=True)
-class Owner:
-    """The singleton or entity that has sent a statement, with its real fence."""
-
-    name: object
-    fence: int
-    node: object
-
-    def __str__(self) -> str:
-        return f"the owner of {self.name} on {self.node} (fence {self.fence})"
-
-
 @dataclass(slots=True, eq=False)
 class Statement:
     """A read or a write. `after` is the first accepted statement of a later owner, if that has arrived earlier."""
@@ -104,6 +99,7 @@ class Statement:
     refused_by: "Statement | None" = None
     after: "Statement | None" = None
     abandoned: bool = False
+    harmless: bool = False  # a holder's write that changes no row of a later holder
 
     def __str__(self) -> str:
         what = f"wrote {self.key!r} = {self.value!r:.60}" if self.writes else f"read {self.key!r}"
@@ -114,9 +110,11 @@ class Statement:
 def check_statements(statements: list[Statement]) -> Verdict:
     """Judge the statements of one table, in the order of their arrival."""
     problems: list[str] = []
+    fenced_rows = _fenced_rows(statements)
     for one in statements:
         refuser = one.refused_by
-        if one.writes and one.after is not None and refuser is None:
+        matters = one.writes and not one.harmless and _is_guarded(one, fenced_rows)
+        if matters and one.after is not None and refuser is None:
             wrong = next(
                 (each for each in (one, one.after) if each.owner and each.fence != each.owner.fence), None
             )
@@ -127,9 +125,7 @@ def check_statements(statements: list[Statement]) -> Verdict:
                 f"\n    {one.arrived_s:7.3f} s  the delayed write arrived, and the table accepted it"
                 + ("" if wrong is None else f"\n    Pass the owner's current fence at {wrong.line}.")
             )
-        elif (
-            refuser is not None and one.owner is not None and refuser.owner is not None and one.after is None
-        ):
+        elif refuser is not None and one.after is None and _needs_acceptance(one.owner, refuser):
             problems.append(
                 f"{one.name}: the table refused the latest owner"
                 f"\n    {refuser.arrived_s:7.3f} s  {refuser}"
@@ -140,14 +136,42 @@ def check_statements(statements: list[Statement]) -> Verdict:
     return judge("table", problems, len(statements), f"{len(statements):,} statements, {refused:,} refused")
 
 
+def _fenced_rows(statements: list[Statement]) -> dict[str, set[Row]]:
+    """For each lock or strong name whose holders have passed a fence: the rows for which they did."""
+    rows: dict[str, set[Row]] = {}
+    for one in statements:
+        if one.owner is not None and one.owner.holds and one.fence is not None:
+            rows.setdefault(repr(one.owner.name), set()).add((one.name, one.key))
+    return rows
+
+
+def _is_guarded(statement: Statement, fenced_rows: dict[str, set[Row]]) -> bool:
+    owner = statement.owner
+    if owner is None or not owner.holds:
+        return True
+    rows = fenced_rows.get(repr(owner.name))
+    return rows is None or (statement.name, statement.key) in rows
+
+
+def _needs_acceptance(latest: Owner | None, refuser: Statement) -> bool:
+    """Whether the refusal of this owner is a mistake. A holder may pass fences that have nothing to do with its claim."""
+    earlier = refuser.owner
+    if latest is None or earlier is None:
+        return False
+    if latest.holds or earlier.holds:
+        return latest.name == earlier.name and refuser.fence == earlier.fence < latest.fence
+    return True
+
+
 def check_tables(program: Program) -> list[Verdict]:
     """Return the verdict of each table that a run has used."""
     return [check_statements(one.arrived) for one in _databases(program)]
 
 
 def goals_of_tables(program: Program) -> list[GoalEvent]:
-    """A test of fences proves nothing unless some seed has a late write."""
-    writes = [one for database in _databases(program) for one in database.arrived if one.writes and one.owner]
+    """A test of fences proves nothing unless some seed has a late write. Holders set no goal, which released tests might miss."""
+    writes = [one for database in _databases(program) for one in database.arrived if one.writes]
+    writes = [one for one in writes if one.owner and not one.owner.holds]
     late = any(one.after is not None for one in writes)
     return [{"kind": "sometimes", "name": GOAL, "held": late, "where": one.line} for one in writes[:1]]
 
@@ -163,6 +187,10 @@ class _Database:
         self.rows: dict[str, dict[Hashable, Any]] = {}
         self.arrived: list[Statement] = []
         self._program = program
+        self._senders = Senders(program)
+        self._row_users: dict[
+            tuple[str, Hashable, str], Statement
+        ] = {}  # of the latest holder of a lock or name
         self._highest: dict[str, Statement] = {}  # by name: the statement that has raised the fence
         self._latest: dict[tuple[str, object], Statement] = {}  # the first that the latest owner got accepted
 
@@ -192,9 +220,7 @@ class _Database:
         return _result(statement)
 
     def _sign(self, statement: Statement) -> None:
-        fields: Any = log_fields() if CURRENT.thread is None else CURRENT.thread.fields
-        if "quorate_fence" in fields:
-            statement.owner = Owner(fields["quorate_name"], fields["quorate_fence"], fields["quorate_node"])
+        statement.owner = self._senders.current(statement.fence)
         statement.sent_s = self._program.place().now()
 
     def _send(self, statement: Statement, arrived: Callable[[], None], killed: Callable[[], bool]) -> None:
@@ -217,7 +243,7 @@ class _Database:
     def _later(self, statement: Statement) -> Statement | None:
         """Return an accepted statement of a later owner."""
         owner = statement.owner
-        latest = None if owner is None else self._latest.get((statement.name, owner.name))
+        latest = None if owner is None else self._latest.get((statement.name, repr(owner.name)))
         return latest if owner and latest and latest.owner and latest.owner.fence > owner.fence else None
 
     def _apply(self, statement: Statement) -> None:
@@ -233,13 +259,25 @@ class _Database:
             if statement.fence > highest.fence:
                 self._highest[name] = statement
         if owner is not None and statement.after is None:
-            latest = self._latest.get((name, owner.name))
+            latest = self._latest.get((name, repr(owner.name)))
             if latest is None or latest.owner != owner:
-                self._latest[name, owner.name] = statement
+                self._latest[name, repr(owner.name)] = statement
+        if owner is not None and owner.holds:
+            self._use_row(statement, owner)
         if statement.writes:
             self.rows.setdefault(name, {})[statement.key] = statement.value
         else:
             statement.value = self.rows.get(name, {}).get(statement.key)
+
+    def _use_row(self, statement: Statement, holder: Owner) -> None:
+        row = statement.name, statement.key, repr(holder.name)
+        last = self._row_users.get(row)
+        if last is not None and last.owner is not None and last.owner.fence > holder.fence:
+            statement.after = last
+            statement.harmless = statement.value == self.rows.get(statement.name, {}).get(statement.key)
+        else:
+            self._row_users[row] = statement
+            statement.harmless = True
 
 
 def _result(statement: Statement) -> Any:

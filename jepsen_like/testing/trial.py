@@ -101,11 +101,12 @@ def shrink_trial(scenario: Scenario, trial: Trial, limit_s: float) -> Trial | No
 class _TestBody(Body):
     """The body of a test runs during the faults, and is judged by what it raises and returns."""
 
+    covers = True
     explains = True
 
     def __init__(self, scenario: Scenario, spec: RunSpec) -> None:
         self.name, self.exports = scenario.name, scenario.exports
-        plan = spec.random_faults() if spec.plan is None else spec.plan
+        plan = spec.random_faults(exports=self.exports) if spec.plan is None else spec.plan
         self.spec = replace(spec, plan=plan, order="seeded" if spec.seed % 2 else "fifo")
         self.warnings: tuple[str, ...] = ()
         self._scenario = scenario

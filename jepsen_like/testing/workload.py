@@ -14,10 +14,14 @@ from quorate.jepsen_like.simulation import Stream
 from quorate.jepsen_like.verdict import Verdict
 from quorate.jepsen_like.workloads import PlannedOp, RunContext, Workload, no_surprises, planned
 from quorate.jepsen_like.workloads.context import SimContext
+from quorate.node import Node
 
 from .mistakes import require_list, verdicts_in
 from .outcomes import outcome_of
 from .table import check_tables
+from .web import check_url, outcome_of_requests, url_of
+
+STEPS_SO_FAR = 100_000  # of a check during a real run, whose nodes need the processors
 
 
 class SimpleWorkload(Workload):
@@ -31,11 +35,18 @@ class SimpleWorkload(Workload):
 
     model: ClassVar[Model | str | None] = None
     checkers: ClassVar[Sequence[Callable[[History], Verdict | LinearResult]]] = ()
+    node_url: ClassVar[str] = ""
+    """For real runs of a program that serves HTTP, such as "http://{host}:{port2}". Operations get that URL in place of a node.
+
+    A timeout, a broken connection, and an error with the status 502, 503 or 504 are then unknown outcomes.
+    """
 
     def __init__(self) -> None:
         kind = type(self)
         require_list("exports", self.exports)
         require_list("checkers", self.checkers)
+        if self.node_url:
+            check_url(self.node_url)
         if hasattr(self, "checker") and not self.checkers:
             raise ConfigError(f"{kind.__name__} has `checker`, which is never used: write checkers=[...]")
         judged = self.model is not None or self.checkers or kind.check is not SimpleWorkload.check
@@ -67,10 +78,24 @@ class SimpleWorkload(Workload):
                 )
 
     async def act(self, context: RunContext, node: str, process: int, op: PlannedOp) -> bool:
-        here, method = context.node(node), getattr(self, op.f)
+        method = getattr(self, op.f)
+        target = self._target_of_operations(context, node)
+        classify = outcome_of_requests if self.node_url else outcome_of
         return await context.operation(
-            process, op.f, op.key, op.value, lambda: outcome_of(method(here, op.key, op.value))
+            process, op.f, op.key, op.value, lambda: classify(method(target, op.key, op.value))
         )
+
+    def _target_of_operations(self, context: RunContext, node: str) -> Node | str:
+        name = type(self).__name__
+        if self.node_url and not context.real:
+            raise ConfigError(
+                f"{name} has a node_url, but the simulation runs no web server: use `quorate jepsen run --node-command`"
+            )
+        if self.node_url:
+            return url_of(self.node_url, context, node)
+        if context.real and not self.needs_node:
+            raise ConfigError(f"{name} opens no node, so give it node_url = 'http://{{host}}:{{port2}}'")
+        return context.node(node)
 
     def check(self, context: RunContext) -> tuple[list[Verdict], list[Window]]:
         history = context.history
@@ -86,6 +111,12 @@ class SimpleWorkload(Workload):
         if isinstance(context, SimContext):
             verdicts += check_tables(context.sim.program)
         return [*verdicts, no_surprises(context, len(history))], windows
+
+    def check_so_far(self, history: History) -> list[Verdict]:
+        """Only the model judges meanwhile, because a checker may need the whole history."""
+        if self.model is None or type(self).check is not SimpleWorkload.check:
+            return []
+        return [check_linearizable(history, self.model, max_steps=STEPS_SO_FAR).verdict]
 
 
 def _checked(checker: Callable[[History], object], history: History) -> Checked:

@@ -22,6 +22,7 @@ from .crowd import CrowdWorkload
 from .durable import DurableWorkload
 from .entities import EntitiesWorkload
 from .groups import GroupsWorkload
+from .handoff import HandoffWorkload
 from .jobs import JobsWorkload
 from .keyed import KeyedWorkload
 from .memory import MemoryWorkload
@@ -32,7 +33,7 @@ from .pools import PoolsWorkload
 from .register import RegisterWorkload, StoreWorkload
 from .registry import RegistryWorkload
 from .shapes import ShapesWorkload
-from .singletons import HandoffWorkload, SingletonsWorkload
+from .singletons import SingletonsWorkload
 from .stores import StoresWorkload
 from .streams import StreamsWorkload
 

@@ -18,6 +18,7 @@ from quorate.core import QuorateError
 from quorate.jepsen_like.checkers import Holding, check_convergence
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.record import Window
+from quorate.jepsen_like.sightings import sight
 from quorate.jepsen_like.simulation import NodeDied, NodeIsDown, SimEvent, Stream
 from quorate.jepsen_like.verdict import Verdict, judge
 
@@ -75,6 +76,8 @@ class Workload(ABC):
     """Whether `check` allows for a lost end of the log (`losses.py`). Only then does "all" simulate that fault."""
     moments: ClassVar[tuple[str, ...]] = ()
     """Names that code on the nodes passes to `reachable`. Simulated plans aim some faults at the node that does so."""
+    long_cuts_at: ClassVar[str] = ""
+    """Such a name. With it, simulated plans also have long cuts that overlap, and aim some at it: see `nemesis/cuts.py`."""
     request_s: float | None = None
     """`Timing.request_s` of simulated nodes, if not that of the preset. See `draw_request_s`."""
     moves_states: ClassVar[bool] = False
@@ -144,6 +147,10 @@ class Workload(ABC):
     def check_so_far(self, history: History) -> list[Verdict]:
         """Return the verdicts that need no complete history, for the live view of a real run."""
         return []
+
+    async def _sight(self, context: RunContext, node: str, server: str) -> dict[str, Any]:
+        """Answer the `Lookout` of a real run."""
+        return await sight(context.node(node), server)
 
     async def _perform(self, context: RunContext, node: str, process: int, op: dict[str, Any]) -> bool | None:
         """Return whether the outcome of the operation is certain, or None if the operation was skipped."""

@@ -44,6 +44,7 @@ class Cues:
     hand_over: Cue | None = None
     reconcile: Cue | None = None
     terminate: Cue | None = None
+    take_over: Cue | None = None
 
 
 class Diary(Singleton[list[str]]):
@@ -60,6 +61,8 @@ class Diary(Singleton[list[str]]):
 
     def take_over(self, state: list[str] | None) -> None:
         self._words = state or []
+        if state and self._cues.take_over is not None:
+            self._cues.take_over(self.pid.node)
 
     def hand_over(self) -> list[str]:
         if self._cues.hand_over is not None:
@@ -144,7 +147,16 @@ class Episodes:
         ]
         chosen: list[tuple[Episode, type[Diary]]] = [(self.doubted, Diary), (self.unsaved, IdleDiary)]
         long = stream.sample(
-            (self.refused, self.unused, self.contained, self.busy, self.unanswered, self.mute), LONG
+            (
+                self.refused,
+                self.unused,
+                self.contained,
+                self.inherited,
+                self.busy,
+                self.unanswered,
+                self.mute,
+            ),
+            LONG,
         )
         long += [self.unlinked] if sim.has_database else []
         long += [self.diskless] if sim.node(sim.names[-1]).runtime.disk is None else []
@@ -161,7 +173,7 @@ class Episodes:
         await self._promise("all nodes are members again", self._is_whole)
         await self._promise("nothing is parked", lambda: not any(map(self._parked, sim.names)))
         await sim.run_for(BRIEF_S)  # a partition takes a state in before its object merges it
-        self._cues.hand_over = self._cues.reconcile = self._cues.terminate = None
+        self._cues.hand_over = self._cues.reconcile = self._cues.terminate = self._cues.take_over = None
         result = {
             "words": await self._call(sim.names[0], Diary.read),
             "expected": expected,
@@ -200,14 +212,16 @@ class Episodes:
         return [FIRST]
 
     async def refused(self) -> list[str]:
-        """`reconcile` raises after it has merged, until the state is set aside."""
+        """`reconcile` raises several times after it has merged."""
+        errors = [ValueError("the states cannot be merged") for _ in range(3)]
 
         def refuse(node: str) -> None:
-            raise ValueError("the states cannot be merged")
+            if errors:
+                raise errors.pop()
 
         self._cues.reconcile = refuse
         await self._replace(*await self._begin())
-        return [SECOND]
+        return [FIRST, SECOND]
 
     async def expired(self) -> list[str]:
         """The owner stays away until its state is given up. The clocks run fast, so that the witnesses have less to record."""
@@ -227,7 +241,7 @@ class Episodes:
         return [FIRST]
 
     async def contained(self) -> list[str]:
-        """The second owner is cut off as it merges the state of the first. So the third one is offered that state twice."""
+        """The second owner is cut off as it merges the state of the first. So the third one has to merge it."""
         sim = self._sim
         await self._replace(*await self._begin())
         self._cues.reconcile, merging = self._cut_once()
@@ -236,6 +250,17 @@ class Episodes:
         await self._call(self._other_than(*merging), Diary.save, THIRD)
         await sim.run_for(AWAY_S + CUT_S)
         return [FIRST, SECOND, THIRD]
+
+    async def inherited(self) -> list[str]:
+        """The second owner is cut off as it begins with the state of the first. So the third one is offered that state twice."""
+        sim = self._sim
+        await self.unused()
+        self._cues.take_over, beginning = self._cut_once()
+        sim.heal()
+        await self._promise("the parked state is taken over", lambda: bool(beginning))
+        await self._call(self._other_than(*beginning), Diary.save, THIRD)
+        await sim.run_for(AWAY_S + CUT_S)
+        return [FIRST, THIRD]
 
     async def diskless(self) -> list[str]:
         """A node without a disk stops with the parked state of a singleton that is paused."""

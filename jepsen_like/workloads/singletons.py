@@ -1,4 +1,4 @@
-"""The singletons and handoff workloads: clients on all nodes call a few ledgers, and ledgers are moved.
+"""The singletons workload: clients on all nodes call a few ledgers, and ledgers are moved.
 
 A ledger keeps a list of ids in a checkpoint. It reports each step of a call, and periodic work of a background task, to an
 external store that no fault can cut off. The ledgers differ as users' classes do: one has no `hand_over`, and one has half of a
@@ -14,7 +14,7 @@ import itertools
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, ClassVar
+from typing import Any, ClassVar, TypeVar, cast
 
 from quorate.consensus import NoQuorum, OutcomeUnknown
 from quorate.core import Busy, CallCycle, CallError, NoProcess, NotCallable, Ref
@@ -22,7 +22,7 @@ from quorate.jepsen_like.checkers import check_effects, check_fences, check_live
 from quorate.jepsen_like.history import Completion, History
 from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.simulation import Stream
-from quorate.jepsen_like.verdict import Verdict, judge
+from quorate.jepsen_like.verdict import Verdict
 from quorate.node import Node
 from quorate.registry import Name, Singleton, SingletonError, SingletonStatus
 
@@ -40,6 +40,8 @@ from .base import (
 )
 from .context import Outcome, RunContext
 from .lulls import SLEEPER, with_lulls
+
+T = TypeVar("T")
 
 KEYS = tuple(f"ledger/{number}" for number in range(2))
 STEPS = 8
@@ -134,6 +136,12 @@ class LedgerInHalves(Ledger):
         await super().keep(ids)
 
 
+def own_subclass(kind: type[T]) -> type[T]:
+    """Return a subclass with the same name, for the attributes of one run."""
+    names = {"__module__": kind.__module__, "__qualname__": kind.__qualname__}
+    return cast("type[T]", type(kind.__name__, (kind,), names))
+
+
 class SingletonsWorkload(Workload):
     """The workload that the module docstring describes."""
 
@@ -150,12 +158,7 @@ class SingletonsWorkload(Workload):
 
     def __init__(self) -> None:
         kinds = {**self.others, **dict.fromkeys(self.keys, self.ledger)}
-        own: dict[type[Ledger], type[Ledger]] = {
-            kind: type(
-                kind.__name__, (kind,), {"__module__": kind.__module__, "__qualname__": kind.__qualname__}
-            )
-            for kind in dict.fromkeys(kinds.values())
-        }
+        own = {kind: own_subclass(kind) for kind in dict.fromkeys(kinds.values())}
         self._kinds = {key: own[kind] for key, kind in kinds.items()}
         self.exports = tuple(own.values())
 
@@ -270,42 +273,3 @@ class SingletonsWorkload(Workload):
 
     def check_so_far(self, history: History) -> list[Verdict]:
         return [check_fences(history)]
-
-
-class LargeLedger(Ledger):
-    """A ledger whose state is large when it is handed over, so that it differs from its checkpoints."""
-
-    def take_over(self, state: Any) -> None:
-        if isinstance(state, dict):
-            value = {"whole": state["padding"] == PADDING, "moved": state["from"] != self.pid.node}
-            self.context.note("world", "handoff", str(self.name), value)
-            state = state["ids"]
-        super().take_over(state)
-
-    def hand_over(self) -> Any:
-        return {"ids": self._ids, "padding": PADDING, "from": self.pid.node}
-
-
-class HandoffWorkload(SingletonsWorkload):
-    """The singletons workload with many moves. A new owner continues with the state of the old one, which must be whole."""
-
-    name = "handoff"
-    doc = "as singletons, but they move all the time, with large states"
-    ledger: ClassVar[type[Ledger]] = LargeLedger
-    keys: ClassVar[tuple[str, ...]] = (*KEYS, *SingletonsWorkload.others)
-    moves = 0.2
-    moments: ClassVar[tuple[str, ...]] = ("routing: a message is forwarded after a move",)
-
-    def check(self, context: RunContext) -> tuple[list[Verdict], list[Window]]:
-        verdicts, windows = super().check(context)
-        arrivals = context.history.notes("handoff")
-        problems = [
-            f"{op.key}: its state arrived damaged (entry {op.index})"
-            for op in arrivals
-            if not op.value["whole"]
-        ]
-        moved = sum(op.value["moved"] for op in arrivals)
-        return [
-            *verdicts,
-            judge("handoffs", problems, moved, f"{moved:,} states arrived on another node"),
-        ], windows

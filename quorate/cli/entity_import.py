@@ -5,42 +5,31 @@ import io
 import json
 import sqlite3
 import sys
+import zlib
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import closing
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import closing, suppress
 from decimal import Decimal
-from typing import Any
+from typing import Any, NamedTuple
 
-from quorate.core import QuorateError
-from quorate.registry.entities.lines import LINE_CHARACTERS, key_of
+from quorate.core import QuorateError, RemoteError, TooLarge
+from quorate.registry.entities.lines import LINE_CHARACTERS, TOO_LONG, key_of
+from quorate.registry.entities.tags import TOO_DEEP
 
 from . import output
 from .failures import DONE, FAILED, UNREACHABLE
+from .json_documents import Document, Documents
 
-BATCH_LINES, BATCH_CHARACTERS, BATCHES = 50, 256 * 1024, 4
+BATCH_LINES, BATCH_BYTES, BATCHES = 50, 256 * 1024, 4
 PROGRESS_LINES = 1000
 OUTCOMES = ("changed", "created", "unchanged", "repeated", "refused", "unknown")
 
-Send = Callable[[list[str]], Awaitable[Any]]  # returns the outcome of each line, and a remark
+Send = Callable[[Sequence[str | bytes]], Awaitable[Any]]  # returns the outcome of each line, and a remark
 
 
-def documents(lines: Iterable[str]) -> Iterator[tuple[int, str]]:
-    """Each object, with the number of its first line. One that is pretty-printed goes on in lines that are indented further."""
-    first, indent, size, held = 0, 0, 0, list[str]()
-    for number, marked in enumerate(lines, 1):
-        text = (line := marked.lstrip("\ufeff")).lstrip()
-        depth = len(line) - len(text)
-        is_whole = len(held) == 1 and held[0].rstrip().endswith("}")
-        if held and (is_whole or (text.startswith("{") and depth <= indent)):
-            yield first, "".join(held)
-            held = []
-        if not held:
-            first, indent, size = number, depth, 0
-        if (held or text) and size <= LINE_CHARACTERS:
-            held.append(line)
-            size += len(line)
-    if held:
-        yield first, "".join(held)
+class _Line(NamedTuple):
+    place: str
+    text: str
 
 
 def _without_repetition(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -79,14 +68,16 @@ class Import:
         source = io.BufferedReader(file)
         encoding = json.detect_encoding((await asyncio.to_thread(source.peek, 4))[:4])
         lines = io.TextIOWrapper(source, encoding, "surrogateescape" if "8" in encoding else "replace")
-        found, sending = documents(lines), list[asyncio.Task[None]]()
+        found, sending = iter(Documents(lines)), list[asyncio.Task[None]]()
         with lines, closing(sqlite3.connect("")) as seen:  # a temporary file, so memory stays flat
-            seen.execute("CREATE TABLE seen (key BLOB PRIMARY KEY, line) WITHOUT ROWID")
+            seen.execute("CREATE TABLE seen (key BLOB PRIMARY KEY, place) WITHOUT ROWID")
             try:
                 while batch := await asyncio.to_thread(_batch, found):  # a pipe may pause
-                    valid = {number: text for number, text in batch if self._is_valid(number, text, seen)}
+                    valid = [line for document in batch if (line := self._checked(document, seen))]
                     sending.append(asyncio.create_task(self._send(valid, send)))
-                    if len(sending) == BATCHES:
+                    # The node parses a line in one turn, which long lines must not share.
+                    is_long = any(len(line.text) > BATCH_BYTES for line in valid)
+                    while len(sending) >= (1 if is_long else BATCHES):
                         await sending.pop(0)
                 await asyncio.gather(*sending)
             finally:
@@ -94,38 +85,49 @@ class Import:
                     task.cancel()
                 await asyncio.gather(*sending, return_exceptions=True)
 
-    def _is_valid(self, number: int, text: str, seen: sqlite3.Connection) -> bool:
+    def _checked(self, document: Document, seen: sqlite3.Connection) -> _Line | None:
+        """Returns None if it is refused."""
+        place = _place(document)
         try:
+            line = _parsed(document)
+            key = key_of(line)
+            text = json.dumps(line, ensure_ascii=False, separators=(",", ":"))
             if len(text.encode()) > LINE_CHARACTERS:
-                raise ValueError(
-                    "it is over 8 MiB. Give each entity its own line, and change larger ones with a method"
-                )
-            key = key_of(json.loads(text, object_pairs_hook=_without_repetition, parse_float=_unrounded))
-            if seen.execute("INSERT OR IGNORE INTO seen VALUES (?, ?)", (key, number)).rowcount:
-                return True
-            why = f"line {seen.execute('SELECT line FROM seen WHERE key = ?', (key,)).fetchone()[0]} has the same key"
+                raise ValueError(TOO_LONG)
+            if seen.execute("INSERT OR IGNORE INTO seen VALUES (?, ?)", (key, place)).rowcount:
+                return _Line(place, text)
+            why = f"{seen.execute('SELECT place FROM seen WHERE key = ?', (key,)).fetchone()[0]} has the same key"
         except json.JSONDecodeError as error:
-            number += min(error.lineno - 1, text.rstrip().count("\n"))
-            why = f"invalid JSON in column {error.colno}: {error.msg}"
+            place = _place(document, error.lineno - 1)
+            column = error.colno + (document.column if error.lineno == 1 else 0)
+            why = f"invalid JSON in column {column}: {error.msg}"
         except UnicodeError:
             why = "it is not in UTF-8. Save the file in that encoding"
-        except (ValueError, ArithmeticError, RecursionError, QuorateError) as error:
+        except RecursionError:
+            why = TOO_DEEP
+        except (ValueError, ArithmeticError, QuorateError) as error:
             why = str(error)
-        self._note(number, "refused", why)
-        return False
+        if document.skipped_to:
+            why += f". The text up to {document.skipped_to} is skipped"
+        self._note(place, "refused", why)
+        return None
 
-    async def _send(self, lines: dict[int, str], send: Send) -> None:
+    async def _send(self, lines: list[_Line], send: Send) -> None:
+        texts = [line.text for line in lines]
         self.counts["unknown"] += len(lines)
-        results = await send(list(lines.values()))
+        try:
+            results = await send(texts)
+        except TooLarge:  # nothing was sent
+            results = [await _send_alone(text, send) for text in texts]
         self.counts["unknown"] -= len(lines)
-        for number, (outcome, remark) in zip(lines, results, strict=True):
-            self._note(number, outcome, remark)
+        for line, (outcome, remark) in zip(lines, results, strict=True):
+            self._note(line.place, outcome, remark)
 
-    def _note(self, number: int, outcome: str, remark: str) -> None:
+    def _note(self, place: str, outcome: str, remark: str) -> None:
         self.counts[outcome] += 1
         self._reported += 1
         if remark:
-            output.say(f"line {number}: {outcome}: {remark}", err=True)
+            output.say(f"{place}: {outcome}: {remark}", err=True)
         if self._reported % PROGRESS_LINES == 0:
             print(
                 f"{self._reported:,} so far",
@@ -135,10 +137,41 @@ class Import:
             )
 
 
-def _batch(found: Iterator[tuple[int, str]]) -> list[tuple[int, str]]:
-    batch, size = [], 0
-    for one in found:
-        batch.append(one)
-        if len(batch) == BATCH_LINES or (size := size + len(one[1])) >= BATCH_CHARACTERS:
+def _batch(found: Iterator[Document]) -> list[Document]:
+    batch, size_bytes = [], 0
+    for document in found:
+        batch.append(document)
+        size_bytes += len(document.data or b"")
+        if len(batch) == BATCH_LINES or size_bytes >= BATCH_BYTES:
             break
     return batch
+
+
+def _place(document: Document, further_lines: int = 0) -> str:
+    line = f"line {document.line + further_lines}"
+    return f"{line}, item {document.item}" if document.item else line
+
+
+def _parsed(document: Document) -> Any:
+    if document.problem:
+        raise ValueError(document.problem)
+    if document.is_too_deep:
+        raise ValueError(TOO_DEEP)
+    if document.data is None or len(document.data.translate(None, b" \t\n")) > LINE_CHARACTERS:
+        raise ValueError(TOO_LONG)
+    text = document.data.rstrip().decode()
+    return json.loads(text, object_pairs_hook=_without_repetition, parse_float=_unrounded)
+
+
+async def _send_alone(text: str, send: Send) -> Any:
+    """The outcome of a line, and a remark. The JSON of a state may be several times its size, and then compresses well."""
+    with suppress(TooLarge):
+        return (await send([text]))[0]
+    try:
+        return (await send([zlib.compress(text.encode())]))[0]
+    except TooLarge as error:
+        return "refused", f"{error}. Import it with import_state in Python"
+    except RemoteError as error:
+        if error.type_name != "UnicodeDecodeError":
+            raise
+        return "refused", "it is too long for a node of Quorate 0.5.0. Upgrade that node"

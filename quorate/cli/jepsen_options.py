@@ -16,6 +16,14 @@ WorkloadOption = Annotated[
 ]
 NodesOption = Annotated[int, typer.Option(help="Number of nodes.", min=1, metavar="N")]
 PresetOption = Annotated[str, typer.Option(help="How fast failures are detected: local, lan or wan.")]
+FaultTimeOption = Annotated[
+    float | None,
+    typer.Option("--fault-time", help="How long each fault lasts. Default: random.", metavar="SECONDS"),
+]
+RequireHooksOption = Annotated[
+    bool,
+    typer.Option("--require-hooks", help="Make the verdict unknown if a hook of your classes never ran."),
+]
 JsonOption = Annotated[bool, typer.Option("--json", help="Print one JSON document on stdout.")]
 JunitOption = Annotated[Path | None, typer.Option(help="Write results as JUnit XML.", metavar="FILE")]
 

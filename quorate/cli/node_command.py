@@ -138,6 +138,7 @@ def _node(options: NodeOptions) -> Node:
         preset=options.preset,
         links=None if options.relay else replace(times_of(preset_named(options.preset)).links, relay=False),
         watchdog=options.watchdog,
+        quick_takeover=options.quick_takeover,
         join_only=options.join_only,
         moved=_moved(options.moved),
     )

@@ -151,6 +151,12 @@ class NodeOptions:
             help="Start a second process that reports a crash, so that singletons move immediately.",
         ),
     ] = False
+    quick_takeover: Annotated[
+        bool,
+        typer.Option(
+            help="Let others take over as soon as this node's death is proven, before its session expires."
+        ),
+    ] = True
     metrics: Annotated[
         str | None,
         typer.Option(

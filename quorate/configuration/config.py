@@ -77,6 +77,7 @@ class NodeConfig:
     links: LinkConfig
     features: frozenset[str]
     watchdog: bool
+    quick_takeover: bool
     snapshot_after_bytes: int
     exports: Sequence[object]
     applications: tuple[Application, ...]
@@ -168,6 +169,7 @@ class NodeConfig:
             links=_links(given["links"] or times.links, given["listen_host"], setup),
             features=features_of(setup, timing),
             watchdog=given["watchdog"],
+            quick_takeover=given["quick_takeover"],
             snapshot_after_bytes=given["snapshot_after_bytes"],
             exports=given["exports"],
             applications=tuple(given["applications"]),
@@ -217,6 +219,12 @@ def _require_valid(given: NodeOptions) -> None:
         raise ConfigError(f"weight must be from 0 to {int(WEIGHT_LIMIT)}, not {weight:g}")
     if (size_bytes := given["snapshot_after_bytes"]) < 1:
         raise ConfigError(f"snapshot_after_bytes must be 1 or more, not {size_bytes}")
+    if not isinstance(quick := given["quick_takeover"], bool):
+        raise ConfigError(f"quick_takeover must be True or False, not {quick!r:.100}")
+    if given["watchdog"] and not quick:
+        raise ConfigError(
+            "a watchdog makes takeovers quick, which quick_takeover=False (--no-quick-takeover) forbids: leave out one of the two"
+        )
 
 
 def _store(store: object, *, named: bool) -> str | LogDatabase:

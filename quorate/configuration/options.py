@@ -77,6 +77,7 @@ class Keywords(TypedDict, total=False):
     moved: Annotated[Mapping[str, str] | None, Option(None, runner=DROP, client=DROP)]
     database_password: Annotated[Password | None, Option(None, runner=SAME, client=SAME)]
     dev: Annotated[bool | None, Option(None, runner=OWN, client=DROP)]
+    quick_takeover: Annotated[bool, Option(True, runner=SAME, client=SAME)]
 
 
 class NodeOptions(Keywords, total=False):

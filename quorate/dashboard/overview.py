@@ -5,6 +5,7 @@ loss of the node that it was started with.
 """
 
 import asyncio
+import heapq
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any
@@ -22,6 +23,7 @@ from .jobs import ACTIONS, find_job, read_jobs
 from .names import Names
 from .node_names import node_called
 from .outbox import MESSAGE_ACTIONS, find_message, read_messages
+from .parked import ParkedStates
 from .peers import FRESH_S, Peer, Peers
 from .pools import read_pools
 from .query import Query
@@ -100,6 +102,7 @@ class Overview:
             data = await self._with_messages(cluster, await entities.view(counts, query), query)
             entity = entities.target(query.open)
             data["story"] = entity and await self._story(cluster, (entity[0], key_in(entity[1])))
+            data["parked"] = entity and await self._parked(cluster).card((entity[0], key_in(entity[1])))
         elif data is None:
             data = await getattr(self, f"_view_{query.view}")(cluster, query)
         if data and query.view == "singletons" and query.filter and counts["classes"]:
@@ -187,6 +190,9 @@ class Overview:
     def _entities(self, cluster: Cluster) -> Entities:
         return Entities(self._peer(_searcher(cluster)), self._names, states=self._states)
 
+    def _parked(self, cluster: Cluster) -> ParkedStates:
+        return ParkedStates(cluster, self._peer, self._names)
+
     def _explainer(self, cluster: Cluster) -> Peer | None:
         """The node that is asked about troubles, outboxes and stories, unless all are too old for that."""
         node = _searcher(cluster)
@@ -264,6 +270,8 @@ class Overview:
 
     async def _view_now(self, cluster: Cluster, query: Query) -> Document:
         events = [cluster.event(one, self._shown(one["names"])) for one in cluster.facts["events"]]
+        of_states = await self._parked(cluster).events()
+        events = list(heapq.merge(of_states, events, key=lambda one: -one["at"]))
         nodes = [cluster.summary(node) for node in cluster.nodes[:ASKED_LIMIT]]
         counts = {"census": cluster.facts["census"], "jobs": cluster.jobs, "entities": cluster.entities}
         return counts | {
@@ -297,10 +305,11 @@ class Overview:
                 one | {"reason": cluster.shortened(one["reason"])} for one in detail["changes"]
             ]
         counts = {"total": page["total"], "partitions": page.get("partitions", 0), "offset": query.offset}
-        story = (
-            await self._story(cluster, (None, opened["id"])) if opened and not opened["partition"] else None
-        )
-        return counts | {"rows": list(map(judged, rows)), "open": detail, "story": story}
+        story = parked = None
+        if opened and not opened["partition"]:
+            story = await self._story(cluster, (None, opened["id"]))
+            parked = await self._parked(cluster).card((None, opened["id"]))
+        return counts | {"rows": list(map(judged, rows)), "open": detail, "story": story, "parked": parked}
 
     def _singleton(self, row: Mapping[str, Any]) -> Document:
         names = self._names

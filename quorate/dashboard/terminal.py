@@ -73,6 +73,7 @@ class Drawing:
     def _singletons(self, data: Row) -> Iterable[RenderableType]:
         if self._query.open:
             yield from self._singleton(data["open"])
+            yield from self._parked(data["parked"])
             yield from self._story(data["story"])
             return
         yield self._table(
@@ -109,6 +110,14 @@ class Drawing:
             (">fence", lambda row: row["fence"] or None),
             ("*reason", lambda row: row["reason"]),
         )
+
+    def _parked(self, parked: Row | None) -> Iterable[RenderableType]:
+        if parked and (rows := [*parked["waiting"], *parked["events"]]):
+            yield text("")
+            for one in rows[:STORY_LINES]:
+                line = text(f"{self._time(one['at']) if one['at'] else 'earlier'} ", "dim")
+                line += text(one["text"], _STYLE_OF.get(one["level"], ""))
+                yield line + text(f": {one['reason']}", "dim")
 
     def _story(self, story: Row | None) -> Iterable[RenderableType]:
         if story and story["lines"]:
@@ -221,6 +230,7 @@ class Drawing:
                 yield text(data["open_problem"], "yellow")
             if data["open"] or not data["open_problem"]:
                 yield self._entity(data["open"]) if data["open"] else Text("There is no such entity.")
+            yield from self._parked(data["parked"])
             yield from self._story(data["story"])
             return
         yield from (text(problem, "yellow") for problem in (data["problem"], *data["missing"]) if problem)

@@ -14,9 +14,11 @@ from quorate.registry.entities.literals import text_of_key
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.job_records import GIVEN_UP, INTERRUPTED
 from quorate.registry.records.keys import TROUBLES, encode_name, holds_singletons, is_partition
+from quorate.registry.records.state_events import WHY_DROPPED, Drop
 from quorate.registry.records.troubles import (
     CANCELLED,
     CRASH,
+    DROP,
     HANG,
     JOB,
     OUTBOX,
@@ -39,6 +41,7 @@ NAMES_LIMIT = 200  # singletons without an owner that are looked at, and as many
 _TITLES = {
     CRASH: "{} keeps raising an error",
     HANG: "{} hangs",
+    DROP: "a state of {of} was dropped ({method})",
     START: "{} does not start",
     REMINDER: "the reminder {} keeps failing",
     OUTBOX: "the outbox of {of} does not deliver {method}",
@@ -54,6 +57,25 @@ _CURES: dict[str, dict[str, str]] = {  # by the beginning of the brief error
         "": "Fix the method; the node's log has the traceback. If the error is meant for the caller, declare it with "
         "@quorate.raises. If an outbox should keep trying, raise quorate.Retry instead. "
         "`quorate trace` shows the messages that cause it.",
+    },
+    DROP: {
+        WHY_DROPPED[
+            Drop.CRASH
+        ]: "Changes since the last checkpoint are lost. Fix the error, or declare it with @quorate.raises.",
+        WHY_DROPPED[
+            Drop.EXIT
+        ]: "Changes since the last checkpoint are lost. Save one before the exit, or use retire().",
+        WHY_DROPPED[
+            Drop.HAND_OVER
+        ]: "Fix hand_over, or the work that keeps the object from stopping. The node's log says which.",
+        WHY_DROPPED[
+            Drop.UNSAVABLE
+        ]: "Make the state smaller, or export its types. The node's log has the error.",
+        WHY_DROPPED[Drop.NO_RECONCILE]: "Define reconcile(), or save a checkpoint before each reply.",
+        WHY_DROPPED[
+            Drop.EXPIRED
+        ]: "If that node returns with a parked state, its log says where the state is kept.",
+        "": "The node's log has the state, or names its file. Apply its changes by hand.",
     },
     HANG: {
         "": "The object handles no other message meanwhile. Give what the method awaits a timeout, or do long work in a job or "
@@ -168,7 +190,7 @@ def _described(one: Trouble, nodes: list[str]) -> dict[str, Any]:
         "method": one.method,
         "title": _TITLES.get(one.kind, "{} keeps failing").format(what, of=one.of, method=one.method),
         "entities": one.entities,
-        "names": list(map(text_of_key, one.names)),
+        "names": [text_of_key(name) for name in one.names if one.entities or not is_partition(name)],
         "objects": one.objects,
         "more": one.more,
         "failures": one.failures,

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import zlib
 from collections.abc import Callable, Mapping
 from contextlib import aclosing, suppress
 from math import inf
@@ -160,11 +161,16 @@ class EntityOperations:
         return await line_of(coverage.kind, key, look) | more
 
     async def _import(self, args: Any) -> object:
-        """The outcome of each line, and a remark."""
+        """The outcome of each line, and a remark. A line that is too long for a request arrives compressed."""
+        from quorate.registry.entities.lines import LINE_CHARACTERS
+
         kind, texts, options = args
         entities = self._singletons().entities_named(await self.identity(kind), IMPORT_S)
 
-        async def one(line: Any) -> list[str]:
+        async def one(text: str | bytes) -> list[str]:
+            if isinstance(text, bytes):
+                text = zlib.decompressobj().decompress(text, LINE_CHARACTERS)
+            line = json.loads(text)
             try:
                 outcome = await entities.import_state(line, **options)
             except (QuorateError, ValueError) as error:
@@ -176,7 +182,7 @@ class EntityOperations:
             lacks = outcome == "created" and line.get("reminders")
             return [outcome, f"{line['key']}: its reminders are not imported" if lacks else ""]
 
-        return await asyncio.gather(*(one(json.loads(text)) for text in texts))
+        return await asyncio.gather(*map(one, texts))
 
     async def _delete(self, args: Any) -> object:
         from quorate.registry.entities.literals import key_in

@@ -7,6 +7,7 @@ for again only when the `version` in its pulse has changed.
 import logging
 from collections.abc import Callable, Mapping
 from dataclasses import asdict
+from functools import partial
 from inspect import isawaitable
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
@@ -20,10 +21,12 @@ from quorate.core.processes.proxy import Proxy
 from quorate.core.values.packing import unpack
 from quorate.monitoring.health import Health
 from quorate.pools.status import PoolStatus
-from quorate.registry import Jobs, Singletons
+from quorate.registry import Jobs, Registry, Singletons
 from quorate.registry.records.keys import decode_name
 
+from . import hooks
 from .journal import Journal
+from .parked import parked_states, state_events
 from .pools import count_pools, is_runner, plain_pool
 from .processes import Processes
 from .searches import EntitySearch, search_jobs
@@ -48,6 +51,9 @@ class Reporting(Protocol):
 
     @property
     def singletons(self) -> Singletons: ...
+
+    @property
+    def registry(self) -> Registry: ...
 
     def health(self) -> Health: ...
 
@@ -89,12 +95,18 @@ class Reports:
             "outbox": lambda *args: node.admin.run("failing_messages", args),
             "troubles": lambda values: node.admin.run("troubles", values),
             "story": lambda *args: node.admin.run("story", args),
+            "state_events": partial(state_events, survey.keeper),
+            "parked": partial(parked_states, survey.keeper),
             "act": self._act,
         }
         for name, operation in operations.items():
             node.admin.add(f"page.{name}", _with_arguments(operation))
+        node.kernel.services[hooks.SERVICE] = lambda request: request.reply(
+            hooks.node_counts(survey.keeper.site, parts.registry)
+        )
 
     def close(self) -> None:
+        self._node.kernel.services.pop(hooks.SERVICE, None)
         self._journal.close()
         self._processes.close()
 
@@ -123,6 +135,7 @@ class Reports:
             "searches": True,  # earlier versions know neither jobs nor entities
             "pools": count_pools(self._survey.directory.members.values()),
             "explains": True,  # releases before 0.4.0 have neither outboxes, troubles nor stories
+            "state_events": self._survey.keeper.site.reports.events.count,
             "runner": is_runner(self._survey.directory.members.get(self._node.name)),
             "vitals": self._vitals if with_vitals else {},
             "hears": self._hears(links),

@@ -27,11 +27,12 @@ from quorate.core import (
     Task,
 )
 from quorate.core.goals import reachable
-from quorate.core.processes.calls import Request
+from quorate.core.processes.calls import PendingCall, Request
 from quorate.core.processes.cell import DEPENDENTS
 from quorate.core.processes.tasks.task import TaskResult, start_task
 from quorate.core.runtime.lifelines import suspend_proofs
 from quorate.core.scheduling.call_context import CURRENT_PID
+from quorate.core.servers.offshoots import Offshoots, current_homes
 from quorate.core.servers.repeats import IDEMPOTENT
 from quorate.core.servers.streams import ReplyStream
 
@@ -55,6 +56,7 @@ class PoolRef:
 
     Work ends with its caller: if that is cancelled, if its process exits, or if its node or the link to it is lost. Only
     `detach` is exempt. There is no limit on the time that work takes; use `asyncio.timeout` for one.
+    An object's planned move waits up to `exit_deadline_s` for the cleanup of its calls and streams.
 
     All methods raise:
 
@@ -178,7 +180,7 @@ class PoolRef:
                 self._without_envelope(error, args, kwargs, _RESULT, "result")
                 raise
             except BaseException:
-                self._cancel(slot)
+                self._cancel_for(current_homes(), slot, name)
                 raise
             else:
                 if code != DONE:
@@ -199,7 +201,9 @@ class PoolRef:
         while True:
             (slot, source), began = await self._open(fn, name, turn), position
             items = source.stream(Source.items, position, *args, **kwargs)
-            reading = _Reading(items, partial(self._cancel, slot))
+            homes = current_homes()
+            owner = homes[0] if homes else None
+            reading = _Reading(items, partial(self._cancel_for, homes, slot, name), owner)
             reply: Reply = ()
             try:
                 async with items:
@@ -294,6 +298,22 @@ class PoolRef:
         with suppress(RuntimeError):  # the loop is closed
             self._kernel.forward(slot.runner, Request("cancel", (slot.ticket,), {}, None))
 
+    def _cancel_for(self, homes: list[Offshoots], slot: Slot, name: str) -> None:
+        """Cancel work, and let the stop of its owner wait for the cleanup. The caller itself does not wait.
+
+        An error ends that wait too: the runner is out of reach, or has Quorate 0.5.0 and cannot tell.
+        """
+        self._cancel(slot)
+        kernel = self._kernel
+        if not homes or kernel.loop.is_closed():
+            return
+        ended = kernel.loop.create_future()
+        ended.add_done_callback(lambda _: ended.cancelled() or ended.exception())
+        pending = PendingCall(ended, "wait_for_end", slot.runner)
+        kernel.forward(slot.runner, Request("wait_for_end", (slot.ticket,), {}, pending))
+        for home in homes:
+            home.add_cleanup(ended, f"{name} on the runner {slot.runner.node}")
+
     def _tie(self, work: Pid, end: Callable[[], object]) -> None:
         """Call `end` if the calling process exits before `work`. The monitor also keeps the link to its node up."""
         kernel, owner = self._kernel, CURRENT_PID.get()
@@ -305,11 +325,19 @@ class PoolRef:
 
 
 class _Reading:
-    """Ends a stream when its reader is cancelled between two items. Python would leave it open while the traceback refers to it."""
+    """Ends a stream when its reader is cancelled between two items, or its `owner` stops.
 
-    def __init__(self, items: ReplyStream[Reply], cancel: Callable[[], None]) -> None:
+    Python would leave it open while the traceback or the owner refers to it.
+    """
+
+    def __init__(
+        self, items: ReplyStream[Reply], cancel: Callable[[], None], owner: Offshoots | None
+    ) -> None:
         self._items, self._cancel = items, cancel
         self._reader: asyncio.Task[Any] | None = None
+        self._owner = owner
+        if owner is not None:
+            owner.streams[self._owner_stops] = None
 
     def by(self, reader: "asyncio.Task[Any] | None") -> None:
         if self._reader is not None:
@@ -320,7 +348,13 @@ class _Reading:
 
     def end(self) -> None:
         self.by(None)
+        if self._owner is not None:
+            self._owner.streams.pop(self._owner_stops, None)
         self._cancel()
+
+    def _owner_stops(self) -> None:
+        self._items._close(CallError("the stream has ended, because the object that opened it was stopped"))
+        self.end()
 
     def _done(self, reader: "asyncio.Task[Any]") -> None:
         if reader is self._reader and reader.cancelled():

@@ -259,6 +259,7 @@ class Runner(GenServer):
         self._life, self._node, self._pool = life, life.node, pool
         self._clock = life.node.runtime.clock
         self._work: dict[str, _Work] = {}
+        self._waiting: dict[str, list[From[None]]] = {}  # for the end of work, by its ticket
         self._fence = 0
         self._manager: MonitorRef | None = None
         self._asker: From[Reply] | None = None  # the manager's outstanding call
@@ -400,6 +401,14 @@ class Runner(GenServer):
                 kernel.stop_process(work.pid, SHUTDOWN)
             self._report()
 
+    def wait_for_end(self, ticket: str) -> None:
+        """Reply when the work has ended, with its threads and commands."""
+        if ticket in self._work:
+            caller: From[None] = self.caller()
+            self._waiting.setdefault(ticket, []).append(caller)
+            return caller.later()
+        return None
+
     def _refusal(self, ticket: str, name: str, thing: object) -> Reply | None:
         if thing is None:
             return INVALID, (
@@ -434,6 +443,8 @@ class Runner(GenServer):
 
     def _free(self, work: _Work) -> None:
         del self._work[work.ticket]
+        for caller in self._waiting.pop(work.ticket, ()):
+            caller.reply(None)
         self._idle_since = self._clock.monotonic()
         if work.reported:
             self._note_end(work.ticket)

@@ -8,18 +8,20 @@ import asyncio
 import heapq
 import logging
 from collections import Counter
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from quorate.consensus import Put, StoreError, absent, unchanged
+from quorate.consensus import Event, Put, StoreError, absent, unchanged
 from quorate.core import DecodeError, Pid, Subject, backoff_s, sleep, slices, timeout
 from quorate.core.goals import reachable
 from quorate.core.runtime.window import Window
 from quorate.registry.logs import log_about
+from quorate.registry.outbox.rows import describe
 from quorate.registry.placement.choice import version_order
-from quorate.registry.records.keys import HISTORIES, OWNERS, WANTS, decode_name, noun_of
+from quorate.registry.records.keys import DEPOSITS, HISTORIES, OWNERS, WANTS, decode_name, noun_of
 from quorate.registry.records.parking import ParkedState, Parking
 from quorate.registry.records.singleton_records import (
     CHECKPOINT_BYTES,
@@ -30,18 +32,24 @@ from quorate.registry.records.singleton_records import (
     decode_spec,
     encode_spec,
 )
+from quorate.registry.records.state_events import Drop
 from quorate.registry.routing.bulk import Bulk, WithState, large_states
 from quorate.registry.routing.messages import NoParkedState, ParkedStateOffer, ParkedStateRequest
+from quorate.registry.shards.interruptions import CROWDED, Tries
 from quorate.registry.shards.lease import RETRY_S, revision_of
+from quorate.registry.shards.merge_message import NOT_REFUSED
 from quorate.registry.shards.site import Site, some_singletons
 
+from .contents import objects_in
+from .deposits import Deposits
 from .histories import Histories
-from .machine import Fate, fates, is_last, is_obsolete, may_become_checkpoint
+from .machine import OVERLAP, Fate, fates, is_last, is_obsolete, may_become_checkpoint
+from .merge_marks import MergeMarks
 
 log = logging.getLogger("quorate.registry")
 
 FIRST_DELAY_S, MAX_DELAY_S = 1.0, 60.0
-REFUSALS_LIMIT = 5  # how often an owner may refuse one state, because `reconcile` raises
+REFUSALS_LIMIT = 5  # how often an owner may refuse one state, because its base is not known
 FETCHES_LIMIT = 5  # how often a node asks for a singleton whose state it cannot send
 FORGOTTEN = "it has expired, or there were too many owners since"
 AT_ONCE = 25  # names checked in one turn of the loop
@@ -51,6 +59,7 @@ AGAIN_S = 15.0  # before a large state is offered again to an owner that may be 
 MAX_AGAIN_S = 3600.0  # ... which doubles each time, because that disk may be full
 LOOK_S = 0.02  # how often to check what the owners have handled
 WRITE_AGAIN_S = 5.0  # after the disk has failed
+DEPOSIT_S = 2.0  # for the store to take what is left when the node stops
 NAMED_UNSAVED = 100  # singletons in one line of the log
 
 
@@ -63,6 +72,9 @@ class Keeper:
         self.site = site
         self.parking = parking
         self.histories = Histories(site)
+        self.deposits = Deposits(site.store)
+        self.marks = MergeMarks(site, self._is_over)
+        self._watch = site.store.watch(DEPOSITS, self._deposited)
         self.bulk = Bulk(site.transport, site.clock)
         self.given: dict[bytes, int] = {}
         """By name: the fences under which large states moved to owners that do not have them on disk yet."""
@@ -75,8 +87,7 @@ class Keeper:
         self._offers: Window[tuple[bytes, int]] = Window(UNDER_WAY, UNDER_WAY_S)
         self._looking = False
         self._asked: dict[bytes, ParkedStateRequest] = {}  # they wait until an ownership here has ended
-        # By (name, fence): the number of refusals, and the earliest time for the next offer.
-        self._refusals: dict[tuple[bytes, int], tuple[int, float]] = {}
+        self._tries: dict[tuple[bytes, int], Tries] = {}  # by name and fence
         self._fetches: dict[bytes, int] = {}  # see `_fetch`
         # By name: the last large state, to whom it went, when, and how long until it may be sent again.
         self._sent: dict[bytes, tuple[int, Pid, float, float]] = {}
@@ -112,6 +123,17 @@ class Keeper:
     def _is_in_hand(self, name: bytes, fence: int) -> bool:
         return (name, fence) in self._in_hand
 
+    def _is_over(self, name: bytes, fence: int) -> bool:
+        """Whether this node knows that no state of an ownership will be offered."""
+        history = self._history(name)
+        if history is None or self._is_in_hand(name, fence):
+            return False
+        if (missing := history.find(fence)) is None:
+            return not history.lacks(fence)
+        if self.parking.get(name, fence) is not None or fence in self.deposits.fences(name):
+            return False
+        return missing.node == self.site.node.name or self.histories.left_nothing(missing)
+
     def has_nothing_from_before(self, revision: int) -> bool:
         """Whether no ownership that began before this revision may still leave a state here."""
         return not any(fence < revision for _, fence in self._in_hand)
@@ -121,6 +143,12 @@ class Keeper:
         return len(self.parking) - sum(
             self._is_in_hand(one.name, one.fence) for one in self.parking.interim()
         )
+
+    def left_by(self, name: bytes) -> list[ParkedState]:
+        """The states that ended ownerships of a shard have left here."""
+        return [
+            one for one in self.parking.of(name) if not (one.interim and self._is_in_hand(name, one.fence))
+        ]
 
     def send_state(self, to: Pid, name: bytes, item: WithState) -> None:
         """Send a message with a state to a host, in parts if it is large."""
@@ -135,11 +163,21 @@ class Keeper:
         """A state was parked here, an ownership has ended here, or the shard has another owner."""
         if (ask := self._asked.pop(name, None)) is not None:
             self.asked(name, ask)
+        own = self.site.directory.owners.get(name)
+        if own is not None and own.host == self.site.pid:
+            for state in self.deposits.of(name):
+                if self.parking.get(name, state.fence) is None:
+                    self.parking.add(replace(state, since=self.site.clock.wall()))
         if self.parking.of(name):
             self._schedule(name, self.site.now(), FIRST_DELAY_S)
 
+    def _deposited(self, events: Sequence[Event]) -> None:
+        for event in events:
+            self.site.transport.submit(self.changed, event.key.removeprefix(DEPOSITS))
+
     def tick(self) -> None:
         """Called periodically."""
+        self.marks.tick()
         if not self._looking:
             self._look()
         if self.parking.is_behind and self.site.now() >= self._write_again_at:
@@ -158,7 +196,7 @@ class Keeper:
                 return
         if parked is None and in_hand(ask.fence):
             self._asked[name] = ask
-        elif parked is None or not self._offer(ask.host, parked):
+        elif parked is None or self._rests(parked) or not self._offer(ask.host, parked):
             self.site.send(ask.host, name, NoParkedState(ask.fence))
 
     def refused(self, name: bytes, fence: int, error: str) -> None:
@@ -166,12 +204,22 @@ class Keeper:
         if (parked := self.parking.get(name, fence)) is None:
             return
         reachable("custody: the owner has refused a parked state")
-        count = self._refusals.pop((name, fence), (0, 0.0))[0] + 1
-        if count >= REFUSALS_LIMIT:
-            self.site.task(self._set_aside(parked, f"it was refused {count} times, the last time: {error}"))
-        else:
-            delay_s = backoff_s(count, FIRST_DELAY_S, MAX_DELAY_S)
-            self._refusals[name, fence] = count, self.site.now() + delay_s
+        tries = self._tries.setdefault((name, fence), Tries())
+        delays = tries.failed(self.site.now(), is_refused=error != NOT_REFUSED)
+        if tries.is_given_up or (error == OVERLAP and tries.refused >= REFUSALS_LIMIT):
+            del self._tries[name, fence]
+            why = f"it was refused {tries.refused} times, the last time: {error}"
+            self.site.task(self._set_aside(parked, why))
+        elif delays:
+            tries.not_before = self.site.now() + backoff_s(delays, FIRST_DELAY_S, MAX_DELAY_S)
+
+    def _rests(self, parked: ParkedState) -> bool:
+        """Whether the next try of a merge has to wait, so that the singleton can handle its messages."""
+        tries = self._tries.get((parked.name, parked.fence))
+        if tries is None or self.site.now() >= tries.not_before:
+            return False
+        history = self._history(parked.name)
+        return history is None or len(history.missing) < CROWDED
 
     # Offers
 
@@ -228,13 +276,17 @@ class Keeper:
         else:
             decided = fates(states, history, partial(self._is_in_hand, name))
         for parked, fate in zip(states, decided, strict=True):
-            _, not_before = self._refusals.get((name, parked.fence), (0, 0.0))
             if fate is Fate.SET_ASIDE:
                 site.task(self._set_aside(parked, FORGOTTEN))
             elif fate is Fate.DELETE:
-                self._refusals.pop((name, parked.fence), None)
+                self._tries.pop((name, parked.fence), None)
                 self.parking.remove(name, parked.fence)
-            elif fate is Fate.OFFER and own is not None and own.fence > parked.fence and now >= not_before:
+            elif (
+                fate is Fate.OFFER
+                and own is not None
+                and own.fence > parked.fence
+                and not self._rests(parked)
+            ):
                 if not self._was_sent(parked, own, now) and not self._offer(own.host, parked):
                     self._fetch(name)
                 if site.transport.reachable(own.host):
@@ -243,6 +295,9 @@ class Keeper:
             site.task(self._start(name))  # its class has no `hand_over` now, so its owner expected no state
         if Fate.DELETE in decided:
             site.task(self.parking.written())
+            if self.deposits.of(name):
+                taken = [one.fence for one, fate in zip(states, decided, strict=True) if fate is Fate.DELETE]
+                site.task(self.deposits.remove(name, taken))
         if self.parking.get(name, self.given.get(name, 0)) is None:
             self.given.pop(name, None)
         return Fate.KEEP in decided or Fate.OFFER in decided
@@ -300,6 +355,9 @@ class Keeper:
         reachable("custody: a parked state is set aside")
         site, term = self.site, decode_name(parked.name)
         fields = Subject(site.node.name, term, parked.fence).fields()
+        await self.deposits.remove(parked.name, [parked.fence])
+        if self.parking.get(parked.name, parked.fence) is None:
+            return
         try:
             where = await self.parking.set_aside(parked)
         except OSError as error:
@@ -307,12 +365,22 @@ class Keeper:
             log.error(text, term, parked.fence, error, extra=fields)
             site.transport.submit(self._schedule, parked.name, site.now() + MAX_DELAY_S, MAX_DELAY_S)
             return
-        text = f"the state that the {noun_of(parked.name)} %r left on %s (fence %d) is not offered to its owner any more: %s. %s"
+        text = f"the state that the {noun_of(parked.name)} %r left on %s (fence %d) is not offered to its owner any more: %s. %s%s"
         lost = f"There is no disk to keep it on. It was {parked.data[:2000]!r:.2000}"
         fate = f"It is kept in {where}" if where else lost
-        log.error(text, term, parked.node, parked.fence, why, fate, extra=fields)
+        inside = self._count_drops([parked], Drop.SET_ASIDE)
+        log.error(text, term, parked.node, parked.fence, why, fate, inside, extra=fields)
 
-    # Before a node without a disk stops
+    def _count_drops(self, states: list[ParkedState], reason: Drop) -> str:
+        """Returns a sentence for the log that names the objects of partitions, if there are any."""
+        addresses = [(one.name, key) for one in states for key in objects_in(self.site, one)]
+        for address in addresses:
+            self.site.reports.count_drop(address, reason)
+        inside = [address for address in addresses if address[1]]
+        names = ", ".join(map(describe, inside[:NAMED_UNSAVED])) + ", ..." * (len(inside) > NAMED_UNSAVED)
+        return f". This concerns {names}" if inside else ""
+
+    # Before the node stops
 
     async def pass_on(self, limit_s: float) -> None:
         """Wait until nothing is parked here any more, for at most `limit_s` seconds.
@@ -324,11 +392,47 @@ class Keeper:
                 while names := list(filter(self._can_pass_on, self.parking.names())):
                     async for some in slices(names):
                         await asyncio.gather(*map(self._save_latest, some))
+                    await self.deposit()
                     await sleep(self.site.clock, RETRY_S)
+
+    async def deposit(self) -> None:
+        """Leave in the store what would be lost with this node."""
+        site = self.site
+        if not self.parking.in_memory:
+            return
+        with suppress(TimeoutError):
+            async with timeout(site.clock, DEPOSIT_S):
+                names = self.parking.names()
+                while names and site.store.session.valid():
+                    failed: list[bytes] = []
+                    async for some in slices(names):
+                        done = await asyncio.gather(
+                            *[self.deposits.add(one, self.left_by(one)) for one in some]
+                        )
+                        failed += [name for name, is_done in zip(some, done, strict=True) if not is_done]
+                    if names := failed:
+                        await sleep(site.clock, RETRY_S)
+
+    def only_here(self, name: bytes) -> list[ParkedState]:
+        """The parked states of a shard that the store has no copy of."""
+        deposited = self.deposits.fences(name)
+        return [one for one in self.parking.of(name) if one.fence not in deposited]
 
     def _can_pass_on(self, name: bytes) -> bool:
         own = self.site.directory.owners.get(name)
+        is_kept = not (self.parking.in_memory and self.only_here(name))  # by the disk, or by the store
+        if is_kept and not self._has_taker(name):
+            return False
         return own is None or not self.site.transport.never_links(own.node)
+
+    def _has_taker(self, name: bytes) -> bool:
+        """Whether another node that stays can run this shard, as far as this node knows."""
+        directory = self.site.directory
+        spec = directory.wants.get(name)
+        if spec is None or spec.paused or all(len(one.data) > STATE_BYTES for one in self.parking.of(name)):
+            return False
+        others = (one for node, one in directory.members.items() if node != self.site.node.name)
+        return any(one.suits(spec.kind, spec.where) and not one.stopping for one in others)
 
     async def _save_latest(self, name: bytes) -> None:
         """Make a parked state the checkpoint, as an owner does that begins with it and is stopped immediately."""
@@ -356,13 +460,17 @@ class Keeper:
 
     async def close(self) -> None:
         """Log what is parked only in the memory of this node, which stops."""
+        self._watch.cancel()
         await self.parking.retry(last=True)
-        if (names := self.parking.names()) and self.parking.in_memory:
+        if self.parking.in_memory and (names := list(filter(self.only_here, self.parking.names()))):
+            states = [one for name in names for one in self.only_here(name)]
+            inside = self._count_drops(states, Drop.NO_DISK)
             log.error(
                 "%s stops and has no data directory, so the latest state of %s may be lost: neither the store nor another node has "
-                "confirmed that it has it",
+                "confirmed that it has it%s",
                 self.site.node.name,
                 some_singletons(names, NAMED_UNSAVED),
+                inside,
             )
         self.parking.close()
 

@@ -127,6 +127,10 @@ class Custody:
             self._merging += (offer,)
         return decision
 
+    def unfinished(self) -> tuple[ParkedStateOffer, ...]:
+        """The offers whose merges have neither succeeded nor failed."""
+        return self._merging
+
     def merging(self, fence: int | None) -> ParkedStateOffer | None:
         """The offer that is being merged, if it has the state of this ownership."""
         return next((offer for offer in self._merging if fence in held_by(offer)), None)

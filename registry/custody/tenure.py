@@ -12,14 +12,15 @@ from functools import partial
 from typing import Any
 
 from quorate.consensus import KeyValue, Put, StoreError
-from quorate.core import DecodeError, NoProcess, Pid, sleep
+from quorate.core import DecodeError, NoProcess, Pid, sleep, timeout
 from quorate.core.goals import reachable
 from quorate.registry.description import description_of
 from quorate.registry.errors import ClaimLost
 from quorate.registry.objects.singleton import Parked, Singleton
 from quorate.registry.records.keys import CHECKPOINTS
 from quorate.registry.records.parking import ParkedState
-from quorate.registry.records.singleton_records import CHECKPOINT_BYTES, History, decode_checkpoint
+from quorate.registry.records.singleton_records import CHECKPOINT_BYTES, History, Missing, decode_checkpoint
+from quorate.registry.records.state_events import Drop, Step
 from quorate.registry.routing.messages import (
     ParkedStateOffer,
     ParkedStateRefused,
@@ -33,10 +34,13 @@ from quorate.registry.shards.policy import policy_of
 from quorate.registry.shards.reconciliation import Merge, Restart
 from quorate.registry.shards.shard import Shard
 
+from .contents import objects_in
 from .histories import EXPIRY_S
 from .inquiry import Inquiry
 from .keeper import WRITE_AGAIN_S, Keeper
-from .machine import OVERLAP, Custody, Found, Refuse, newer_states
+from .machine import OVERLAP, Custody, Found, Refuse, held_by, newer_states
+
+GATHER_S = 1.0  # for linked nodes to send the states that a singleton merges before its first message
 
 
 class Tenure:
@@ -80,13 +84,42 @@ class Tenure:
         wanted = [one for one in newer if self._parks and (found is None or one.fence > found.fence)]
         if wanted := list(filter(histories.is_worth_asking, wanted)):
             self._inquiry = Inquiry(self._keeper, self.lease)
-            offer = await self._inquiry.newest(
-                wanted, lambda offer, one: self.custody.may_begin_with(offer, one, self.history())
-            )
+            offer = await self._inquiry.newest(wanted, self._may_begin_with)
             if offer is not None:
                 reachable("custody: a new owner has fetched a parked state")
             found, self._inquiry = offer or found, None
         return found
+
+    def _may_begin_with(self, offer: ParkedStateOffer, missing: Missing) -> bool:
+        return not self._may_be_merged(offer) and self.custody.may_begin_with(offer, missing, self.history())
+
+    async def unmerged(self, found: Found | None) -> list[ParkedStateOffer]:
+        """The other states that are within reach, the oldest first.
+
+        A singleton merges them first. Otherwise a message that fails might always come before them, and leave one more.
+        """
+        site, offers = self.lease.site, list[ParkedStateOffer]()
+        if not (self.custody.alone and self.shard.description.keeps_changes):
+            return offers
+
+        def is_near(one: Missing) -> bool:
+            host = site.latest_router(one.node)
+            is_linked = one.node == site.pid.node or (host is not None and site.transport.linked(host))
+            return is_linked and self._keeper.histories.is_worth_asking(one)
+
+        def collect(offer: ParkedStateOffer, _: Missing) -> bool:
+            offers.append(offer)
+            return False
+
+        missing = self.history().without(() if found is None else held_by(found)).missing
+        if wanted := list(filter(is_near, missing)):
+            self._inquiry = Inquiry(self._keeper, self.lease)
+            with suppress(TimeoutError):
+                async with timeout(site.clock, GATHER_S):
+                    await self._inquiry.newest(wanted, collect)
+            self._inquiry = None
+        contained = {fence for offer in offers for fence in offer.holds}
+        return sorted((one for one in offers if one.fence not in contained), key=lambda one: one.fence)
 
     def answered(self, fence: int, offer: ParkedStateOffer | None) -> None:
         if self._inquiry is not None:
@@ -109,12 +142,14 @@ class Tenure:
             self._first = None
         if found is None or not self.custody.holds or not self.shard.begun:
             return
+        if self.custody.alone and isinstance(found, ParkedStateOffer):
+            self.shard.note(b"", Step.RESTORED, f"left on {found.node}")
         if len(found.state) <= CHECKPOINT_BYTES:
-            await self.record_held(found.state)
+            await self.record_held(self.custody.holds, found.state)
             return
         if self.record.last is checkpoint:  # otherwise `take_over` has written a later state
             self.keep_interim(found.state)
-        site.task(self.record_held())  # callers do not wait for the disk
+        site.task(self.record_held(self.custody.holds))  # callers do not wait for the disk
 
     # Checkpoints (see `Holder`)
 
@@ -149,6 +184,20 @@ class Tenure:
         self.custody.recorded(holds)
         self.drop_interim(fence)
 
+    async def secure(self, data: bytes, merged: int | None) -> None:
+        async with self.record.lock():
+            await self.record.settle(self.lease)
+        if merged is None and data == self.last_save():
+            return
+        if len(data) <= CHECKPOINT_BYTES:
+            await self.checkpoint(data, merged)
+            return
+        if (offer := self.custody.merging(merged)) is not None:
+            await self.mark_merge()
+            self._merged(offer)
+        self.keep_interim(data)
+        await self._keeper.parking.written()
+
     def _write(self, data: bytes, holds: tuple[int, ...]) -> Write:
         put = self._keeper.histories.put_checkpoint(self.lease.name, self.lease.fence, data)
         also = [self._put_history(self.history().without(holds))] if self.custody.writing(holds) else ()
@@ -164,8 +213,8 @@ class Tenure:
         with suppress(ClaimLost):
             await self.record.settle(self.lease)
 
-    async def record_held(self, began_with: bytes | None = None) -> None:
-        """Record which states this owner has. One that it `began_with` becomes the checkpoint, unless there is a later one.
+    async def record_held(self, holds: tuple[int, ...], began_with: bytes | None = None) -> None:
+        """Record that this owner `holds` these states. One that it `began_with` becomes the checkpoint, unless there is a later one.
 
         That waits until the interim state is on disk, because other nodes then delete their copies.
         """
@@ -178,8 +227,6 @@ class Tenure:
                     return
 
         async def record() -> None:
-            holds = self.custody.holds
-
             def first() -> Write | None:
                 if began_with is None or histories.saved_by(self.record.last) >= lease.fence:
                     return None
@@ -188,25 +235,40 @@ class Tenure:
             if not await self.record.write(lease, first):
                 async with self.record.lock():
                     await self.record.settle(lease)
-                    holds = self.custody.holds
-                    await self._write_still_missing()
+                    await self._write_without(holds)
             self.custody.recorded(holds)
 
         if await lease.persist(record):
             self.shard.states.tidy()
 
-    async def _write_still_missing(self) -> None:
+    async def _write_without(self, fences: tuple[int, ...]) -> None:
         """Hold the lock. The write is guarded by the one before, or a late one could list a state again that was merged since."""
         lease, as_known = self.lease, self._keeper.histories.as_known
         while not (
-            await lease.txn(as_known(lease.name), [self._put_history(self.still_missing())])
+            await lease.txn(as_known(lease.name), [self._put_history(self.history().without(fences))])
         ).succeeded:
             await sleep(lease.site.clock, RETRY_S)
 
     # The states of earlier owners, while it runs
 
+    async def mark_merge(self) -> None:
+        await self._keeper.marks.add(self.lease)
+
+    def may_lack_merges(self) -> bool:
+        return bool(self._marked())
+
+    def _marked(self) -> list[Missing]:
+        marks = self._keeper.marks
+        return [one for one in self.still_missing().missing if marks.has(self.lease.name, one.fence)]
+
+    def _may_be_merged(self, offer: ParkedStateOffer) -> bool:
+        """Whether a singleton's state has to wait for a later one. The objects of a partition wait in `Merges`."""
+        return self.custody.alone and any(offer.fence in one.before for one in self._marked())
+
     def offered(self, offer: ParkedStateOffer) -> bool:
         """Another node offers a state. Returns whether the shard has to begin again with it."""
+        if self._may_be_merged(offer):
+            return False
         site, name = self.lease.site, self.lease.name
         used, members = self.shard.note_use(), site.directory.members
         match self.custody.offered(offer, self.history(), site.now(), members, used=used):
@@ -219,10 +281,24 @@ class Tenure:
                 self._report(f"restarting %s with the state that was left on {offer.node}", logging.INFO)
                 return True
             case Merge(base) if base == offer.state:
-                self.reconciled(offer, None)
+                site.task(self._dismiss(offer))
             case Merge(base):
                 self._merge(offer, base)
         return False
+
+    async def _dismiss(self, offer: ParkedStateOffer) -> None:
+        """Record that a state has nothing to add. This owner does not hold it, or its own state would seem to overlap it."""
+
+        async def record() -> None:
+            async with self.record.lock():
+                await self.record.settle(self.lease)
+                await self._write_without(
+                    tuple(one for one in held_by(offer) if one not in self.custody.holds)
+                )
+
+        if await self.lease.persist(record):
+            self.shard.states.tidy()
+        self.custody.not_merged(offer)
 
     def _merge(self, offer: ParkedStateOffer, base: bytes | None) -> None:
         decode = self.lease.site.decode_state
@@ -246,7 +322,7 @@ class Tenure:
         if error is None:
             self._merged(offer)
             if self.custody.shared is not None:  # otherwise a checkpoint has recorded it
-                site.task(self.record_held())
+                site.task(self.record_held(self.custody.holds))
             return
         self.custody.not_merged(offer)
         if self.shard.is_open and self.lease.valid() and not isinstance(error, NoProcess):
@@ -254,13 +330,15 @@ class Tenure:
 
     def expire(self) -> None:
         """Give up the missing states whose nodes are gone."""
-        expired = self.custody.expire(self.history(), self._keeper.histories.is_gone)
+        on_nodes = self.history().without(self._keeper.deposits.fences(self.lease.name))
+        expired = self.custody.expire(on_nodes, self._keeper.histories.is_gone)
         for one in expired if self._parks else ():
             reachable("custody: a missing state has expired")
-            self._report(
-                f"{one.node} has been away for {EXPIRY_S:g} s, so any state that %s left there has expired; if that node "
+            text = (
+                "any state that %s left on %s has expired, because that node has been away for %g s; if it "
                 "returns, it sets the state aside"
             )
+            self.shard.dropped(b"", Drop.EXPIRED, text, one.node, EXPIRY_S)
         if expired:
             self.lease.site.task(self._record_expired())
 
@@ -308,19 +386,31 @@ class Tenure:
         if cargo.interrupted and not self.shard.description.reconciles:
             reachable("custody: an interrupted state is dropped")
             if parked.data != parked.checkpoint:
-                self._report(f"{INTERRUPTED}; define reconcile() to merge them")
+                self.shard.dropped(b"", Drop.NO_RECONCILE, f"{INTERRUPTED}; define reconcile() to merge them")
             return False
         return await self.keep(parked)
 
     async def keep(self, parked: ParkedState) -> bool:
         keeper = self._keeper
-        if parked.data == (parked.checkpoint or keeper.site.no_state):
+        # A checkpoint in doubt may have a change that the owner has taken back since.
+        may_differ = self.shard.description.keeps_changes and parked.in_doubt not in (None, parked.data)
+        if parked.data == (parked.checkpoint or keeper.site.no_state) and not may_differ:
             self.drop_interim(parked.fence)
             return False
-        keeper.parking.add(parked)
+        keeper.parking.add(replace(parked, since=keeper.site.clock.wall()))
+        self._report_parked(parked)
         keeper.site.transport.submit(keeper.changed, parked.name)
         await keeper.parking.written()
         return True
+
+    def _report_parked(self, parked: ParkedState) -> None:
+        why = "not saved in the store" if self.lease.valid() else "the node has lost its session"
+        for key, is_interrupted in objects_in(self.lease.site, parked).items():
+            self.shard.note(
+                key, Step.PARKED, "interrupted, and kept for reconcile" if is_interrupted else why
+            )
+        if parked.interrupted:
+            self.shard.kept_interrupted(b"")
 
     def interim(self) -> ParkedState | None:
         """The interim state of this ownership, unless a checkpoint has followed it."""
@@ -353,7 +443,7 @@ class Tenure:
         if interim is not None:
             holds = (*interim.holds, interim.fence)
             self._keeper.parking.add(replace(interim, fence=fence, holds=holds, shared=interim.data))
-            self.lease.site.task(self.record_held())
+            self.lease.site.task(self.record_held(self.custody.holds))
 
 
 @dataclass(slots=True, eq=False)

@@ -11,6 +11,7 @@ A *blank* checkpoint has only zeros, empty values and defaults of the model, so 
 if `take_over` has used `self.state`, and has not kept it in an attribute. If `take_over` has done neither, each start gets it.
 
 A `Durable` may also make checkpoints of its own, and gets those at each start. The mark says so before the first one is stored.
+A start fails if it copies one over later changes (`copied_parts.py`). With `own_checkpoints = "formerly"`, the last one counts as inherited.
 
 Earlier releases have left states with a checkpoint, but no mark. Release 0.4 marked each copy, so a checkpoint from its time is the
 object's own. If the state began later, that also needs the record `STORED` to be older than the checkpoint. Each `Durable` writes that
@@ -20,10 +21,11 @@ The class can say which, by `own_checkpoints` or by defining `hand_over`. Otherw
 """
 
 from asyncio import Lock
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from hashlib import blake2b
 from numbers import Number
-from typing import Any, cast
+from typing import Any, Literal, cast
 
 from msgpack import ExtType, packb, unpackb
 
@@ -34,7 +36,9 @@ from quorate.registry.objects.singleton import Singleton
 from quorate.registry.objects.versions import unmarked
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
 from quorate.registry.transactions.journal import Journal
-from quorate.registry.transactions.transaction_machine import Savepoint, Transaction
+from quorate.registry.transactions.parts import FORMER
+
+from .copied_parts import COPIED, PRESETS, record_of, sets_back
 
 MARK, UNCOPIED = b"\0checkpoint", b"\0uncopied"
 INHERITED, OWN = b"-", b"+"  # who has written any other checkpoint: a `Singleton`, or the `Durable`
@@ -44,15 +48,19 @@ LARGE = (
 )
 # Short, because callers see only the beginning of a failed start's error.
 CURE = "In the class, set own_checkpoints = True if it makes checkpoints, or own_checkpoints = False if it was a Singleton"
+OWN_CURE = 'Call each entity once, then set own_checkpoints = "formerly" if the class makes none now, or True if it still does'
 
 
 class Conversion:
     """One start of a `Durable` that has a checkpoint. Create it before the state is changed."""
 
-    def __init__(self, server: Singleton[Any], journal: Journal, *, has_own: bool | None) -> None:
+    def __init__(
+        self, server: Singleton[Any], journal: Journal, *, has_own: bool | Literal["formerly"] | None
+    ) -> None:
         self._server = server
         self._journal = journal
-        self._has_own = has_own
+        self._has_stopped = has_own == "formerly"  # to make checkpoints
+        self._has_own = False if self._has_stopped else has_own
         self._has_run = journal.parts.version() is not None
         self._digest = _digest(server._quorate_runtime.host().last_save().data)
         self._attributes = dict(vars(server))
@@ -77,16 +85,14 @@ class Conversion:
             await self._convert(checkpoint, begin, mark)
         elif self._has_own:
             await begin(checkpoint)
-        elif mark or (self._has_own is None and self._is_own()):
+        elif self._has_stopped and not (self._had_content or self._journal.parts.get(COPIED)):
+            await self._convert(checkpoint, begin, b"")
+        elif (mark and not self._has_stopped) or (self._has_own is None and self._is_own()):
             await self._pass_own(checkpoint, begin)
         elif self._has_own is None:
             await self._pass_in_doubt(checkpoint, begin)
         else:
-            self._warn(
-                "has a stored state, so its old checkpoint counts as copied, and take_over gets None from now on. "
-                "The checkpoint stays in the store"
-            )
-            self._journal.change(MARK, INHERITED + self._digest)
+            self._count_as_copied()
             await begin(None)
 
     def _is_own(self) -> bool:
@@ -101,58 +107,89 @@ class Conversion:
         if self._is_blank or not host.had_states_before_checkpoint():
             return False
         self._journal.host.warn(
-            f"takes its old checkpoint for its own, and gets it at each start. {CURE} [advice]"
+            f"takes its old checkpoint for its own, and gets it at each start. {CURE} [notice]"
         )
         return True
 
+    def _count_as_copied(self) -> None:
+        if not (self._journal.parts.get(COPIED) or b"").startswith(self._digest):
+            self._warn(
+                "has a stored state, so its old checkpoint counts as copied, and take_over gets None from now on. "
+                "The checkpoint stays in the store"
+            )
+        self._journal.change(MARK, INHERITED + self._digest)
+        self._journal.change(COPIED, None)
+
     async def _pass_own(self, checkpoint: object, begin: Callable[[object], Awaitable[None]]) -> None:
+        """Raises `RuntimeError` before a second copy overwrites saved changes."""
+        journal, runtime = self._journal, self._server._quorate_runtime
+        record = journal.parts.get(COPIED) or b""
+        has_changed = False
+
+        def require_no_loss(changed: list[bytes]) -> None:
+            nonlocal has_changed
+            has_changed |= bool(changed)
+            suspects = (
+                part for part in changed if not journal.view.is_default(part, journal.parts.get(part))
+            )
+            if sets_back(record, self._digest, journal.parts, suspects):
+                raise RuntimeError(
+                    f"take_over would overwrite saved changes with its old checkpoint. {OWN_CURE}"
+                )
+
+        with self._checking(require_no_loss):
+            await begin(checkpoint)
+        if runtime.checkpoint_at is not None or type(self._server).take_over is Singleton.take_over:
+            return
+        if has_changed:
+            journal.host.warn(
+                "changes self.state in take_over, which gets the object's own checkpoint at each start, and may copy it twice. "
+                f"{OWN_CURE} [notice]"
+            )
+        elif journal.parts.get(FORMER):  # the record would make an upgrade final
+            return
+        if self._digest != LARGE:
+            stored = verbatim(runtime.host().last_save().data)
+            journal.change(COPIED, await record_of(journal.parts, self._digest, stored))
+
+    @contextmanager
+    def _checking(self, check: Callable[[list[bytes]], None]) -> Generator[None, None, None]:
+        """Call `check` with the user's parts that the block has changed: before each of its commits, and at its end."""
         journal, one = self._journal, self._journal.current()
         assert one is not None
         since = journal.savepoint(one)
-        try:
-            await begin(checkpoint)
-            journal.collect(one)
-            if self._may_have_copied(one, since):
-                journal.host.warn(
-                    "changes self.state in take_over, which gets the object's own checkpoint at each start. To copy that only once, "
-                    "delete it afterwards with checkpoint(None). If the class still makes checkpoints, set own_checkpoints = True [advice]"
-                )
-        finally:
-            journal.machine.release(since)
 
-    def _may_have_copied(self, one: Transaction, since: Savepoint) -> bool:
-        """Whether `take_over` has changed the state, and has neither replaced nor deleted the checkpoint."""
-        work, parts = self._journal.machine.work_of(one), self._journal.parts
-        before = since.before if work is since.work else work.before
-        return self._server._quorate_runtime.checkpoint_at is None and any(
-            part[0] and parts.get(part) != data for part, data in before.items()
-        )
+        def check_changes(*_: object) -> None:
+            work = journal.machine.work_of(one)
+            before = since.before if work is since.work else work.before
+            check([part for part, data in before.items() if part[0] and journal.parts.get(part) != data])
+
+        one.before_write = check_changes
+        try:
+            try:
+                yield
+            finally:  # `Exit` commits too
+                journal.collect(one)
+                check_changes()
+        finally:
+            one.before_write = None
+            journal.machine.release(since)
 
     async def _pass_in_doubt(self, checkpoint: object, begin: Callable[[object], Awaitable[None]]) -> None:
         """Raises `RuntimeError` before anything is saved that may be a second copy."""
-        journal, server, one = self._journal, self._server, self._journal.current()
-        assert one is not None
+        journal, server = self._journal, self._server
         if type(server).take_over is Singleton.take_over:
             self._keep_doubt()
             return
         if journal.parts.get(UNCOPIED) == self._digest:
             raise RuntimeError(f"self.state may or may not contain the old checkpoint. {CURE}")
-        since = journal.savepoint(one)
 
-        def require_unchanged(*_: object) -> None:
-            if self._may_have_copied(one, since):
+        def require_unchanged(changed: list[bytes]) -> None:
+            if changed and server._quorate_runtime.checkpoint_at is None:
                 raise RuntimeError(f"take_over may have copied its checkpoint twice, and is undone. {CURE}")
 
-        one.before_write = require_unchanged
-        try:
-            try:
-                await begin(checkpoint)
-            finally:  # `Exit` commits too
-                journal.collect(one)
-                require_unchanged()
-        finally:
-            one.before_write = None
-            journal.machine.release(since)
+        with self._checking(require_unchanged):
+            await begin(checkpoint)
         if server._quorate_runtime.checkpoint_at is not None:
             return
         if self._has_nothing_to_copy(checkpoint):
@@ -160,7 +197,7 @@ class Conversion:
         else:
             self._keep_doubt()
             journal.host.warn(
-                f"has got a checkpoint in take_over that self.state may already contain. {CURE} [advice]"
+                f"has got a checkpoint in take_over that self.state may already contain. {CURE} [notice]"
             )
 
     def _keep_doubt(self) -> None:
@@ -194,7 +231,7 @@ class Conversion:
             journal.machine.change_with_next(UNCOPIED, self._digest)
             journal.host.warn(
                 f"has not copied its old checkpoint into self.state in take_over. If self.state changes and no new checkpoint "
-                f"follows, its next start may be refused, or get it again. {CURE} [advice]"
+                f"follows, its next start may be refused, or get it again. {CURE} [notice]"
             )
         else:
             journal.machine.change_with_next(MARK, INHERITED + self._digest)
@@ -221,7 +258,7 @@ class Conversion:
         if self._has_own is None:
             self._journal.host.warn(
                 "has an old checkpoint with only empty or default values, which counts as copied. After the first change of "
-                "self.state, take_over gets None. If the class makes checkpoints itself, set own_checkpoints = True [advice]"
+                "self.state, take_over gets None. If the class makes checkpoints itself, set own_checkpoints = True [notice]"
             )
 
     def _warn(self, text: str) -> None:
@@ -270,26 +307,32 @@ def own_mark(journal: Journal, state: object) -> bytes:
     return OWN + taken
 
 
-async def save_mark(journal: Journal, mark: bytes) -> None:
+async def save_mark(journal: Journal, mark: bytes, presets: bytes = b"") -> None:
     """An empty mark deletes it. Raises as `StoredState.save` does."""
-    if mark != mark_of(journal):
-        await journal.save_apart({MARK: mark or None, UNCOPIED: None})
+    if mark != mark_of(journal) or journal.parts.get(COPIED):
+        changes = {MARK: mark or None, UNCOPIED: None, COPIED: None}
+        if presets or not mark:
+            changes[PRESETS] = presets or None
+        await journal.save_apart(changes)
 
 
 async def make_checkpoint(
-    journal: Journal, order: Lock, state: object, store: Callable[[object], Awaitable[None]]
+    journal: Journal, order: Lock, state: object, store: Callable[[object], Awaitable[None]], presets: bytes
 ) -> None:
     """Call `store` for a checkpoint of the `Durable` itself, when its mark is durable."""
-    if journal.machine.failure is not None and not mark_of(journal)[1:]:
-        await store(state)  # in `terminate` after a crash, when no mark can be saved
-        return
-    if order.locked() or not mark_of(journal).startswith(OWN):  # the program may change it during the wait
+    if journal.machine.failure is not None:  # in `terminate` after a crash, when no mark can be saved
+        mark = mark_of(journal)
+        if not mark[1:] or mark == own_mark(journal, state):
+            await store(state)
+            return
+    must_mark = not mark_of(journal).startswith(OWN) or journal.parts.get(COPIED)
+    if order.locked() or must_mark:  # the program may change it during the wait
         failed = "cannot be stored, so nothing was stored"
         data = journal.codec.encode(state, "checkpoint", limited=False, stored=True, failed=failed)
         state = journal.codec.decode(data, limited=False)
     async with order:
         if state is not None:
-            await save_mark(journal, own_mark(journal, state))
+            await save_mark(journal, own_mark(journal, state), presets)
         await store(state)
         if state is None and mark_of(journal) == OWN:
             await save_mark(journal, b"")

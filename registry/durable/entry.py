@@ -198,7 +198,15 @@ def _keyed_call(name: str, runtime: DurableRuntime, method: Method, /, *fields: 
 
 def _delivery(runtime: DurableRuntime, method: Method, *fields: Any, failures: int = 0) -> Way:
     mail, attempt = runtime.mail or runtime.need_mail(), Attempt(*fields)
-    way = MarkedDelivery(mail.receiver, mail.sender, method, attempt, failures, dormant=runtime.dormant)
+    way = MarkedDelivery(
+        mail.receiver,
+        mail.sender,
+        method,
+        attempt,
+        failures,
+        dormant=runtime.dormant,
+        refuses_after_commit=runtime.server.refuses_after_commit,
+    )
     if way.of_deleted and not runtime.description.prepares:
         way.dormant = False  # it needs no new life
     return way

@@ -42,6 +42,7 @@ from quorate.registry.transactions.policies import ModelJournal, PlainJournal
 from quorate.registry.transactions.way import running_way
 
 from .conversion import Conversion, make_checkpoint, mark_of, own_mark, save_mark, verbatim
+from .copied_parts import presets_since, values_in
 from .kept_replies import KeptReplies, KeyedCaller
 
 
@@ -54,6 +55,7 @@ class DurableRuntime(Runtime):
         "_has_rows",
         "_kind",
         "_name",
+        "_presets",
         "cell",
         "conversion",
         "description",
@@ -83,6 +85,7 @@ class DurableRuntime(Runtime):
         self._agenda: Agenda | None = None
         self._has_rows = False  # for its reminders, without a model. Each start decides that
         self._checkpoint_order: Lock | None = None
+        self._presets = b""  # see `copied_parts.py`
 
     def loaded(self) -> Journal:
         if self.journal is None:
@@ -125,7 +128,10 @@ class DurableRuntime(Runtime):
             finally:
                 self.conversion = None
 
+        before = values_in(journal.parts)
         await handle(journal, begin, contained=False)
+        if unmarked(state) is None:
+            self._presets = presets_since(before, journal.parts)
 
     async def _load(self) -> Journal:
         keeper, kernel, schema = self.host(), self.cell.kernel, self.description.schema
@@ -146,9 +152,7 @@ class DurableRuntime(Runtime):
             from . import way_back
 
             reminders = await self._with_shared(journal.parts.rows(reminder_rows.TABLE))
-            await way_back.load(
-                journal, self.server.state_version, reminders, may_roll_back=not keeper.has_later_node()
-            )
+            await way_back.load(journal, self._kind, reminders, has_later_node=keeper.has_later_node())
         if schema is None:
             journal.view = view = PlainView(kernel.codec, journal.host)
             self.stored = StoredState(journal, view)
@@ -249,12 +253,17 @@ class DurableRuntime(Runtime):
 
     async def checkpoint(self, state: object, store: Callable[[object], Awaitable[None]]) -> None:
         self.require_state()
+        if state is not None and self._kind.own_checkpoints == "formerly":
+            raise RuntimeError(
+                f'{self._kind.__qualname__} has own_checkpoints = "formerly", so take_over may never get this checkpoint, and '
+                "nothing was stored. Use self.state, or set own_checkpoints = True"
+            )
         if self.journal is None:
             await store(state)
             return
         self.host().states(self.fence)  # raises `ClaimLost`
         self._checkpoint_order = self._checkpoint_order or Lock()
-        await make_checkpoint(self.journal, self._checkpoint_order, state, store)
+        await make_checkpoint(self.journal, self._checkpoint_order, state, store, self._presets)
 
     def need_mail(self) -> Mail:
         if self.mail is None:

@@ -2,23 +2,29 @@
 
     \\0former1    for each upgrade: its time, a digest of its result, the earlier version, and what the changed parts were
 
+A caller may have read what an upgrade has set, and an earlier class also starts while the only later node restarts. So the class has to
+ask for a rollback. It names a time, because its nodes still run during the next deploy, and must leave that deploy's upgrades alone.
+
 Both an upgrade and its rollback are saved. Reminders and the outbox count as state, because their arguments belong to a version.
 Release 0.4.0 changes a state without deleting the part, which the digest shows. `kept_replies.py` lets the entries expire.
 """
 
 from collections.abc import Mapping
+from datetime import UTC, datetime
 from hashlib import blake2b
 from typing import Any
 
 from quorate.consensus import VALUE_LIMIT_BYTES
-from quorate.core import pack, slices, unpack
+from quorate.core import DecodeError, pack, slices, unpack
 from quorate.core.scheduling.output_gate import OUTPUT_GATE
+from quorate.registry.objects.versions import rollback_time
 from quorate.registry.states.remains import MAIL
 from quorate.registry.transactions.journal import Journal
 from quorate.registry.transactions.parts import AT_ONCE, BOOKKEEPING, FORMER, REMINDERS, Changes, Parts
 from quorate.registry.transactions.transaction_machine import PART_BYTES
 
 LIMIT_BYTES = 256 * 1024  # of the changed parts, before and after
+AHEAD_S = 600.0  # by which the operator's clock may be ahead of the node's
 
 
 class Outputs:
@@ -54,22 +60,45 @@ async def keep(journal: Journal, version: int, reminders: Mapping[bytes, bytes])
 
 
 async def load(
-    journal: Journal, own_version: int, reminders: Mapping[bytes, bytes], *, may_roll_back: bool
+    journal: Journal, kind: Any, reminders: Mapping[bytes, bytes], *, has_later_node: bool
 ) -> None:
-    """For a state of another version: take back the upgrades of later classes, if that is possible."""
-    parts, changes = journal.parts, Changes()
-    steps, stored = unpack(parts.get(FORMER) or b""), parts.version() or 0
-    if steps[-1][1] != (await _measure(parts, reminders))[0]:
+    """For a state of another version than the class `kind`: take back the upgrades of later classes, if that is possible.
+
+    Raises `DecodeError` if only the request for that is missing.
+    """
+    parts = journal.parts
+    steps = unpack(parts.get(FORMER) or b"")
+    upgraded_at, digest, _, _ = steps[-1]
+    if digest != (await _measure(parts, reminders))[0]:
         await journal.save_apart(journal.machine.end_way_back())
-    elif may_roll_back and steps[0][2] <= own_version < (version := stored):
-        while version > own_version:
-            _, _, version, before = steps.pop()
-            changes.update(before)
-        journal.machine.reversible = changes.copy() if steps else {}
-        journal.host.warn(
-            f"rolls its state back from version {stored} to {version}, which drops what upgrade has set"
+        return
+    version = stored = parts.version() or 0
+    if has_later_node or not steps[0][2] <= kind.state_version < stored:
+        return
+    _require_request(kind, stored, upgraded_at, journal.clock.wall())
+    changes = Changes()
+    while version > kind.state_version:
+        _, _, version, before = steps.pop()
+        changes.update(before)
+    journal.machine.reversible = changes.copy() if steps else {}
+    journal.host.warn(
+        f"rolls its state back from version {stored} to {version}, which drops what upgrade has set"
+    )
+    await journal.save_apart(changes | {FORMER: pack(steps)})
+
+
+def _require_request(kind: Any, stored: int, upgraded_at: float, now: float) -> None:
+    latest = max(upgraded_at, now)
+    line = f'roll_back_before = "{datetime.fromtimestamp(latest + 1, UTC):%Y-%m-%dT%H:%M:%SZ}"'
+    if rollback_time(kind) > latest + AHEAD_S:
+        raise DecodeError(
+            f"{kind.__qualname__}.roll_back_before is in the future, so it would undo later deploys too. Nothing was undone. Set {line}"
         )
-        await journal.save_apart(changes | {FORMER: pack(steps)})
+    if upgraded_at >= rollback_time(kind):
+        raise DecodeError(
+            f"the state has version {stored}, but {kind.__qualname__}.state_version is {kind.state_version} on this node; deploy the later version. "
+            f"To undo the upgrade instead, although callers may have read its values, set {line} in the class"
+        )
 
 
 async def _measure(parts: Parts, reminders: Mapping[bytes, bytes]) -> tuple[bytes, int]:

@@ -1,7 +1,6 @@
 """`Entities`: all entities of one class, as `node.entities(Class)` returns them."""
 
 import asyncio
-import json
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import aclosing, nullcontext
 from dataclasses import dataclass, field
@@ -227,9 +226,9 @@ class Entities(Generic[S]):
         Raises `ValueError` if the line is refused, which changes nothing. Also raises `NotASingleton` as `delete` does, and the errors of
         a call. If their outcome is unknown, import the line again.
         """
-        from .lines import LINE_CHARACTERS, key_of
+        from .lines import key_of, text_of
 
-        kind, encoded, text = self._identity(), key_of(line), json.dumps(line, ensure_ascii=False)
+        kind, encoded, text = self._identity(), key_of(line), await text_of(line)
         entity_key(name := entities_partition(kind, encoded), encoded)  # raises `TooLarge`
         if (its := str(line.get("class", kind))) != kind and await self._confirm(its) != await self._confirm(
             kind
@@ -237,8 +236,6 @@ class Entities(Generic[S]):
             raise ValueError(
                 f'it is from the class {its:.200}, not {kind}. If that is intended, change its "class"'
             )
-        if len(text) > LINE_CHARACTERS:
-            raise ValueError("it is over 8 MiB. Change such a state with a method")
         self._require_importers(kind)
         ref, order = self._router.entity(name, encoded), (text, overwrite, create, dry_run)
         if (gate := OUTPUT_GATE.get()) is not None:

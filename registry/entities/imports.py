@@ -13,6 +13,7 @@ from quorate.registry.shards.by_key import state_in
 from quorate.registry.states.owned import Save
 
 from .lines import Order, plan
+from .tags import TOO_DEEP
 
 
 async def carry_out(shard: Home, key: bytes, args: tuple[Any, ...], *, runs: bool) -> list[str] | None:
@@ -24,7 +25,10 @@ async def carry_out(shard: Home, key: bytes, args: tuple[Any, ...], *, runs: boo
         token, parts = await shard.stored().load(key).result()
         if not parts and state_in(shard.states.record(key).last):
             return ["refused", "the entity has only a checkpoint. Call it first, or delete it"]
-        outcome, changes = await plan(order, shard.kind, parts, shard.site.kernel.codec)
+        kernel = shard.site.kernel
+        outcome, changes = await plan(order, shard.kind, parts, kernel.codec, kernel.config.message_elements)
+    except RecursionError:
+        return ["refused", TOO_DEEP]
     except Exception as error:  # noqa: BLE001 -- a line may have anything, and the user's checks may raise anything
         return ["refused", f"{str(error) or repr(error):.1000}"]
     if changes and not order.dry_run:

@@ -7,6 +7,7 @@ The part `IMPORTED` has the ids of the latest imported lines, newest first, so t
 the newest as `last_import`, so the same edit of a later export has another id.
 """
 
+import io
 import json
 from collections.abc import Iterable, Mapping
 from hashlib import blake2b
@@ -20,14 +21,16 @@ from quorate.registry.states.remains import LEFT, only_remains
 from quorate.registry.transactions.parts import FORMER, IMPORTED, VERSION, Changes, Parts
 
 from .catalog import AT_ONCE, Look
+from .effort import Pace, require_storable
 from .literals import key_in, text_of_key
-from .tags import CODEC, field_names, is_object, raw, tagged, untagged
+from .tags import CODEC, TOO_DEEP, field_names, is_object, raw, tagged, untagged
 from .validation import conformed, require_upgrades
 
 FORMAT = 1
 ID_BYTES, KEPT_IDS = 12, 16
 STATE_BYTES = 1024 * 1024
 LINE_CHARACTERS = 8 * STATE_BYTES
+TOO_LONG = "it is over 8 MiB. Change such a state with a method"
 REMINDER_FIELDS = ("name", "method", "at", "every_s", "tries", "error")
 
 
@@ -88,7 +91,7 @@ async def _exported(parts: Parts, name: bytes) -> object:
 def key_of(line: Any) -> bytes:
     """The encoded key. Raises `ValueError` unless the line has the form of an export, with a whole state."""
     if not isinstance(line, Mapping):
-        raise ValueError("it is no JSON object. Split an array into lines with jq -c '.[]'")  # noqa: TRY004 -- input
+        raise ValueError("it is no JSON object")  # noqa: TRY004 -- input
     if why := line.get("lacks") or (line.get("omitted") not in (None, 0, "0") and "it is over 1 MiB"):
         raise ValueError(f"the export could not carry this state: {why}. Change it with a method")
     if "omitted" in line and "exact" not in line:
@@ -108,7 +111,22 @@ def key_of(line: Any) -> bytes:
     return key_in(str(line["key"]))
 
 
-async def plan(order: Order, kind: Any, stored: Mapping[bytes, bytes], codec: Codec) -> tuple[str, Changes]:
+async def text_of(line: Mapping[str, Any]) -> str:
+    """The line as it is sent. Raises `ValueError` at the limit, without encoding the rest."""
+    encoder, text = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")), io.StringIO()
+    try:
+        async for some in slices(encoder.iterencode(line), 10 * AT_ONCE):
+            if text.tell() + sum(map(len, some)) > LINE_CHARACTERS:
+                raise ValueError(TOO_LONG)
+            text.write("".join(some))
+    except RecursionError:
+        raise ValueError(TOO_DEEP) from None
+    return text.getvalue()
+
+
+async def plan(
+    order: Order, kind: Any, stored: Mapping[bytes, bytes], codec: Codec, elements_limit: int
+) -> tuple[str, Changes]:
     """The outcome and the write for an entity of the class `kind`. Any exception is a refusal."""
     line, present = json.loads(order.line), dict[bytes, bytes]()
     async for some in slices(stored.items(), AT_ONCE):
@@ -119,7 +137,7 @@ async def plan(order: Order, kind: Any, stored: Mapping[bytes, bytes], codec: Co
         await _digest(present),
         ids[:ID_BYTES].hex(),
     )
-    content = await _content(line, kind, present, codec)
+    content = await _content(line, kind, present, codec, elements_limit)
     identity = json.dumps([line.get(one) for one in ("state", "version", "digest", "last_import")])
     own_id = blake2b(identity.encode(), digest_size=ID_BYTES).digest()
     mark: Changes = {IMPORTED: (own_id + ids)[: KEPT_IDS * ID_BYTES] if content else None}
@@ -148,14 +166,16 @@ async def plan(order: Order, kind: Any, stored: Mapping[bytes, bytes], codec: Co
     return "changed", changes | mark | ({FORMER: None} if FORMER in stored else {})
 
 
-async def _content(line: Any, kind: Any, present: dict[bytes, bytes], codec: Codec) -> dict[bytes, bytes]:
+async def _content(
+    line: Any, kind: Any, present: dict[bytes, bytes], codec: Codec, elements_limit: int
+) -> dict[bytes, bytes]:
     schema, version = description_of(kind).schema, line["version"]
     if not 0 <= version <= kind.state_version:
         raise ValueError(
             f'it has version {version}, but the class has state_version {kind.state_version}. Convert "state", and set "version"'
         )
     require_format(known := await Parts.of(present))
-    content = dict[bytes, bytes]()
+    content, pace = dict[bytes, bytes](), Pace()
     is_older = version < kind.state_version and hasattr(kind, "upgrade")
     tables = [name for table in schema.rows for name in schema.fields[table].names] if schema else []
     for field, given in (line["state"] or {}).items():
@@ -167,29 +187,30 @@ async def _content(line: Any, kind: Any, present: dict[bytes, bytes], codec: Cod
                 case {"$table": dict(rows), **rest}:
                     if rest:
                         raise ValueError(f'put the row {next(iter(rest))!r:.100} inside "$table"')
-                    content |= await _rows(name, rows.items(), is_dict=False)
+                    content |= await _rows(name, rows.items(), pace, is_dict=False)
                 case {"$dict": list(pairs)} if is_dict and len(given) == 1:
-                    content |= await _rows(name, pairs, is_dict=True)
+                    content |= await _rows(name, pairs, pace, is_dict=True)
                 case dict() if is_object(given) and (is_dict or (field in tables and not is_older)):
-                    content |= await _rows(name, given.items(), is_dict=is_dict)
+                    content |= await _rows(name, given.items(), pace, is_dict=is_dict)
                 case dict() if schema is None and known.rows(name):
                     raise ValueError('it is a table. Write {"$table": {...}}')
                 case _:
-                    content[name] = pack(untagged(given))
-        except (ValueError, TypeError) as error:
+                    content[name] = pack(await untagged(given, pace))
+        except (ValueError, TypeError, OverflowError, DecodeError) as error:
             raise ValueError(f"state.{field}: {error}") from None
     for field, unset in line.get("unset", {}).items():
         if line["state"] and (not field or row_part(ORDERS, field.encode()) in content):
-            content[row_part(UNSET, field.encode())] = pack(untagged(unset))
+            content[row_part(UNSET, field.encode())] = pack(await untagged(unset, pace))
     _set_version(content, version)
     accepted = content if await _digest(content) == line.get("digest") else present
+    await require_storable(content, accepted, elements_limit)
     if schema is None:
-        async for some in slices(content.items(), AT_ONCE):
-            for part, data in some:
-                if part[0] and accepted.get(part) != data:
-                    kept = codec.encode(codec.decode(data)) + present.get(part, b"")
-                    if new := [one for one in field_names(tagged(raw(data))) if pack(one) not in kept]:
-                        raise ValueError(f'a "$type" has no field {min(new)!r:.100}. Correct or remove it')
+        for part, data in content.items():
+            await pace.step(len(data))
+            if part[0] and accepted.get(part) != data:
+                kept = codec.encode(codec.decode(data)) + present.get(part, b"")
+                if new := [one for one in await field_names(data, pace) if pack(one) not in kept]:
+                    raise ValueError(f'a "$type" has no field {min(new)!r:.100}. Correct or remove it')
     elif content and is_older:
         if content != accepted:
             await require_upgrades(kind, key_of(line), schema, codec, content, known)
@@ -199,14 +220,14 @@ async def _content(line: Any, kind: Any, present: dict[bytes, bytes], codec: Cod
     return content
 
 
-async def _rows(name: bytes, pairs: Iterable[Any], *, is_dict: bool) -> dict[bytes, bytes]:
+async def _rows(name: bytes, pairs: Iterable[Any], pace: Pace, *, is_dict: bool) -> dict[bytes, bytes]:
     rows = dict[bytes, bytes]()
     async for some in slices(pairs, AT_ONCE):
         for given, row in some:
-            key = encode_name(CODEC.decode(pack(untagged(given)))) if is_dict else key_in(given)
+            key = encode_name(CODEC.decode(pack(await untagged(given, pace)))) if is_dict else key_in(given)
             if key in rows:
                 raise ValueError(f"it has the key {given} twice")
-            rows[key] = pack(untagged(row))
+            rows[key] = pack(await untagged(row, pace))
     content = {row_part(name, key): data for key, data in rows.items()}
     return content | ({row_part(ORDERS, name): pack(list(rows))} if is_dict else {})
 

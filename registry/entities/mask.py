@@ -47,7 +47,7 @@ class Mask:
         hidden = self.names
         if isinstance(name := value.get("$type"), str) and not name.startswith("extension "):
             kind = self.types.class_named(name)
-            hidden = frozenset(without_repr(kind))
+            hidden = without_repr(kind)
             if kind is None or is_secret(kind) or (hidden and self.types.registration(kind)):
                 hidden = frozenset(value) - {"$type"}
         model = None if "$type" in value or "$bytes" in value else self.model

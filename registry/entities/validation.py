@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 from inspect import iscoroutinefunction
+from itertools import islice
 from typing import Any
 
 from quorate.core import Codec, pack, slices
@@ -18,6 +19,11 @@ from quorate.registry.objects.versions import Versioned
 from quorate.registry.records.keys import decode_name
 from quorate.registry.transactions.parts import Parts
 
+from .effort import Pace
+
+# A model may turn cheap texts into times or decimals. So many of those exceed the usual limit, and the rest need not be encoded.
+TRIED_MEMBERS = 12_000
+
 
 async def conformed(
     schema: Schema, codec: Codec, content: dict[bytes, bytes], accepted: Mapping[bytes, bytes], known: Parts
@@ -28,11 +34,18 @@ async def conformed(
     """
     layout, parts, result = Layout(codec, schema.types.enums), await Parts.of(content), dict(content)
     before = await Parts.of(accepted)
+    pace = Pace()
 
-    def stored_form(plain: object, value: object, former: bytes) -> Any:
+    async def stored_form(field: str, plain: object, value: object, former: bytes, size_bytes: int) -> Any:
         unknown = UnknownFields(schema.types, codec, lambda _: None)
+        await pace.step(size_bytes)
+        if isinstance(value, list | tuple | set | frozenset) and len(value) > TRIED_MEMBERS:
+            beginning, _ = flatten(list(islice(value, TRIED_MEMBERS)), unknown)
+            layout.encode(beginning, field)
         unknown.collect(plain, value)
+        await pace.step(size_bytes)
         plain, snapshot = flatten(value, unknown)
+        await pace.step(size_bytes)
         for kind, names in snapshot.census:
             if new := [name for name in names if pack(name) not in former]:
                 raise _no_field(kind, new[0])
@@ -44,6 +57,7 @@ async def conformed(
             raise Unstorable("a Table must be an object with its rows")
         async for some in slices(parts.rows(name).items(), ROWS_AT_ONCE):
             for encoded, data in some:
+                await pace.step(len(data))
                 overrule = _always if accepted.get(part := row_part(name, encoded)) == data else None
                 with Unstorable.below(f"[{decode_name(encoded)!r:.100}]"):
                     try:
@@ -57,7 +71,7 @@ async def conformed(
                     rows[key] = row = schema.rows[field](plain := layout.decode(data), overrule)
                     if overrule is None:
                         del result[part]
-                        plain = stored_form(plain, row, known.get(part) or b"")
+                        plain = await stored_form(field, plain, row, known.get(part) or b"", len(data))
                         result[row_part(name, encode_key(key))] = layout.encode(plain, field)
         return rows
 
@@ -73,13 +87,16 @@ async def conformed(
             if name.decode() not in names.values() and not has_field(known, name):
                 raise _no_field(schema.model, name.decode())
             data[name.decode()] = layout.decode_field(parts, name)
+            await pace.step(_size_bytes(parts_of(parts, name)))
         loaded = schema.whole(data, _always if content == accepted else None)
         for field in schema.values:
             own = parts_of(parts, name := names[field].encode())
             if own and own != parts_of(before, name):
                 value, former = getattr(loaded, field), parts_of(known, name)
                 with Unstorable.below(f".{field}"):
-                    plain = stored_form(data.get(names[field]), value, b"".join(former.values()))
+                    plain = await stored_form(
+                        field, data.get(names[field]), value, b"".join(former.values()), _size_bytes(own)
+                    )
                 for part in own:
                     del result[part]
                 result |= layout.encode_field(name, plain, field, as_rows=isinstance(value, dict))
@@ -109,6 +126,10 @@ async def require_upgrades(
     await conformed(
         schema, codec, {part: data for part, data in changed.items() if data is not None}, {}, known
     )
+
+
+def _size_bytes(parts: Mapping[bytes, bytes]) -> int:
+    return sum(map(len, parts.values()))
 
 
 def _always(*_: object) -> bool:

@@ -287,10 +287,9 @@ def _require_only_fields(kind: Any, path: str) -> None:
     if not hasattr(kind, "__dataclass_fields__"):
         return
     for base in kind.__mro__:
+        annotations = annotations_of(base)  # from Python 3.14 on, this may add to `vars(base)`
         for name, value in vars(base).items():
-            is_declared = name in kind.__dataclass_fields__ or "ClassVar" in str(
-                annotations_of(base).get(name)
-            )
+            is_declared = name in kind.__dataclass_fields__ or "ClassVar" in str(annotations.get(name))
             if isinstance(value, list | dict | set | deque | Table | Field) and not (
                 is_declared or name.startswith("__")
             ):
@@ -329,7 +328,8 @@ def _inner(node: Node) -> Iterator[Node]:
         if isinstance(found, dict):
             found = found.values() if name in ("choices", "fields") else [found]
         for one in found:
-            yield one[0] if isinstance(one, tuple) else one
+            if not isinstance(one, str):  # the `fields` of a dataclass are only names
+                yield one[0] if isinstance(one, tuple) else one
 
 
 def _is_table(node: Node) -> bool:

@@ -1,70 +1,155 @@
-"""`Former`: the tables and instances that were replaced, for as long as the program keeps them.
+"""`Former`: the tables, instances and values that were replaced, for as long as the program keeps them.
 
-They are the program's own. But a transaction that changes one may take it for the state, so that gives a warning. Only the
-transaction that swaps a table out may drain it.
+Code that still takes one for the state would lose its writes. So a later transaction that assigns a row of such a table,
+or a field of such an instance, fails, and its changes are taken back.
+Any other change gives at most a notice, because a program may swap a batch out, and work it off.
+What the replacing transaction itself has put into an attribute of the object is such a batch, and may also be assigned to.
+
+An assignment needs a reference to the table or instance itself. So no result depends on when an unused one is dropped.
 """
 
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 from weakref import ref
 
 from .guard import Guard
+from .records import ATOMS
+from .rows import Rows
+from .snapshot import Snapshot
 from .table import Table
+from .unstorable import Unstorable
 
-REPLACED = (
-    "has changed the former {}, which it had replaced, so that change is not saved. Read it from self.state "
-    "again, instead of keeping it. To change it only for your own use, copy it first [advice]"
+CURE = (
+    "Read it from self.state again, instead of keeping it. To change it only for your own use, copy it first"
 )
+REPLACED = f"has changed the former {{}}, which it had replaced, so that change is not saved. {CURE} [notice]"
+STALE = f"it was replaced earlier, and has now been changed through a reference to the former one. {CURE}"
 
 
 @dataclass(slots=True)
 class _Replaced:
     path: str
-    instance: object = None
+    instance: object = None  # or the value of a field or row
     table: "ref[Table[Any, Any]] | None" = None  # weak, because it would keep its rows in use
     guard: Guard | None = None
+    is_recent: bool = True  # the open transaction has replaced it
+    is_batch: bool = False
+    fields: Snapshot | None = None  # of the instance
+    has_put: bool = False  # the open transaction has assigned a row
 
     def value(self) -> object:
         """None if the program has let go of it."""
         if self.table is not None:
             return self.table()
-        return (
-            self.instance if sys.getrefcount(self.instance) > 3 else None
-        )  # also the guard and the argument
+        # The library's references are this object, the argument, the guard, and two in `fields`.
+        own = 2 + (self.guard is not None) + 2 * (self.fields is not None)
+        return self.instance if sys.getrefcount(self.instance) > own else None
+
+    def was_assigned_to(self) -> bool:
+        """Whether a transaction after the replacing one has assigned a row or a field."""
+        if self.is_recent or self.is_batch:
+            return False
+        return self.has_put if self.fields is None else not self.fields.is_intact()
+
+    def changed(self, free: Collection[int]) -> bool:
+        return self.has_put or (self.guard is not None and self.guard.changed(free))
+
+    def watch(self, value: object, live: set[int]) -> None:
+        self.guard = Guard([value])
+        self.guard.leave_out(live)
+        if self.fields is not None:
+            self.fields = Snapshot.of_record(value)
 
 
 class Former(dict[int, _Replaced]):
-    """By their ids."""
+    """By their ids. In each method, `live` has the ids of the objects in the state.
 
-    __slots__ = ()
+    `writes` tells whether the running code belongs to the open transaction.
+    """
+
+    __slots__ = ("_warn", "_writes")
+
+    def __init__(self, warn: Callable[[str], None], writes: Callable[[], bool]) -> None:
+        super().__init__()
+        self._warn = warn
+        self._writes = writes
 
     def add_table(self, table: Table[Any, Any], path: str) -> None:
         self[id(table)] = _Replaced(path, table=ref(table))
+        table._quorate_rows.watcher = partial(self._on_write, id(table), path)
 
     def add_instance(self, instance: object, path: str, live: set[int]) -> None:
-        self[id(instance)] = _Replaced(path, instance, guard=(guard := Guard([instance])))
-        guard.leave_out(live)
+        self[id(instance)] = _Replaced(path, instance, fields=Snapshot.of_record(instance))
+        self[id(instance)].watch(instance, live)
 
-    def began(self, live: set[int]) -> None:
-        """What the program changes between transactions, it does not take for the state."""
-        for key, one in list(self.items()):
-            if one.guard is not None and one.guard.changed(live):
+    def add_value(self, snapshot: Snapshot, path: str) -> None:
+        """The former value of a field or row. A change of it only gives a notice."""
+        # The library's references are two in the snapshot, and the argument.
+        if type(snapshot.value) not in ATOMS and sys.getrefcount(snapshot.value) > 3 and snapshot.objects():
+            self.setdefault(id(snapshot.value), _Replaced(path, snapshot.value))
+
+    def is_recent(self, value: object) -> bool:
+        return id(value) in self and self[id(value)].is_recent and self[id(value)].instance is value
+
+    def mark_batches(self, ids: set[int]) -> None:
+        """The open transaction has put these objects into attributes."""
+        for key in ids & self.keys():
+            self[key].is_batch |= self[key].is_recent
+
+    def changed_ids(self, live: set[int]) -> set[int]:
+        return {key for key, one in self.items() if one.changed(live)}
+
+    def accept(self, ids: set[int], live: set[int]) -> None:
+        """These were changed outside of a transaction, where the program does not take them for the state."""
+        for key in ids:
+            if (value := self[key].value()) is None:
                 del self[key]
+            else:
+                self[key].watch(value, live)
 
-    def ended(self, live: set[int], warn: Callable[[str], None]) -> None:
-        """`live` has the ids of the objects in the state."""
+    def check(self, instance: object, live: set[int]) -> None:
+        """Raises `EncodeError` if the open transaction has made an assignment that would be lost."""
+        for key, one in self.items():
+            if not one.was_assigned_to():
+                continue
+            if key not in live and key not in Guard([instance]).ids:
+                raise Unstorable(STALE).at(one.path)
+            one.has_put = False
+
+    def undo(self, live: set[int]) -> None:
+        """Without this, a second attempt might find its change made, and succeed."""
+        for key, one in self.items():
+            if one.was_assigned_to() and key not in live:
+                one.has_put = False
+                if one.guard is not None:
+                    one.guard.restore(live)
+
+    def ended(self, live: set[int]) -> None:
         path = None
         for key in list(self):
             one = self.pop(key)
             if id(value := one.value()) in live:
                 continue
-            if one.guard is not None and one.guard.changed(live):
+            if one.changed(live):
                 path = one.path
-            elif value is not None:
-                one.guard = one.guard or Guard([value])
+            if value is None:
+                continue
+            if one.is_recent or one.changed(()):
+                one.watch(value, live)
+            elif one.guard is not None:
                 one.guard.leave_out(live)
-                self[key] = one
+            one.is_recent = one.has_put = False
+            self[key] = one
         if path is not None:
-            warn(REPLACED.format(path))
+            self._warn(REPLACED.format(path))
+
+    def _on_write(self, key: int, path: str, rows: Rows, puts: bool) -> None:
+        if not puts or rows.is_connected() or key not in self:
+            return
+        if not self[key].is_recent and self._writes():
+            self[key].has_put = True
+        else:
+            self._warn(REPLACED.format(path))

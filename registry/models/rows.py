@@ -6,7 +6,7 @@ from enum import Enum
 from heapq import merge
 from itertools import filterfalse
 from threading import RLock
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from quorate.registry.records.key_order import position
 from quorate.registry.records.keys import encode_name
@@ -71,6 +71,14 @@ class _NothingStored:
 
     def drop_unneeded(self, touched: dict[bytes, Any], keys: Sequence[bytes]) -> None:
         """All rows are needed."""
+
+
+class Version(NamedTuple):
+    """What `Rows` had in memory at one time."""
+
+    touched: dict[bytes, Any]
+    deleted: dict[bytes, None]
+    added: dict[bytes, Any]
 
 
 class Rows:
@@ -142,25 +150,30 @@ class Rows:
         if self._unchecked and encoded in self._added:
             self._added[encoded] = self._source.admit(self._added[encoded], encoded)
 
-    def guard(self) -> Callable[[Collection[int]], bool]:
-        """Returns a function that tells whether rows were assigned or deleted from now on, or were loaded and changed.
+    def version(self) -> Version:
+        return Version(self.touched.copy(), self.deleted.copy(), self._added.copy())
 
-        That function gets the ids of rows that may change in place.
-        """
-        touched, deleted, added = self.touched.copy(), self.deleted.copy(), set(self._added)
+    def changed_since(self, version: Version, free: Collection[int]) -> bool:
+        """Whether rows were assigned or deleted, or were loaded and changed. The objects with the ids in `free` may change."""
 
-        def is_same(encoded: bytes, row: object, free: Collection[int]) -> bool:
-            if encoded in touched:
-                return row is touched[encoded]
+        def is_same(encoded: bytes, row: object) -> bool:
+            if encoded in version.touched and row is version.touched[encoded]:
+                return True
             read = self._source.snapshot_of(encoded)
-            return read is not None and row is read.value and (id(row) in free or read.is_intact())
+            return read is not None and row is read.value and not read.changed_apart_from(free)
 
-        def changed(free: Collection[int]) -> bool:
-            with self._lock:
-                same_keys = self.deleted == deleted and self._added.keys() == added
-                return not (same_keys and all(is_same(key, row, free) for key, row in self.touched.items()))
+        with self._lock:
+            same_keys = self.deleted == version.deleted and self._added.keys() == version.added.keys()
+            return not (same_keys and all(is_same(*one) for one in self.touched.items()))
 
-        return changed
+    def return_to(self, version: Version) -> None:
+        """For a table that has left its state. Rows that were loaded since will be loaded again, and removed ones stay removed."""
+        with self._lock:
+            kept = {key: row for key, row in version.touched.items() if self._has(key)}
+            deleted = self.deleted | version.deleted
+            self.start_from(kept)
+            self.deleted = deleted
+            self._added = {encoded: key for encoded, key in version.added.items() if encoded in kept}
 
     def trim(self) -> None:
         """Drop the rows that are not needed. It waits until the rows have doubled, so that kept ones are seldom examined."""
@@ -180,6 +193,11 @@ class Rows:
 
     def has(self, key: object) -> bool:
         return self._has(encode_key(key))
+
+    def has_as_of_now(self) -> Callable[[object], bool]:
+        """Returns a `has` that ignores later changes."""
+        keys = {*self._source.stored(), *self._added}.difference(self.deleted)
+        return lambda key: encode_key(key) in keys
 
     def get(self, key: object) -> Any:
         encoded = encode_key(key)

@@ -24,7 +24,25 @@ def homes_after(homes: Homes, before: dict[Place, Snapshot], after: list[Snapsho
     return {key: homes.get(key, places.get(key)) for key, count in counts.items() if count > 1}
 
 
-def _with_members(fixed: Any, members: list[tuple[Any, Any]]) -> Any:
+def members_of(value: Any) -> dict[Any, Any] | None:
+    """The members that may be mutable, by name, key or index. None unless the value is a record or a container."""
+    if type(value) in ATOMS or isinstance(value, Enum):
+        return None
+    if (shape := shape_of(type(value))) is not None:
+        return attributes(value, shape)
+    if isinstance(value, dict):
+        return value
+    if isinstance(value, list | deque | tuple):
+        return dict(enumerate(value))
+    return {} if isinstance(value, set) else None
+
+
+def is_fixed(value: object) -> bool:
+    shape = shape_of(type(value))
+    return shape.frozen if shape else isinstance(value, tuple)
+
+
+def with_members(fixed: Any, members: list[tuple[Any, Any]]) -> Any:
     """A copy of a tuple or of a frozen record, in which these members are replaced."""
     if (shape := shape_of(type(fixed))) is None:
         return tuple.__new__(type(fixed), (dict(enumerate(fixed)) | dict(members)).values())
@@ -41,28 +59,22 @@ class Separation:
         self._homes = homes
         self._unknown = unknown
         self._seen: dict[int, object] = {}
+        self.copies: list[tuple[object, object]] = []  # each object without a home, and a copy
 
     def own(self, value: Any, place: Place) -> Any:
         """The value, or a copy, in which no object belongs to another place."""
-        if type(value) in ATOMS or isinstance(value, Enum):
+        if (members := members_of(value)) is None:
             return value
-        if (shape := shape_of(type(value))) is not None:
-            members: dict[Any, Any] = attributes(value, shape)
-        elif isinstance(value, dict):
-            members = value
-        elif isinstance(value, list | deque | tuple):
-            members = dict(enumerate(value))
-        elif isinstance(value, set):
-            members = {}
-        else:
-            return value
+        shape = shape_of(type(value))
         copies = [(at, own) for at, one in members.items() if (own := self.own(one, place)) is not one]
         new = value
-        if shape.frozen if shape else isinstance(value, tuple):
-            new = _with_members(value, copies) if copies else value
+        if is_fixed(value):
+            new = with_members(value, copies) if copies else value
         else:
             if id(value) in self._seen or self._homes.get(id(value), place) != place:
                 new = copy(value)
+                if self._homes.get(id(value), place) is None:
+                    self.copies.append((value, new))
             self._seen[id(new)] = new
             for at, own in copies:
                 if shape:

@@ -30,6 +30,7 @@ class Snapshot:
     """A value, and each object in it that is mutable or contains a mutable one. `Flattener` fills the lists."""
 
     __slots__ = (
+        "__weakref__",
         "_given",
         "_names",
         "_sizes",
@@ -115,17 +116,23 @@ class Snapshot:
             map(is_, chain.from_iterable(groups), self.members)
         )
 
-    def changed_ids(self) -> set[int]:
-        """Those of the objects whose members have changed."""
+    def changed_apart_from(self, free: Collection[int]) -> bool:
+        """Whether an object has changed whose id is not in `free`."""
+        return not self.is_intact() and (not free or bool(self.changed_ids().difference(free)))
+
+    def changed_ids(self, *, removals: bool = True) -> set[int]:
+        """Those of the objects whose members have changed. Without `removals`, one that has only lost members does not count."""
         owners, members = (
             [*self.sequences, *(self.dicts + self.slotted) * 2, *self.records],
             iter(self.members),
         )
-        return {
-            id(owner)
-            for owner, group, size in zip(owners, self._groups(), self._sizes, strict=True)
-            if list(map(id, group)) != list(map(id, islice(members, size)))
-        }
+        changed = set()
+        for owner, group, size in zip(owners, self._groups(), self._sizes, strict=True):
+            now = list(map(id, group))
+            before = list(map(id, islice(members, size)))
+            if now != before and (removals or len(now) >= size or not set(now).issubset(before)):
+                changed.add(id(owner))
+        return changed
 
     def assignments(self, value: object) -> list[Assignment] | None:
         """The attributes of records that had a simple value, and were assigned. None if anything else may have changed."""

@@ -4,7 +4,7 @@ It only reads the parts. Its caller applies what `changes` returns, or calls `fo
 the changes back, and `end` after each transaction.
 
 * After `changes`, the instance equals what a load would return. After `end`, no two places share an object.
-* A reference count only spares work whose result the program could not see.
+* A reference count only spares work whose result the program could not see, or proves that an object cannot be assigned again.
 * A field or a row that the program has not changed is never written again, unless a default factory has added to it.
 * The first change also stores the defaults of all other fields, so a later default applies only to new objects.
 * The instance and the objects in it keep their identity, also through `forget`. So a reference that the program keeps stays valid.
@@ -12,20 +12,22 @@ the changes back, and `end` after each transaction.
 """
 
 import sys
+from asyncio import Task
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, replace
 from enum import Enum
+from functools import partial
 from threading import RLock
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 from quorate.core import Codec, DecodeError, QuorateError
 from quorate.registry.transactions.parts import Changes, Readable
 
 from .draft import Draft, come_back
 from .flattener import checked_fields, flatten
-from .former import Former
+from .former import REPLACED, Former
 from .guard import Guard
 from .layout import UNSET, Layout, difference, has_field, parts_of, require_format, row_part
 from .objections import Objections
@@ -40,6 +42,7 @@ from .snapshot import Snapshot, ids_in
 from .stored_table import StoredTable
 from .table import Table
 from .table_field import Assignments, TableField, TableFields
+from .templates import Template, Templates, has_changes_of_another, is_in_use, mark_watched
 from .unknown import Census, UnknownFields, census, only_name
 from .unstorable import Unstorable
 from .validator import unreadable
@@ -48,7 +51,27 @@ LARGE = 2000  # `Snapshot.members`, from which a field should be a `Table`: some
 LARGE_BYTES = 128 * 1024
 MANY_ROWS, ROWS_AT_ONCE = 500, 50  # a commit of more rows than the first takes them in slices of the second
 STATE = "self.state"
+NOT_RESTORED = (
+    "has assigned an instance to self.state, and keeps it or a part of it, which therefore keeps the changes. "
+    "If it comes from a template, assign copy.deepcopy(template) [notice]"
+)
+RESTORED = (
+    "has changed a value that came into self.state from a variable or constant. The state has a copy, and the original "
+    "gets its values back. If a task uses the original later, give it a copy [notice]"
+)
+CHANGED_TEMPLATE = "the assigned instance has the changes of another object. Assign copy.deepcopy(template)"
 _OWN_UNSET = row_part(UNSET, b"")
+
+
+class Holder(Protocol):
+    """The object whose attributes and helpers may refer to the state."""
+
+    def keeps(self, ids: set[int]) -> bool:
+        """Whether it refers to one of these objects, apart from the templates that it had before their assignment."""
+        ...
+
+    def follow(self, copies: Sequence[tuple[object, object]], inner: set[int]) -> None:
+        """The state has replaced these objects by copies. It alone referred to the `inner` ones when they were assigned."""
 
 
 @dataclass(slots=True)
@@ -93,7 +116,14 @@ class _Mark(NamedTuple):
 class ModelState:
     """The instance of a model over the parts of one object. `warn` gets a sentence without its subject, which is that object."""
 
-    def __init__(self, schema: Schema, parts: Readable, codec: Codec, warn: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        schema: Schema,
+        parts: Readable,
+        codec: Codec,
+        warn: Callable[[str], None],
+        writes: Callable[[], bool] = lambda: True,
+    ) -> None:
         self._schema = schema
         self._parts = parts
         self._warn = warn
@@ -108,7 +138,11 @@ class ModelState:
         self._given: _Given | None = None  # only a pydantic model has it
         self._outdated = Outdated()
         self._tables = TableFields(schema.shape, self._lock, self._outdated, warn)
-        self.former = Former()
+        self.former = Former(warn, writes)
+        self._templates = Templates()
+        # The templates that were copied immediately. They are in `_outdated` until the transaction ends.
+        self._copied: tuple[Snapshot, ...] = ()
+        self._lent: dict[Task[Any], list[Template]] = {}  # by the task whose block has assigned them
         self._others: list[str] = []  # stored names that are no fields, but that validation may read
         self._consumed: list[str] = []  # those that a validator has removed
         self._is_assigned = False  # the open transaction has assigned the instance
@@ -144,6 +178,19 @@ class ModelState:
             sys.getrefcount(one.table) > 3 for one in self._tables.values()
         )
 
+    def has_table(self, table: object) -> bool:
+        """Whether a field has it now, even if that is not committed."""
+        return any(getattr(self._instance, name, None) is table for name in self._tables)
+
+    def watch_writes(self, name: str) -> None:
+        """For a table that a helper keeps. `Former` learns of a replacement only at the next commit, which is too late."""
+        self._tables[name].rows.watcher = partial(self._on_write, name)
+
+    def _on_write(self, name: str, _rows: Rows, _puts: bool) -> None:
+        table, _, source = self._tables[name]
+        if not self.has_table(table):
+            self._warn(REPLACED.format(source.path))
+
     def refresh(self) -> None:
         """Bring an unchanged instance up to date with the parts. Raises what `instance` raises."""
         with self._lock:
@@ -151,25 +198,56 @@ class ModelState:
             self._release()
             self._load()
 
-    def replace(self, new: object) -> None:
+    def replace(self, new: object, *, is_temporary: bool = False) -> None:
         """Go on with another instance. The former one keeps its values."""
         model, shape = self._schema.model, self._schema.shape
         if type(new) is not model:
             raise TypeError(f"{STATE} must be a {model.__qualname__}, not {new!r:.100}")
         try:
-            values = checked_fields(new, shape)
+            value_ids = set(map(id, checked_fields(new, shape).values()))
         except Unstorable as error:
             raise error.at(STATE) from None
         if new is self.instance():
             return
+        if not self.former.is_recent(new):
+            new = self._admit(new, is_temporary=is_temporary)
         if sys.getrefcount(self._instance) == 2:  # only an undo can reach it, so its tables may go
             for name in self._tables:
                 assign(self._instance, shape, name, None)
         elif not self._is_assigned:
-            self.former.add_instance(self._instance, STATE, set(map(id, values.values())))
+            self.former.add_instance(self._instance, STATE, value_ids)
         self.mark()
         self._replaced = self._instance if self._replaced is None else self._replaced
         self._instance, self._is_assigned = new, True
+
+    def _admit(self, new: object, *, is_temporary: bool) -> object:
+        """The assigned instance, or a copy if it is known to be a template."""
+        if has_changes_of_another(new, self):
+            raise Unstorable(CHANGED_TEMPLATE).at(STATE)
+        self._wrap_large_dicts(new)
+        live = self._saved_ids()
+        own = self._templates.unshared(new, live)
+        if own is new:
+            self._templates.append(Template(new, live, MANY_ROWS))
+            if is_temporary:
+                self._templates[-1].release()
+            return own
+        self._templates.append(Template(own, live, MANY_ROWS))
+        self._templates[-1].release()
+        if not is_in_use(new):
+            before = set(self._outdated)
+            self._outdated.add([(Guard([new]).snapshot, STATE)], self._snapshots())
+            self._copied += tuple(one for one in self._outdated if one not in before)
+        return own
+
+    def _wrap_large_dicts(self, new: object) -> None:
+        for name in self._tables:
+            if type(rows := getattr(new, name)) is dict and len(rows) > MANY_ROWS:
+                self._tables.wrap(new, rows)
+
+    def template_ids(self) -> set[int]:
+        """Those of the parts of the last assigned instance that the program could assign again."""
+        return set(self._templates[-1].ids()) if self._templates else set()
 
     def changed(self) -> bool:
         """Whether the program has changed anything since the last `changes` or `forget`."""
@@ -189,6 +267,8 @@ class ModelState:
 
     def changes(self) -> Changes:
         """The parts to write; None deletes one. After `EncodeError` or `TooLarge`, call `forget`."""
+        if self.former:
+            self.former.check(self._instance, self.live_ids())
         if not self._current:
             if not self.changed():
                 return {}
@@ -273,6 +353,8 @@ class ModelState:
         if self._instance is None:
             return
         with self._lock:
+            if self.former:
+                self.former.undo(self.live_ids())
             for snapshot in (*self._outdated, *self._snapshots()):
                 snapshot.restore()
             if self._marks:
@@ -333,35 +415,87 @@ class ModelState:
             for one in self._tables.values():
                 one.source.pinned.clear()
 
-    def end(self) -> Sequence[tuple[object, object]]:
+    def end(self, task: object = None, holder: Holder | None = None) -> None:
         """Make the state independent, as a load would: of what was assigned as a whole, and each place of the others.
 
-        Returns the instance and the tables that it has copied, each with its copy.
+        `task` is None unless the transaction was a block.
         """
         if self._marks:
             self.committed()
         if self.former:
-            self.former.ended(self.live_ids(), self._warn)
-        if not (self._is_assigned or self._homes or self._tables.assigned):
-            return ()
+            self.former.ended(self.live_ids())
+        for snapshot in self._copied:
+            self._outdated.pop(snapshot, None)
+        self._copied = ()
+        if not (self._is_assigned or self._homes or self._tables.assigned or self._templates):
+            return
         copies: list[tuple[object, object]] = []
         with self._lock:
+            templates, self._templates = self._templates, Templates()
+            for template in templates:
+                template.release_unused(id(self._instance))
+                if template.root in template.inner:
+                    self._abandon_if_kept(template, holder)
+            parts = {key for one in templates for key in one.parts}
             if self._is_assigned and sys.getrefcount(self._instance) > 2:  # other objects may assign it too
                 self._outdated.add([(Snapshot.of_record(self._instance), STATE)])
                 copies.append((self._instance, copy(self._instance)))
                 self._instance = copies[0][1]
             self._is_assigned = False
+            tables = self._tables.end(self._instance)  # first, so that they keep the original rows
+            copies += tables
+            for template in templates:
+                template.end_live_logs()
+            inner = {key for one in templates for key in one.inner}
+            rows = self._tables.take_new_ids()
+            has_constant = any(id(table) not in inner for table, _ in tables)
+            if has_constant or holder is None or not holder.keeps(rows - parts):
+                parts |= rows
+            self._homes = self._homes | dict.fromkeys(parts)
             if self._homes:
-                self._separate()
+                copies += [pair for pair in self._separate() if id(pair[0]) in parts]
                 self._release()
-            copies += self._tables.end(self._instance)
+            if holder is not None:
+                holder.follow(copies, inner)
+            for template in templates:
+                self._abandon_if_kept(template, holder)
+                if template.has_changed():
+                    self._warn(RESTORED)
+            if templates and isinstance(task, Task):
+                self._lend(templates, task)
+            elif templates:
+                self._restore(templates)
             self._release()
-        return copies
+
+    def _abandon_if_kept(self, template: Template, holder: Holder | None) -> None:
+        if holder is not None and holder.keeps(set(template.ids())):
+            template.abandon(self)
+            self._warn(NOT_RESTORED)
+
+    def _lend(self, templates: list[Template], task: "Task[Any]") -> None:
+        """A task may run for ever, so only its last assignment waits for its end."""
+        if task in self._lent:
+            self._restore(self._lent[task])
+        else:
+            task.add_done_callback(lambda _: self._restore(self._lent.pop(task)))
+        self._lent[task] = templates
+
+    def _restore(self, templates: list[Template]) -> None:
+        with self._lock:
+            live = self._saved_ids() | Guard([self._instance]).ids
+            intact = list(filter(Snapshot.is_intact, self._outdated))
+            for template in reversed(templates):
+                template.restore(live)
+            mark_watched(intact, {key for one in templates for key in one.ids()})
+            templates.clear()
 
     def live_ids(self) -> set[int]:
         """Those of the objects whose change is either saved or refused."""
+        return self._saved_ids() | ids_in(self._outdated)
+
+    def _saved_ids(self) -> set[int]:
         tables = [one.table for one in self._tables.values()]
-        return {id(self._instance), *map(id, tables), *ids_in([*self._outdated, *self._snapshots()])}
+        return {id(self._instance), *map(id, tables), *ids_in(self._snapshots())}
 
     def _return_to(self, mark: _Mark) -> None:
         self._instance, self._is_assigned, self._homes = mark.instance, mark.is_assigned, mark.homes
@@ -378,7 +512,7 @@ class ModelState:
             snapshot.restore()
         self._outdated.add(undone, self._snapshots())
 
-    def _separate(self) -> None:
+    def _separate(self) -> list[tuple[object, object]]:
         homes, self._homes = self._homes, {}
         separation, former = Separation(homes, self._unknown), []
         for (name, key), one in self._places().items():
@@ -390,6 +524,7 @@ class ModelState:
                     one.draft = None
                     assign(self._instance, self._schema.shape, name, one.snapshot.value)
         self._outdated.add(former, self._snapshots())
+        return separation.copies
 
     def _places(self) -> dict[Place, _Field | Row]:
         places: dict[Place, _Field | Row] = {(name, None): one for name, one in self._fields.items()}
@@ -612,6 +747,8 @@ class ModelState:
                 self._accept_rows(checked, changes)
             for name, snapshot, encoded in fields:
                 field = self._fields[name]
+                if field.snapshot.value is not snapshot.value:
+                    self.former.add_value(field.snapshot, f"{STATE}.{name}")
                 field.snapshot, field.draft = snapshot, None
                 field.store(encoded, changes)
                 size_bytes = sum(map(len, field.stored.values()))
@@ -679,6 +816,8 @@ class ModelState:
 
     def _accept_rows(self, checked: list[tuple[TableField, bytes, Row]], changes: Changes) -> None:
         for one, key, row in checked:
+            if key in one.source.known and one.source.known[key].snapshot.value is not row.snapshot.value:
+                self.former.add_value(one.source.known[key].snapshot, one.source.path)
             if row.stored != one.source.stored().get(key):
                 changes[row_part(one.source.name, key)] = row.stored
             elif key in one.source.known:

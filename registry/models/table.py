@@ -1,7 +1,7 @@
 """`Table`: the part of a model that may grow without limit."""
 
 from collections.abc import ItemsView, Iterable, Iterator, KeysView, Mapping, MutableMapping, ValuesView
-from typing import TYPE_CHECKING, Any, NoReturn, Self, get_args
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, Protocol, Self, get_args
 
 from quorate import aliases as _aliases
 
@@ -20,6 +20,17 @@ else:
 
 MARK = "quorate_table"  # in the metadata of a table's pydantic schema
 SHOWN_ROWS = 10
+
+Use = Literal["get", "put", "delete"]
+
+
+class Observer(Protocol):
+    def __call__(self, table: "Table[Any, Any]", key: object, use: Use, /) -> None:
+        """The key is about to be used."""
+
+    def keys_to_clear(self, table: "Table[Any, Any]", /) -> Iterable[object]:
+        """The keys whose deletion `clear` has to report."""
+        ...
 
 
 class _Keys(KeysView[K]):
@@ -67,22 +78,29 @@ class Table(MutableMapping[K, V]):
     In a `Durable` without a model, a table is a view of the rows that its name has now, and reading a row returns a copy.
     """
 
-    __slots__ = ("__weakref__", "_quorate_rows")
+    __slots__ = ("__weakref__", "_quorate_observers", "_quorate_rows")
     _quorate_sent_as_dict = True
 
     def __init__(self, rows: Mapping[K, V] | Iterable[tuple[K, V]] | Rows = (), /) -> None:
         self._quorate_rows = rows if isinstance(rows, Rows) else Rows()
+        self._quorate_observers: tuple[Observer, ...] = ()
         if not isinstance(rows, Rows):
             self.update(rows)
 
     def __getitem__(self, key: K) -> V:
+        for observer in self._quorate_observers:
+            observer(self, key, "get")
         row: V = self._quorate_rows.get(key)
         return row
 
     def __setitem__(self, key: K, value: V) -> None:
+        for observer in self._quorate_observers:
+            observer(self, key, "put")
         self._quorate_rows.put(key, value)
 
     def __delitem__(self, key: K) -> None:
+        for observer in self._quorate_observers:
+            observer(self, key, "delete")
         self._quorate_rows.delete(key)
 
     def __contains__(self, key: object) -> bool:
@@ -142,7 +160,13 @@ class Table(MutableMapping[K, V]):
 
     def clear(self) -> None:
         """Remove all rows, without reading them."""
+        for observer in self._quorate_observers:
+            for key in observer.keys_to_clear(self):
+                observer(self, key, "delete")
         self._quorate_rows.clear()
+
+    def _quorate_remove_observer(self, observer: Observer) -> None:
+        self._quorate_observers = tuple(one for one in self._quorate_observers if one is not observer)
 
     if (
         not TYPE_CHECKING

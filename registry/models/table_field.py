@@ -13,11 +13,11 @@ from typing import Any, NamedTuple
 from weakref import ref
 
 from .assigned import AssignedRows
-from .former import REPLACED, Former
+from .former import Former
 from .outdated import Outdated
 from .records import Shape, assign
 from .rows import Rows
-from .snapshot import Snapshot
+from .snapshot import Snapshot, ids_in
 from .stored_table import StoredTable
 from .table import Table
 from .unstorable import Unstorable
@@ -34,6 +34,7 @@ class Assignments(NamedTuple):
 
     tables: dict[str, "ref[Table[Any, Any]]"]
     assigned: dict[str, str]
+    new_keys: dict[str, set[bytes]]
 
 
 class _Entries(Snapshot):
@@ -52,13 +53,16 @@ class TableFields(dict[str, TableField]):
     if two fields share a table. The second then has a hidden table, which takes the shared rows at each commit.
     """
 
-    __slots__ = ("_lock", "_outdated", "_shape", "_warn", "assigned")
+    __slots__ = ("_dicts", "_lock", "_new_keys", "_outdated", "_shape", "_warn", "assigned")
 
     def __init__(self, shape: Shape, lock: "RLock", outdated: Outdated, warn: Callable[[str], None]) -> None:
         super().__init__()
         self._shape, self._lock, self._outdated = shape, lock, outdated
         self._warn = warn
         self.assigned: dict[str, str] = {}
+        self._dicts: tuple[tuple[str, int], ...] = ()  # each field that was assigned a dict, and its id
+        # By field. They are keys, because an unused row may be dropped, and be loaded as another object.
+        self._new_keys: dict[str, set[bytes]] = {}
 
     def shown(self, name: str) -> Table[Any, Any]:
         return self[self.assigned.get(name, name)].table
@@ -96,6 +100,7 @@ class TableFields(dict[str, TableField]):
             table._quorate_rows = rows.sorted()
             table._quorate_rows.watcher = partial(self._parts_from_dict, name, id(rows.mapping))
             self._outdated.add([(snapshot, self[name].source.path)])
+            self._dicts += ((name, id(rows.mapping)),)
 
     def adopt(self, instance: object, former: Former) -> None:
         """Connect the assigned tables to their fields. All are read first, because two may be swapped, and reading may fail."""
@@ -107,20 +112,29 @@ class TableFields(dict[str, TableField]):
             owner = owners.setdefault(id(table := getattr(instance, name)), name)
             table = table if owner == name else table.copy()
             found.append((name, owner, table, table._quorate_rows.load_all()))
+        own = {
+            id(row.snapshot.value)
+            for name, one in self.items()
+            for key, row in one.source.known.items()
+            if key not in self._new_keys.get(name, ())
+        }
+        for name, _, table, _ in found:
+            rows = table._quorate_rows.touched
+            self._new_keys[name] = {key for key, row in rows.items() if id(row) not in own}
         self._outdated.readmit(set(owners))
         self._disconnect(names)
         for name in names:
             for key in self[name].source.known:
                 self[name].source.pin(key)
             former.add_table(self[name].table, self[name].source.path)
-            if id(self[name].table) not in owners:
-                self[name].rows.watcher = partial(self._writes_to_former, name, former)
         for name, owner, table, keys in found:
             self._connect(name, table).replace_stored(keys)
             self.assigned[name] = owner
 
     def assignments(self) -> Assignments:
-        return Assignments({name: ref(one.table) for name, one in self.items()}, self.assigned.copy())
+        return Assignments(
+            {name: ref(one.table) for name, one in self.items()}, self.assigned.copy(), self._new_keys.copy()
+        )
 
     def restore(self, earlier: Assignments) -> None:
         """Call it before the parts are undone, so that the assigned tables keep their rows."""
@@ -129,6 +143,17 @@ class TableFields(dict[str, TableField]):
         for name, table in former.items():
             self._connect(name, Table() if table is None else table).start_from({})
         self.assigned = earlier.assigned.copy()
+        self._new_keys = earlier.new_keys.copy()
+
+    def take_new_ids(self) -> set[int]:
+        """Those of the objects in the rows that came into the state with an assigned table. Call `end` first."""
+        new_keys, self._new_keys = self._new_keys, {}
+        return ids_in(
+            row.snapshot
+            for name, keys in new_keys.items()
+            for key, row in self[name].source.known.items()
+            if key in keys
+        )
 
     def end(self, instance: object) -> list[tuple[object, object]]:
         """Give each assigned field a table of its own. The program may assign the same one again, also in another object."""
@@ -140,11 +165,14 @@ class TableFields(dict[str, TableField]):
         for name in assigned:
             if sys.getrefcount(self[name].table) > 3:  # the field, the instance, and the argument
                 table, rows, source = self[name]
-                table._quorate_rows = table.copy()._quorate_rows
+                table._quorate_rows = Table(rows).copy()._quorate_rows  # unseen by its observers
                 self[name] = TableField(Table(rows), rows, source)
                 assign(instance, self._shape, name, self[name].table)
                 self._outdated.add([(_Entries.of_mapping(table), source.path)])
                 copies.append((table, self[name].table))
+        for name, key in self._dicts:
+            copies += [(one.value, self[name].table) for one in self._outdated if id(one.value) == key]
+        self._dicts = ()
         return copies
 
     def _parts_from_dict(self, name: str, dict_id: int, rows: Rows, _: bool) -> None:
@@ -152,15 +180,8 @@ class TableFields(dict[str, TableField]):
         if any(id(one.value) == dict_id for one in self._outdated):
             self._warn(
                 f"keeps a dict that it has assigned to {self[name].source.path}. After a commit or an inner block, that dict "
-                "does not show the changes of the table. Assign and keep a quorate.Table(...) instead [advice]"
+                "does not show the changes of the table. Assign and keep a quorate.Table(...) instead [notice]"
             )
-
-    def _writes_to_former(self, name: str, former: Former, rows: Rows, puts: bool) -> None:
-        """A program may drain a replaced table, but a row that it puts there is probably meant for the state."""
-        if puts and not rows.is_connected():
-            rows.watcher = None
-            former.clear()  # one warning is enough
-            self._warn(REPLACED.format(self[name].source.path))
 
     def _disconnect(self, names: list[str], *, undone: bool = False) -> None:
         for name in names:

@@ -21,7 +21,7 @@ from .registration import RegistrationRequest, Scope
 
 
 class Claim:
-    """`name` belongs to `pid`. Pass `fence` to every external store that can refuse a lower one.
+    """A process's ownership of a name, from `Registry.register` or a lock. Pass `fence` to every external store that can refuse a lower one.
 
     The fence is the store's revision at which the name was registered. It grows from owner to owner. Different names may
     have the same fence.
@@ -48,11 +48,15 @@ class Claim:
         self, name: object, pid: Pid, fence: int, session: Session | None, session_id: int, key: bytes = b""
     ) -> None:
         self.key = key
-        self.name = name
-        self.pid = pid
-        self.fence = fence
+        self.name: object = name
+        """The name that was registered."""
+        self.pid: Pid = pid
+        """The process that owns the name."""
+        self.fence: int = fence
+        """A number that is higher than the fence of every earlier owner of the name. See `docs/fences.md`."""
         self.session_id = session_id
-        self.successor: Pid | None = None  # the process that has replaced this one
+        self.successor: Pid | None = None
+        """The process that has taken the name with `replace=True`, if any."""
         self.of_block = False  # for the registry: it is a lock's, so the name stays until its block has ended
         self._session = session
         self._over = False
@@ -61,6 +65,7 @@ class Claim:
 
     @property
     def scope(self) -> Scope:
+        """Whether the name is `"strong"` or `"available"`."""
         return "available" if self._session is None else "strong"
 
     def valid(self) -> bool:

@@ -44,7 +44,7 @@ class _Holder(Proxy):
     def overdue(self, deadline_s: float) -> None:
         self.log().warning(
             "the block of the lock %r still runs %g s after its node began to stop. The lock is released now, so another holder "
-            "may act at the same time. End the block before the stop, call claim.check() more often, or raise exit_deadline_s [advice]",
+            "may act at the same time. End the block before the stop, call claim.check() more often, or raise exit_deadline_s [notice]",
             self.claim and self.claim.name,
             deadline_s,
         )

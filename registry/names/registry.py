@@ -99,7 +99,7 @@ class Registered(NamedTuple, Generic[S]):
 
 
 class Registry:
-    """The registry of one node. Create it on the loop of an open node, and end it with `close`.
+    """Registers and finds the names of processes in the whole cluster. Each node has one, as `node.registry`.
 
     A name is in one of two scopes, which its `Name` or the argument `scope` chooses. Equal names in different scopes are
     different names.
@@ -107,11 +107,11 @@ class Registry:
     * `"strong"` (default): the name has one owner in the whole cluster, with a fence. A node without a majority cannot register.
     * `"available"`: each side of a partition may have an owner. When they meet again, one of them loses the name.
 
-    `docs/names.md` says what each operation promises. For `listed`, `contacts` and `ring`, see `Replicator`.
+    `docs/names.md` says what each operation promises.
 
-    By default, the owner of an available name from before a network partition wins against an owner from its first two
-    minutes. Otherwise the node whose name sorts first wins. If the winner exits before `merge` has succeeded, the loser
-    gets the name back.
+    Without `resolve_conflict`, a process that had an available name before a network partition wins against a process that
+    registered it in the partition's first two minutes. In all other conflicts, the node whose name sorts first wins.
+    If the winner exits before `merge` has succeeded, the loser gets the name back.
     """
 
     def __init__(
@@ -123,6 +123,7 @@ class Registry:
         contacts: Sequence[str] = (),
         ring: LinkConfig | None = None,
     ) -> None:
+        # Needs the loop of an open node. For `listed`, `contacts` and `ring`, see `Replicator`.
         self._node = node
         self._kernel = node.kernel
         self._namespace = ""
@@ -165,22 +166,24 @@ class Registry:
 
         With `wait`, the process is a standby: the call returns when it has got the name, however long another process has it
         or there is no majority. Each operation of the store may take `timeout_s` seconds (default: the store's). Standbys get a
-        strong name in the order of their arrival. One that loses its session begins again at the end.
+        strong name in the order of their arrival. If a standby's node loses its session, the standby goes to the end of the queue.
 
-        `wait_s` makes a standby that gives up after so many seconds, with a last attempt; 0 tries once. If that raises, the process
-        does not get the name, as after a cancellation. Without a majority, the attempt may take `timeout_s` (default: 1) in addition.
+        With `wait_s`, a standby waits at most so many seconds, and then tries one last time. With 0, it tries only once. If the
+        last attempt raises, the process does not get the name. Without a majority, that attempt may take another `timeout_s` (default: 1).
 
         With `replace`, the process takes the name from its owner. First, the former claim becomes invalid, and its `on_lost` gets
-        `ConflictLost`; `"regain"` then means `"exit"`. The former process need not respond. If its node does not, the call waits
-        until that loses its session, or for an available name its link. The call raises `NameTaken` if a concurrent replacer has won,
+        `ConflictLost`; `"regain"` then means `"exit"`. The former process need not respond. If its whole node does not respond,
+        the call waits until that node's session ends, or for an available name until the link to that node is lost.
+
+        A replacement raises `NameTaken` if a concurrent replacer has won,
         `wait_s` is over, or a node of 0.4.0 has the strong name. A call that gives up, or whose process exits, may have ended the former claim.
 
         If the call is cancelled, as by `asyncio.timeout`, the process does not get the name. A registration that is under way
         is undone, so other nodes may see it for a moment. Later registrations and `whereis` on this node wait for that.
         A process that had the name before keeps it.
 
-        With the store in a database, a node that has just started believes an owner only when that renews its session. If the
-        owner was killed, the call waits for the end of that session, and gets the name.
+        With the store in a database, a node that has just started raises `NameTaken` only after it has seen the owner's node renew
+        its session. If that node was killed, the call waits for the end of that session, and gets the name.
 
         A strong claim is lost when this node loses its session, because it was cut off from the majority, or paused, for some
         seconds. An available one is lost in a conflict. `on_lost` says what happens then; for a strong name, before any other
@@ -509,7 +512,7 @@ class Registry:
     async def names(
         self, prefix: str = "", *, scope: Scope = "strong", timeout_s: float | None = None
     ) -> list[Entry]:
-        """All text names that begin with `prefix`; for "", all names of any type. Strong ones: linearizable, and sorted."""
+        """All text names that begin with `prefix`; for "", all names of any type. A list of strong names is linearizable and sorted."""
         names = self._scopes[scope_of(None, scope)]
         items, _ = await names.snapshot(self._prefix(prefix), timeout_s)
         entries: list[Entry] = []
@@ -558,6 +561,10 @@ class Registry:
         return [
             claim for names in self._scopes.values() for claim in names.claims() if claim.key.startswith(head)
         ]
+
+    def lost_count(self) -> int:
+        """For the harness: how many strong claims this node has lost."""
+        return self._strong.lost_count
 
     def row_count(self) -> int:
         """How many memberships and available names this node keeps, its own and copies."""

@@ -56,6 +56,11 @@ class Sentry:
         loop.call_soon(self._precede)
         WATCHERS.set((*self._around(), self))
 
+    @property
+    def claim(self) -> Claim | None:
+        """That of the block, unless it has ended in order. What it has left running then no longer acts as the holder."""
+        return None if self._ended and not self._cancellations else self._claim
+
     @staticmethod
     def _around() -> "tuple[Sentry, ...]":
         """Those of the open blocks in which the current task runs, or was started."""

@@ -105,6 +105,7 @@ class StrongNames:
         self._groups = TxnGroups(store, self._clock, tasks.start, urgent=False, results_at_once=GROUP)
         # Apart from registrations, so that none of those waits behind a flood.
         self._deletions = TxnGroups(store, self._clock, tasks.start, urgent=False, results_at_once=SLICE)
+        self.lost_count = 0
         self._held: dict[bytes, Held] = {}
         self._doubts: Doubts[RegistrationRequest] = Doubts()
         self._attempts = itertools.count(1)
@@ -557,6 +558,7 @@ class StrongNames:
             self._log(claim).warning(
                 "the claim of %s to %r with fence %d is lost", claim.pid, claim.name, claim.fence
             )
+        self.lost_count += 1
         reachable("names: a claim is lost")
         report_lost(self._node, self._tasks, held.asked, ClaimLost(claim.name, claim.fence))
         if held.asked.on_lost == "regain":

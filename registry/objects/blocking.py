@@ -70,7 +70,7 @@ def require_runnable(function: Any, runtime: Runtime) -> None:
     if not runtime.has_children:
         raise ConfigError(
             f"{blocks}. That is not possible on Windows, or in a frozen program. Make it `async def`, or do "
-            "not export it here"
+            "not export it here. In development mode (dev=True, or QUORATE_DEV=1), the node starts without it"
         )
     if in_child():
         raise ConfigError(

@@ -3,11 +3,12 @@
 The store has everything that a caller was told. So nothing has to be handed over, parked or reconciled.
 """
 
+import sys
 from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from functools import partial
 from inspect import isasyncgenfunction
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, TypeVar, overload
 
 from quorate.core import From
 from quorate.core.servers.generators import Producer
@@ -24,7 +25,9 @@ from quorate.registry.transactions.parts import LIFE
 from .awaitables import Awaited, Done, WithModel, coroutine_function
 from .singleton import Singleton
 from .stored_state import StoredState
+from .temporaries import OF_A_TEMPORARY
 from .typed_state import OVERTAKEN, declared_model, is_open
+from .versions import rollback_time
 
 if TYPE_CHECKING:
     import typing_extensions
@@ -104,11 +107,26 @@ class Durable(Singleton[Any], Generic[Model]):
     once_limit: ClassVar[int] = 100_000
     """While an object keeps so many keys, it refuses calls with new ones."""
 
-    own_checkpoints: ClassVar[bool | None] = None
+    own_checkpoints: ClassVar[bool | Literal["formerly"] | None] = None
     """Says what a checkpoint is if no stored record does. A warning or an error asks for it.
 
     True: the class has made it, so `take_over` gets it at each start. False: it is from the class's time as a `Singleton`, so
     `take_over` gets it only until the object has a state. A class with `hand_over` always counts as True.
+
+    "formerly": the class has stopped making checkpoints. That is like False, even for a checkpoint that is recorded as its own.
+    """
+
+    refuses_after_commit: ClassVar[bool] = False
+    """Whether a declared error refuses a message of `Ref.after_save` even after a commit, instead of making it `PartlyDone`.
+
+    The committed changes stay, and the sender's `@on_refused` runs. So commit only a record of the refusal, never the message's effect.
+    """
+
+    roll_back_before: ClassVar[str | None] = None
+    """Asks to undo the upgrades that a later `state_version` has made before this time, such as "2026-01-31T14:00:00Z".
+
+    That drops what they have set, even if callers have read it. It works for an entity that has not changed since its upgrade, for
+    `once_for_s`, and while no node has the later class. Without it, such an entity does not start, and the error has the line to add.
     """
 
     _quorate_cell_kind = DurableCell
@@ -119,10 +137,15 @@ class Durable(Singleton[Any], Generic[Model]):
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
-        if cls.own_checkpoints not in (None, True, False):
+        if cls.own_checkpoints not in (None, True, False, "formerly"):
             raise TypeError(
-                f"{cls.__qualname__}.own_checkpoints must be True or False, not {cls.own_checkpoints!r:.100}"
+                f'{cls.__qualname__}.own_checkpoints must be True, False or "formerly", not {cls.own_checkpoints!r:.100}'
             )
+        if cls.refuses_after_commit not in (True, False):
+            raise TypeError(
+                f"{cls.__qualname__}.refuses_after_commit must be True or False, not {cls.refuses_after_commit!r:.100}"
+            )
+        rollback_time(cls)  # raises
         for setting in ("once_for_s", "once_limit"):
             if type(value := getattr(cls, setting)) not in (int, float) or not value > 0:
                 raise TypeError(f"{cls.__qualname__}.{setting} must be a number over 0, not {value!r:.100}")
@@ -167,7 +190,8 @@ class Durable(Singleton[Any], Generic[Model]):
         assert runtime.model is not None
         if runtime.conversion is not None:
             runtime.conversion.state_used()
-        runtime.model.replace(new)
+        is_temporary = sys.getrefcount(new) == OF_A_TEMPORARY
+        runtime.model.replace(new, is_temporary=is_temporary)
 
     async def checkpoint(self, state: Any) -> None:
         """See `Singleton.checkpoint`. It is separate from `self.state`, and `take_over` gets it at each start."""

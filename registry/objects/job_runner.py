@@ -55,6 +55,9 @@ class Records(Protocol):
 
     def watched(self, changed: Callable[[], None]) -> AbstractContextManager[None]: ...
 
+    def begins(self) -> None:
+        """For the harness: a run begins."""
+
     def count(self, result: str) -> None:
         """For the metrics: a run has ended."""
 
@@ -199,6 +202,7 @@ class JobRunner:
 
     async def _invoked(self, at: datetime, part: Offshoots) -> None:
         PART.set(part)
+        self._records.begins()
         await (self._job.method(at) if self._takes_time else self._job.method())
         if (journal := running_journal()) is not None:
             journal.view.changes(None)  # raises for a change outside a transaction

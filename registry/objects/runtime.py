@@ -113,7 +113,16 @@ class HostServices(Protocol):
 class Runtime:
     """It and its object refer to each other until `close`. `failure` is what `run` has raised."""
 
-    __slots__ = ("_takes_over", "checkpoint_at", "failure", "keeper", "listener", "server", "work")
+    __slots__ = (
+        "_takes_over",
+        "checkpoint_at",
+        "failure",
+        "is_in_run",
+        "keeper",
+        "listener",
+        "server",
+        "work",
+    )
 
     # Only a `Durable` has these.
     journal: "Journal | None" = None
@@ -128,6 +137,7 @@ class Runtime:
         self.failure: Exception | None = None
         self.listener: ObjectListener | None = None  # while somebody watches it
         self.checkpoint_at: float | None = None
+        self.is_in_run = False
         self._takes_over = False
 
     def host(self, to: str = "start") -> HostServices:
@@ -139,7 +149,7 @@ class Runtime:
 
     # The start
 
-    async def start(self, state: object, control: ProcessControl) -> None:
+    async def start(self, state: object, control: ProcessControl, *, held: bool = False) -> None:
         """Call `take_over`, and start `run` and the jobs. Await it `gated`."""
         server, host = self.server, self.host()
         if host.has_former_state:
@@ -151,15 +161,26 @@ class Runtime:
             control.dependents.used = bool(
                 control.dependents
             )  # what has ended already was part of `take_over`
-        if self.dormant:
-            return
+        if not self.dormant:
+            await self.start_work(held=held)
+
+    async def start_work(self, *, held: bool) -> None:
+        """Start `run` and the jobs. If they are `held`, no job begins yet."""
+        server = self.server
         tasks = Process(server._quorate_cell).tasks
         if server._quorate_description.runs:
+            self.is_in_run = True
             await tasks.run(_run, self)
         if server._quorate_description.jobs:
             self.work = work = Work()
+            if held:
+                work.hold()
             for name in server._quorate_description.jobs:
                 await tasks.run(_run_job, self, name, work)
+
+    def own_dependents(self) -> int:
+        """How many tasks and processes stand for `run`, which has one of each, and for the jobs between their runs."""
+        return 2 * self.is_in_run + len(self.server._quorate_description.jobs)
 
     async def _take_over(self, state: object) -> None:
         result = self.server.take_over(await upgraded(self.server, state))
@@ -275,6 +296,8 @@ async def _run(runtime: Runtime) -> None:
     except Exception as error:
         runtime.failure = error
         raise
+    finally:
+        runtime.is_in_run = False
 
 
 def gated(steps: Any, control: ProcessControl) -> Awaitable[Any]:

@@ -228,6 +228,10 @@ def awaited_task(work: Awaitable[Any]) -> Iterator["asyncio.Task[Any]"]:
     except asyncio.CancelledError:
         task.add_done_callback(_tell_of_late_error)
         raise
+    except GeneratorExit:  # the object is abandoned, so a task that has not ended will not go on
+        if task.done():
+            _tell_of_late_error(task)
+        raise
 
 
 def _tell_of_late_error(task: "asyncio.Task[Any]") -> None:

@@ -80,7 +80,8 @@ class Parked(Generic[State]):
     has done nothing yet; then the singleton restarts, and takes over that state. It may be offered more than
     once if the owner dies right after `reconcile`; `fence` and `node` say whether it was seen before.
 
-    If it was `interrupted`, the owner was stopped in the middle of a message, so the state may have half of its changes.
+    If it was `interrupted`, the owner was stopped in the middle of a message, or by a failure of the cluster. So the state may have
+    half of that message's changes, besides all that were acknowledged.
     """
 
     state: State
@@ -205,8 +206,12 @@ class Singleton(GenServer, Generic[State]):
     state_types: ClassVar[Sequence[type | RegisteredType[Any]]] = ()
     """More types to export with the class: those of earlier versions of its state, and results of `register_type`."""
 
-    name: Any = None  # a subclass may declare its type, as in `name: str`
+    name: Any = None
+    """The key in this singleton's `Name`, or this entity's key. A subclass may declare its type, as in `name: str`."""
+
     fence: int = 0
+    """A number that is higher than the fence of every earlier owner. Send it with each external write: see `docs/fences.md`."""
+
     if TYPE_CHECKING:  # at run time, `get_type_hints` of a subclass could not look up `Node`
         node: Node
     else:
@@ -277,7 +282,7 @@ class Singleton(GenServer, Generic[State]):
         """Start or continue with `state`.
 
         That is the last checkpoint, or what `hand_over` returned later; None if there never was any. Also called on
-        the same instance if a handoff was called off. May be `async def`. No message is handled before it has
+        the same instance if a handoff was called off, and around `reconcile`. May be `async def`. No message is handled before it has
         returned. If it raises, the singleton is started again after a delay.
 
         A class that does not define this method starts without its stored state, which is logged. Then the result of `hand_over`
@@ -330,14 +335,17 @@ class Singleton(GenServer, Generic[State]):
     def reconcile(self, parked: Parked[State]) -> Awaitable[None] | None:
         """Merge the state of an earlier owner that was cut off. The default logs and drops it.
 
-        May be `async def`. Handled like a message, in turn. If this raises, the singleton crashes, and the
-        state is offered again later. When it returns, the parked state is deleted, so make a checkpoint of
-        the merged state before. A checkpoint that is made here counts as containing the parked state, so
-        merge first.
+        May be `async def`. No other message or job begins meanwhile. A checkpoint that is made here counts as containing the
+        parked state, so merge first.
 
-        A state cannot be merged if this method raises five times, or if two owners may have merged it and their common base
+        The object's own state is saved before this method, by `hand_over` and `take_over`. So is the merged state afterwards, unless
+        this method makes a checkpoint. If it raises, the object starts again, and the parked state is offered again later.
+        An object with tasks, timers or work in progress is not saved, so there this method must not fail after it has changed the state.
+        A `Durable`, or a class without `hand_over`, handles this like any other message.
+
+        A state cannot be merged if this method raises errors of its own for 10 minutes, or if two owners may have merged it and their common base
         is unknown. A singleton then writes the state to a file, which the log names. An entity or a partitioned singleton
-        leaves the state in the store for the next owner in the first case, and only logs it in the second. Its parked state
+        only logs it. Its parked state
         and the base may have 1 MiB together.
 
         The next owner of a class with `hand_over` waits up to 10 s for living nodes that may have a parked state.
@@ -667,10 +675,14 @@ async def _delete(server: Singleton[Any]) -> bool:
 
 
 async def _reconcile(
-    server: Singleton[Any], parked: Parked[Any], current: Callable[[], bool] | None = None
+    server: Singleton[Any], parked: Parked[Any], handle: Callable[..., Awaitable[None]] | None = None
 ) -> None:
-    if current is not None and not current():
-        return
+    """`handle` is that of a `MergeMessage`. A state of the first release comes without one."""
+    merge = partial(_merge, server, parked)
+    await (merge() if handle is None else handle(merge))
+
+
+async def _merge(server: Singleton[Any], parked: Parked[Any]) -> None:
     parked = dataclasses.replace(
         parked, state=await upgraded(server, parked.state), base=await upgraded(server, parked.base)
     )

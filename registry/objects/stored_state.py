@@ -185,9 +185,6 @@ class PlainView:
     def early_undo(self, one: Transaction) -> None:
         """Other code would see half of an undo."""
 
-    def watch_step(self, origin: Transaction) -> None:
-        """Any task may make changes."""
-
     def is_default(self, part: bytes, data: bytes | None) -> bool:
         return False
 
@@ -239,7 +236,7 @@ class StoredState:
         def __setattr__(self, name, value):
             self._journal.host.warn(
                 f"has set the attribute self.state.{name}, which is not saved. Use self.state[{name!r}], or give the class a "
-                "model: Durable[Model]"
+                f"model: Durable[Model]. For a value that need not be saved, use self.{name} [notice]"
             )
             object.__setattr__(self, name, value)
 

@@ -11,12 +11,12 @@ neither saving nor dropping it is safe. The same holds if an inner block fails a
 """
 
 from asyncio import Task, current_task
-from collections.abc import Awaitable, Callable, Generator, Iterator
+from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar
 from copy import copy
 from dataclasses import dataclass
-from operator import is_not
+from functools import partial
 from threading import get_ident
 from typing import Any, TypeVar, get_args, get_origin
 
@@ -26,13 +26,16 @@ from quorate.registry.models.copies import detached
 from quorate.registry.models.records import ATOMS
 from quorate.registry.models.schema import Schema
 from quorate.registry.models.state import ModelState
+from quorate.registry.models.table import Table
 from quorate.registry.models.upgrades import AT_ONCE, plain_state, upgraded_parts
 from quorate.registry.transactions import parts
 from quorate.registry.transactions.journal import EXCLUSIVE, OVER, RUNNING, Host, Journal, running_journal
 from quorate.registry.transactions.parts import Changes
-from quorate.registry.transactions.transaction_machine import Savepoint, Transaction
+from quorate.registry.transactions.transaction_machine import Savepoint, Transaction, TransactionMachine
 
 from .awaitables import Done
+from .kept_references import KeptReferences, Reference
+from .kept_writes import KeptWrites
 from .stored_state import StoredState
 
 LOOK_S = 60.0  # at most, between two comparisons of a reader's instance
@@ -45,9 +48,9 @@ KEPT = (
     "keeps in self.{} what it has assigned to its state. The state goes on with a copy, so that attribute will not show later "
     "changes. Read self.state in each message. If the attribute is a template, assign a copy of it [advice]"
 )
-TEMPLATE = (
-    "has assigned self.state and then changed it, which also changes the assigned object. The program still refers to that "
-    "object. If it is a template, assign copy.deepcopy(template) [advice]"
+FOLLOWS = (
+    "has replaced {}, so a helper from take_over now refers to the new one. If that helper should keep the former contents, as a "
+    "batch, give it a copy. Otherwise let it read self.state each time, which ends this warning [notice]"
 )
 BESIDE_BLOCK = (
     "has a task that made a change while an inner quorate.transaction() was open, and that block has failed. The block cannot be "
@@ -60,7 +63,7 @@ LEFT_BEHIND = (
 )
 OVERTAKEN = (
     "has saved a change while self.retire() waited for its turn, and now deletes that change too. If the state decides whether "
-    "to retire, read it and retire inside one `async with quorate.transaction():` [advice]"
+    "to retire, read it and retire inside one `async with quorate.transaction():` [notice]"
 )
 IN_THREAD = (
     "cannot use self.state in this thread, because the thread belongs to no open transaction. Read the values first, and pass "
@@ -79,9 +82,19 @@ def _before_step() -> Callable[[], None] | None:
     for outer, block in _BLOCKS.get():
         if block.failed and outer is one and outer.task is not current_task():
             RUNNING.set((owner, one := block))
-    if one is None or (journal := running_journal()) is None:
+    if (journal := running_journal()) is None or not isinstance(view := journal.view, ModelView):
         return None
-    return journal.view.watch_step(one)
+    checks = [None if one is None else view.watch_step(one), view.watch_former(one)]
+
+    def after_step() -> None:
+        for check in filter(None, checks):
+            check()
+
+    return after_step if any(checks) else None
+
+
+def _has_turn(machine: TransactionMachine) -> bool:
+    return machine.holder is not None and machine.holder is RUNNING.get()[1]
 
 
 @dataclass(slots=True, eq=False)
@@ -108,22 +121,25 @@ class ModelView:
     """The `View` of a state with a model."""
 
     __slots__ = (
-        "_aliases",
-        "_assigned",
         "_blocks",
         "_clock",
         "_codec",
         "_collected",
         "_commits",
         "_committed",
+        "_followed",
         "_fresh",
         "_host",
+        "_in_attributes",
+        "_kept",
+        "_kept_writes",
         "_machine",
         "_own",
         "_program",
         "_readers",
         "_refusal",
         "_schema",
+        "_starts",
         "_templates",
         "_thread",
         "_upgrading",
@@ -133,16 +149,21 @@ class ModelView:
         self._schema = schema
         self._clock, self._codec, self._host = journal.clock, journal.codec, journal.host
         self._machine, self._committed = journal.machine, journal.committed
-        self._own = ModelState(schema, journal.parts, journal.codec, journal.host.warn)
+        self._own = ModelState(
+            schema, journal.parts, journal.codec, journal.host.warn, partial(_has_turn, journal.machine)
+        )
         self._readers: dict[Task[Any] | None, _Reader] = {}
         self._fresh: dict[_Reader, None] = {}  # the readers that show the last commit
         self._collected = False  # the next commit may change what readers see
         self._commits = 0  # counts those that did
         self._blocks: dict[Savepoint, Transaction] = {}  # see `_BLOCKS`
         self._refusal: str | None = None  # why the open transaction must not commit
-        self._templates: tuple[str, ...] = ()  # the attributes that had the instance before it was assigned
-        self._aliases: tuple[tuple[str, str, object], ...] | None = None  # see `_follow_aliases`
-        self._assigned: list[object] | None = None  # the plain fields of that instance, at its assignment
+        self._templates: tuple[Reference, ...] = ()  # those that had the instance before it was assigned
+        self._kept = KeptReferences(schema.model)
+        self._kept_writes: KeptWrites | None = None
+        self._in_attributes: tuple[int, ...] = ()  # the ids of the instance and tables that attributes have
+        self._followed: tuple[str, ...] = ()  # the fields that have had `FOLLOWS`
+        self._starts = True  # the transaction of `take_over` has not ended
         self._program = PROGRAM.get()
         self._thread = get_ident()
         self._upgrading = False
@@ -175,6 +196,8 @@ class ModelView:
                 f"{self._host} has no self.state in upgrade yet; change the plain data in old.state"
             )
         if (holder := self._machine.holder) is not None and holder is RUNNING.get()[1]:
+            if self._kept_writes is not None:
+                self._kept_writes.note_successors()
             return self._own.instance()
         if get_ident() != self._thread:
             raise RuntimeError(f"{self._host} {IN_THREAD}")
@@ -198,42 +221,71 @@ class ModelView:
         """A number that grows when a commit changes the state that the running task has read."""
         return self._commits if current_task() in self._readers else 0
 
-    def replace(self, new: object) -> None:
-        if not self._own.shows(new):
-            self._templates, self._assigned = self._attributes_with(new), self._plain_fields(new)
+    def replace(self, new: object, *, is_temporary: bool) -> None:
+        is_other = not self._own.shows(new)
         is_read = any(reader.state.shows(new) for reader in self._readers.values())
-        self._own.replace(copy(new) if is_read else new)
+        former = self._own.instance() if self._kept.has(self._own.instance()) else None
+        self._own.replace(copy(new) if is_read else new, is_temporary=is_temporary)
+        if is_other:
+            self._templates += tuple(self._kept.find(self._host.attributes(), self._own.template_ids()))
+        if self._kept_writes is not None and former is not None and former is not new:
+            self._kept_writes.replaced(former)
 
-    def _plain_fields(self, instance: object) -> list[object]:
-        return [getattr(instance, name, None) for name in self._schema.values]
+    def _reset_kept_writes(self, *, watch: bool) -> None:
+        if self._kept_writes is not None:
+            self._kept_writes.close()
+            self._kept_writes = None
+        if watch and self._kept.following:
+            self._kept_writes = KeptWrites(self._kept, self._own, partial(_has_turn, self._machine))
 
-    def _attributes_with(self, value: object) -> tuple[str, ...]:
-        return tuple(name for name, one in self._host.attributes().items() if one is value)
+    def keeps(self, ids: set[int]) -> bool:
+        references = self._kept.find(self._host.attributes(), ids)
+        return any(not any(map(one.is_same, self._templates)) for one in references)
 
-    def _follow(self, assigned: object, copied: object) -> None:
-        """An attribute that was read from `self.state` stays the state. Any other may be meant to stay as it is."""
-        names = self._attributes_with(assigned)
-        if (
-            not names
-            and self._own.shows(copied)
-            and any(map(is_not, self._plain_fields(assigned), self._assigned or ()))
-        ):
-            self._host.warn(TEMPLATE)
-        for name in names:
-            if self._own.shows(copied) and name not in self._templates:
-                self._host.attributes()[name] = copied
+    def follow(self, copies: Sequence[tuple[object, object]], inner: set[int]) -> None:
+        """What was read from `self.state` stays in the state. Any other reference of a helper may serve other objects too."""
+        attributes = self._host.attributes()
+        by_id = {id(assigned): copied for assigned, copied in reversed(copies)}
+        for reference in self._kept.find(attributes, by_id):
+            copied = by_id.get(key := id(reference.get()))
+            if copied is None or (key not in inner and reference.holder is not attributes):
+                continue
+            if key in inner or not (
+                isinstance(copied, Table) or any(map(reference.is_same, self._templates))
+            ):
+                reference.set(copied)
             else:
-                self._host.warn(KEPT.format(name))
+                self._host.warn(KEPT.format(reference.key))
 
-    def _follow_aliases(self) -> None:
-        """An attribute in which `take_over` has kept the state or a table follows its replacements, until it is assigned."""
-        attributes, roots = self._host.attributes(), self._own.roots()
-        if self._aliases is None:
-            kept = [(name, field) for field, root in roots.items() for name in self._attributes_with(root)]
-        else:
-            kept = [(name, field) for name, field, root in self._aliases if attributes.get(name) is root]
-        self._aliases = tuple((name, field, roots[field]) for name, field in kept)
-        attributes.update({name: root for name, _, root in self._aliases})
+    def _follow_replacements(self) -> None:
+        if self._starts and self._own.is_held():
+            self._kept.start(self._host.attributes(), self._own.roots())
+        elif self._kept.following:
+            for field in self._kept.left_by_helpers(self._host.attributes(), self._own.roots()):
+                if field not in self._followed:
+                    self._followed += (field,)
+                    self._host.warn(FOLLOWS.format(f"self.state.{field}" if field else "self.state"))
+            self._kept.follow(self._own.roots())
+        self._starts = False
+        self._in_attributes = ()
+        if self._own.is_held() and self._own.roots():
+            self._in_attributes = tuple(self._attribute_ids() & set(map(id, self._own.roots().values())))
+            for field in self._schema.rows:
+                self._own.watch_writes(field)
+        if self._own.former:
+            self._watch_steps()
+
+    def _attribute_ids(self) -> set[int]:
+        return set(map(id, self._host.attributes().values()))
+
+    def watch_former(self, origin: Transaction | None) -> Callable[[], None] | None:
+        """A task that works off a replaced table must not fail the transaction that is open meanwhile."""
+        former, holder = self._own.former, self._machine.holder
+        if not former or holder is None or origin is holder or holder.task is current_task():
+            return None
+        live = self._own.live_ids()
+        before = former.changed_ids(live)
+        return lambda: former.accept(former.changed_ids(live) - before, live)
 
     def watch_step(self, origin: Transaction) -> Callable[[], None] | None:
         """Between transactions, `began` notices changes."""
@@ -326,8 +378,10 @@ class ModelView:
 
     def began(self) -> None:
         self._refusal = None
+        self._reset_kept_writes(watch=True)
         if self._own.former:
-            self._own.former.began(self._own.live_ids())
+            live = self._own.live_ids()
+            self._own.former.accept(self._own.former.changed_ids(live), live)
         if self._own.changed():
             self._own.forget()
             self._host.warn(OUTSIDE)
@@ -336,6 +390,8 @@ class ModelView:
         if one is not None and one is self._machine.holder:
             if self._refusal is not None:
                 raise RuntimeError(f"{self._host} {self._refusal}")
+            if self._kept_writes is not None:
+                self._kept_writes.check()
             if changes := self._own.changes():
                 self._collected = True
             return changes
@@ -385,6 +441,7 @@ class ModelView:
         if one is self._machine.holder:
             self._own.forget(since)
             if since is None:
+                self._reset_kept_writes(watch=True)
                 self._refusal = None
             elif not self._blocks[since].undoable:
                 self._refusal = BESIDE_BLOCK
@@ -400,12 +457,13 @@ class ModelView:
     def ended(self, one: Transaction) -> None:
         """A later change through a kept reference is noticed by `began`."""
         if one is self._machine.holder:
+            self._reset_kept_writes(watch=False)
+            if self._own.former:
+                self._own.former.mark_batches(self._attribute_ids().difference(self._in_attributes))
             try:
-                for assigned, copied in self._own.end():
-                    self._follow(assigned, copied)
-                self._assigned = None
-                if self._aliases != ():
-                    self._follow_aliases()
+                self._own.end(one.task if one.blocks else None, self)
+                self._templates = ()
+                self._follow_replacements()
             except Exception as error:  # noqa: BLE001 -- copying runs the user's code, and the turn has to pass on
                 self._host.refused(error)
             if self._collected:

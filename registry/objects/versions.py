@@ -1,7 +1,10 @@
 """Versions of a state. A class with a `state_version` stores it with each state, and upgrades states of earlier versions."""
 
+from contextlib import suppress
 from dataclasses import dataclass
+from datetime import datetime
 from inspect import isawaitable
+from math import inf
 from typing import Any, Generic, TypeVar
 
 from quorate.core import DecodeError
@@ -24,6 +27,20 @@ def require_readable(kind: Any, version: int) -> None:
         raise DecodeError(
             f"the state has version {version}, but {kind.__qualname__}.state_version is {own} on this node; deploy the later version"
         )
+
+
+def rollback_time(kind: Any) -> float:
+    """The `roll_back_before` of a `Durable` class, in seconds since the epoch. Raises `TypeError` if it is invalid."""
+    text = kind.roll_back_before
+    if text is None:
+        return -inf
+    with suppress(TypeError, ValueError):
+        time = datetime.fromisoformat(text)
+        if time.tzinfo is not None:
+            return time.timestamp()
+    raise TypeError(
+        f'{kind.__qualname__}.roll_back_before must be a string with a time and a zone, such as "2026-01-31T14:00:00Z", not {text!r:.100}'
+    )
 
 
 def version_of(stored: object) -> int:

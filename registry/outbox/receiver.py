@@ -41,9 +41,14 @@ CALLS_ITSELF = (
     "sees {} save through a call to its own object. A crash or an error after that repeats the call, and a declared error does not "
     "undo it. {}. If the call can be repeated, mark the method @quorate.idempotent [advice]"
 )
+REPEATS = (
+    "runs {} again, although it has saved through a call to its own object, so that change may be made twice. {}. If the call can be "
+    "repeated, mark the method @quorate.idempotent [notice]"
+)
 KEEPS = (
-    "saves changes of {}, although it refuses its message, so the sender may compensate for what has happened. Unless that is "
-    "intended, refuse without a change. In a class without a model, call self.state.discard() first [advice]"
+    "saves changes of {}, although it refuses its message, so the sender may compensate for what has happened. Refuse without "
+    "a change: in a class without a model, call self.state.discard() first. If the changes only record the refusal, set "
+    "refuses_after_commit = True in the class [notice]"
 )
 
 
@@ -64,7 +69,9 @@ class MarkedDelivery(Delivery):
         failures: int,
         *,
         dormant: bool,
+        refuses_after_commit: bool,
     ) -> None:
+        self._refuses_after_commit = refuses_after_commit
         self._receiver = receiver
         self._journal = journal = receiver._journal
         super().__init__(journal.codec, method, attempt, failures)
@@ -89,6 +96,8 @@ class MarkedDelivery(Delivery):
     async def admit(self) -> Answer | None:
         if (answer := self._receiver.judge(self) or await super().admit()) is None:
             self._receiver.running[self.attempt.stream] = self
+            if self.begun and self.only_calls and not hasattr(self.method, "_quorate_idempotent"):
+                self._warn(REPEATS)
         return answer
 
     def close(self) -> None:
@@ -124,7 +133,10 @@ class MarkedDelivery(Delivery):
     def _warn_once(self, text: str) -> None:
         if (self.method, text) not in (warned := self._receiver._post.warned):
             warned.add((self.method, text))
-            self._journal.host.warn(text.format(self.method.__name__, self._journal.one_commit))
+            self._warn(text)
+
+    def _warn(self, text: str) -> None:
+        self._journal.host.warn(text.format(self.method.__name__, self._journal.one_commit))
 
     def complete(self) -> None:
         self._completion, self.completed = self._answer(self._error), True
@@ -138,14 +150,16 @@ class MarkedDelivery(Delivery):
             if self.completed or (retired and journal.undoes_each_error):
                 cause = "last block" if self.completed else "retirement"
                 journal.host.warn(
-                    f"drops a {kind} of {self.method.__name__}, whose {cause} has completed its message [advice]"
+                    f"drops a {kind} of {self.method.__name__}, whose {cause} has completed its message [notice]"
                 )
+            elif self._refuses_after_commit:
+                answer = encode_failure(self.codec, refusal)
             elif not self.only_calls and (self.begun or (leaves and self._commits)):
                 answer = BEGUN, kind.encode()
             else:
                 answer = encode_failure(self.codec, refusal)
                 if retired or leaves:
-                    self._warn_once(KEEPS)
+                    self._warn(KEEPS)
         return (
             self._completion if self.completed else self._receiver.keep(journal.change, self.attempt, answer)
         )

@@ -25,6 +25,7 @@ from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import (
     ASSIGNMENTS,
     CHECKPOINTS,
+    DEPOSITS,
     FAILURES,
     HISTORIES,
     IN_USE,
@@ -63,7 +64,8 @@ STOPPING_S = 70.0  # for a removed singleton: its jobs may take 30 s, and then t
 def left_by(name: bytes) -> list[Op]:
     """Delete the records of a singleton that has no owner."""
     return [
-        Delete(records + name) for records in (ASSIGNMENTS, CHECKPOINTS, FAILURES, HISTORIES, IN_USE, JOBS)
+        Delete(records + name)
+        for records in (ASSIGNMENTS, CHECKPOINTS, DEPOSITS, FAILURES, HISTORIES, IN_USE, JOBS)
     ]
 
 

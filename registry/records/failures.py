@@ -2,6 +2,7 @@
 
 * A crash has no known end. So `REPEATED` crashes within `WINDOW_S` are a trouble, until there has been none for twice as long as those took.
 * What is tried again is a trouble from its `REPEATED`th failure until it has `ended`, or nothing was heard of it for a while.
+* A dropped state is a trouble immediately, and for `WINDOW_S`.
 
 It keeps `GROUPS_LIMIT` methods, and `OBJECTS_LIMIT` objects of each. Times are those of the monotonic clock.
 """
@@ -13,7 +14,7 @@ from itertools import islice
 from math import inf
 
 from .keys import holds_singletons
-from .troubles import EXAMPLES, REPEATED, Failure, Trouble
+from .troubles import DROP, EXAMPLES, REPEATED, Failure, Trouble
 
 WINDOW_S = 3600.0
 QUIET_S = 60.0  # at least, after the last crash
@@ -64,6 +65,11 @@ class Failures:
         group.note((address, ""), group.objects.get((address, ""), (0, 0))[0] + 1, inf)
         if len(group.crashes) == REPEATED and (span_s := now - group.crashes[0]) <= WINDOW_S:
             group.until = max(group.until, now + min(max(QUIET_S, 2 * span_s), WINDOW_S))
+
+    def dropped(self, address: Address, reason: str, failure: Failure, now: float) -> None:
+        """A state of an object was dropped."""
+        self.crashed(DROP, address, reason, failure, now)
+        self._group(DROP, address, reason, failure, now).until = now + WINDOW_S
 
     def stuck(
         self,

@@ -10,10 +10,10 @@ from math import inf
 from quorate.consensus import KeyValue
 from quorate.core import Codec, Disk
 
-from .keys import CHECKPOINTS, HISTORIES, MEMBERS, OWNERS
+from .keys import CHECKPOINTS, DEPOSITS, HISTORIES, MEMBERS, OWNERS
 from .members import decode_member, member_key
 from .old_data import unlisted_paths
-from .parking import ParkedState, Parking
+from .parking import ParkedState, Parking, decode_deposit
 from .singleton_records import History, decode_history, decode_owner, encode_history, states_on_nodes
 from .state_files import DIRECTORY, read_file, write_file
 
@@ -77,7 +77,7 @@ def possibly_left(
     """`states_on_nodes` for all keys of a store, apart from the nodes `without`. Raises `DecodeError`.
 
     An ownership does not count if its node has said that it has nothing of it, or hands nothing over. One of the first release
-    has no history, and counts as long as it has its record.
+    has no history, and counts as long as it has its record. A state that is deposited in the store does not count.
     """
     codec = Codec()
     members = [decode_member(codec, item) for item in items if item.key.startswith(MEMBERS)]
@@ -91,6 +91,7 @@ def possibly_left(
             key, own = HISTORIES + item.key.removeprefix(OWNERS), decode_owner(codec, item)
             histories.setdefault(key, (item, History(own.fence, own.node)))
     records = [item for item in items if item.key.startswith(CHECKPOINTS)]
+    deposits = {item.key: item.value for item in items if item.key.startswith(DEPOSITS)}
     for key, (item, history) in histories.items():
         ended = history.ended(0)
         void = [
@@ -98,6 +99,9 @@ def possibly_left(
             for one in ended.missing
             if not nothing_before.get(one.node, 0) <= one.fence < all_saved_since.get(one.node, inf)
         ]
+        if deposit := deposits.get(DEPOSITS + key.removeprefix(HISTORIES)):
+            # The base of an ownership that is not listed yet depends on a revision, which a copy changes.
+            void += [state.fence for state in decode_deposit(deposit) if history.find(state.fence)]
         records.append(replace(item, key=key, value=encode_history(codec, ended.without(void))))
     found = states_on_nodes(records, latest=latest)
     return {node: names for node, names in found.items() if node not in without}

@@ -16,7 +16,7 @@ import logging
 import struct
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 import crc32c
 
@@ -34,6 +34,7 @@ ENCODED_BYTES = 64 * 1024  # encoded again in one turn of the loop, when the fil
 WASTE_BYTES = 4 * 1024 * 1024  # of obsolete records, before the file is rewritten
 RETRIES_LIMIT = 64  # calls of `retry` between two attempts to write a large state, at most
 HEAD = struct.Struct(">II")
+DEPOSIT_VERSION = b"\1"
 _CUT_OFF = "its last record is cut off"
 
 Key = tuple[bytes, int]  # the name and the fence of a state
@@ -68,6 +69,7 @@ class ParkedState:
     shared: bytes | None = None
     interim: bool = False
     interrupted: bool = False
+    since: float = field(default=0.0, compare=False)  # the time of day, for operators; the file lacks it
 
     def large(self) -> list[bytes]:
         """Those of `data` and `shared` that have their own files."""
@@ -139,6 +141,13 @@ def decode_records(data: bytes) -> Iterator[tuple[ParkedState | Key, Files]]:
             case _:
                 raise DecodeError(f"the record at byte {start} is not a parked state")
         start = end
+
+
+def decode_deposit(data: bytes) -> list[ParkedState]:
+    """The states in a record of `custody/deposits.py`. Raises `DecodeError`."""
+    if not data.startswith(DEPOSIT_VERSION):
+        raise DecodeError(f"the parked states in the store have the unknown version {data[:1]!r}")
+    return [one for one, _ in decode_records(data[1:]) if isinstance(one, ParkedState)]
 
 
 def _ends_with_record(data: bytes) -> bool:

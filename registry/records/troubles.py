@@ -16,6 +16,7 @@ from quorate.core import DecodeError, pack, safe_repr, unpack
 
 CRASH, START, REMINDER, OUTBOX = "crash", "start", "reminder", "outbox"
 JOB, CANCELLED, OWNER, HANG = "job", "cancelled", "owner", "hang"
+DROP = "drop"  # of a state; its `method` is the reason
 
 REPEATED = 3  # failures that make a trouble
 EXAMPLES = 3  # objects that a trouble names

@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from contextvars import Context
+from dataclasses import dataclass
 from functools import partial
 from inspect import CORO_CREATED, getcoroutinestate, isawaitable, iscoroutine
 from operator import methodcaller
@@ -26,15 +27,18 @@ from quorate.core import (
     Ref,
     Request,
     SubjectLogger,
+    sleep,
 )
 from quorate.core.distribution.signals import LARGE_BYTES
 from quorate.core.goals import reachable
 from quorate.core.processes.refusals import NO_ENTITY
+from quorate.core.servers.control import LastTask
 from quorate.core.servers.generators import open_streams, retiring
 from quorate.core.servers.start import start_held
 from quorate.core.values.pid import CANCELLED
 from quorate.registry.description import Description
 from quorate.registry.errors import ClaimLost
+from quorate.registry.logs import failure_text
 from quorate.registry.objects.runtime import LastSave, Runtime, attach, gated
 from quorate.registry.objects.singleton import Parked, Singleton
 from quorate.registry.objects.versions import marked, require_readable, version_of
@@ -52,16 +56,18 @@ from quorate.registry.records.keys import (
     entity_key,
 )
 from quorate.registry.records.singleton_records import decode_checkpoint
+from quorate.registry.records.state_events import Drop
 from quorate.registry.records.troubles import CRASH, START, failure_in
 from quorate.registry.routing.messages import DELETE
 from quorate.registry.states.owned import Owned, Pending
 from quorate.registry.states.records import SETTING
 from quorate.registry.transactions.way import is_repeated
 
+from .interruptions import is_interruption
 from .lease import GuardedRecord, Lease
 from .ledger import fence_in
 from .lifecycle import DELETED, MAY_HANDLE, MAY_SAVE, NEXT, Event, Stage
-from .message import Message
+from .message import URGENT, Message
 from .pacer import Countdown
 from .retirement import is_wanted_again, mark_retired
 from .site import Site
@@ -75,6 +81,7 @@ if TYPE_CHECKING:
     from .job_keeper import JobKeeper
 
 LOOK_S = 0.5  # how often to look whether the time limit of a `hand_over` has become shorter
+MERGE_S = 10.0  # for which a checkpoint waits for `reconcile`, which may need a lock of its caller
 USERS_ERRORS = (Exception, Exit, asyncio.CancelledError)  # whatever a hook may raise
 
 
@@ -99,6 +106,20 @@ class Handed(NamedTuple):
         return self.outcome
 
 
+@dataclass(slots=True)
+class Merging:
+    """How far an object has got with the parked state of this `fence`. See `merge_message.py`."""
+
+    fence: int
+    is_expendable: bool  # its own state is saved, so its memory is dropped if it exits now
+    handed: Handed | None = None  # its own state, on the way to the store
+    is_unclear: bool = False  # `reconcile` runs, and has not shown by a checkpoint that it has merged
+    holds_checkpoint: bool = False  # see `Activation._await_merge`
+    is_partly_saved: bool = False  # such a checkpoint could not wait any longer
+    has_returned: bool = False  # `reconcile` has, so each checkpoint contains the parked state
+    is_saved: bool = False  # the store has confirmed such a checkpoint
+
+
 class Activation:
     """A node may have hundreds of thousands, so each has few objects for the garbage collector.
 
@@ -108,6 +129,8 @@ class Activation:
     __slots__ = (
         "_acted",
         "_children",
+        "_has_only_copy",
+        "_is_sealed",
         "_jobs",
         "_retiring",
         "_returned",
@@ -117,7 +140,9 @@ class Activation:
         "error",
         "fence",
         "has_former_state",
+        "is_fresh",
         "key",
+        "merging",
         "record",
         "runtime",
         "shard",
@@ -135,7 +160,13 @@ class Activation:
         self.control: ProcessControl | None = None
         self.error: object = None
         self.dormant = False  # see `outbox/mail.py`
+        self.is_fresh = (
+            True  # it began with a saved state, no message has begun, and only a merge can be next
+        )
+        self.merging: Merging | None = None  # it stays if the merge fails
         self._acted = False  # see `used`
+        self._has_only_copy = False  # of its state: it has taken over, and has not handed over since
+        self._is_sealed = False  # see `_last_task`
         self._children: Children | None = None
         self._jobs: JobKeeper | None = None
         self._retiring: Pending[None] | None = None  # the deletion, while it is in progress
@@ -192,11 +223,24 @@ class Activation:
         sends = self.mail is not None and bool(self.mail.sender.rows) and not self.mail.sender.is_stalled
         return idle and not sends and self.stage is Stage.RUNNING and self._retiring is None
 
+    @property
+    def keeps_changes(self) -> bool:
+        """See `Description`."""
+        return self.shard.description.keeps_changes and self.runtime is not None and self.runtime.hands_over
+
     def step(self, event: Event) -> bool:
         """Pass an event to the state machine. Returns False if it comes too late."""
         before = self.stage
         self.stage = NEXT[before].get(event, before)
-        return self.stage is not before
+        if self.stage is before:
+            return False
+        if event in (Event.BEGAN, Event.HANDED, Event.RETIRE):
+            self._has_only_copy = event is Event.BEGAN
+        return True
+
+    def write_off(self) -> None:
+        """Its exit needs no report, because its state is kept, is not wanted, or was reported as dropped."""
+        self._has_only_copy = False
 
     # The start
 
@@ -205,6 +249,7 @@ class Activation:
         shard, lease = self.shard, self.shard.lease
         try:
             state, self._acted = shard.states.first(self)
+            self.is_fresh = not self._acted
             if state is not None:
                 require_readable(shard.kind, version_of(state))
             server, control = Context().run(
@@ -217,10 +262,14 @@ class Activation:
         server.name, server.fence = self.term, self.fence
         self.runtime, self.control = attach(server, self), control
         control.on_exit = self  # a bound method would cost each entity 64 bytes
+        if state is not None:
+            lease.site.reports.counts[shard.kind, "take_over"] += 1
         if lease.site.listener is not None:
             lease.site.listener.starts(self, state)
         if shard.description.terminates:
             control.reprieve = lease.has_time
+        if shard.description.reconciles:
+            control.last_task = self._last_task
         plainly = shard.description.starts_plainly and not self.has_former_state
         taking = self._begin(state, control) if plainly else self.take_over(state)
         waiting, self._returned = self._returned, ()
@@ -305,7 +354,7 @@ class Activation:
             self.answered(message)
         elif self.dormant and not self._suits(message):
             self._meet_dormant(message)
-        elif self.control is None or self._returned:
+        elif self.control is None or self._returned or (message.number == URGENT and self.control.held):
             self.returned(message)
         elif (
             DELIVER in message.request.method
@@ -419,12 +468,16 @@ class Activation:
         control = self.control
         if self.stage not in MAY_HANDLE or control is None:
             return
+        urgent: list[Request] = []
         if passes is not None or self._returned:
             waiting = sorted(self.take_unbegun(), key=lambda message: message.number)
             passing = dict.fromkeys(filter(passes, filter(self._suits, waiting) if self.dormant else waiting))
             self._returned = [one for one in waiting if one not in passing]
             own = control.take_mailbox()
-            control.put_back([*own, *[one.give(self) for one in passing]])
+            urgent = [one.give(self) for one in passing if one.number == URGENT]
+            control.put_back([*urgent, *own, *[one.give(self) for one in passing if one.number != URGENT]])
+        if not urgent:
+            self.is_fresh = False
         control.release()
 
     def hold_jobs(self) -> None:
@@ -432,7 +485,8 @@ class Activation:
             self.runtime.work.hold()
 
     def release_jobs(self) -> None:
-        if self.stage in MAY_HANDLE and self.runtime is not None and self.runtime.work is not None:
+        may_begin = self.stage in MAY_HANDLE and self.merging is None
+        if may_begin and self.runtime is not None and self.runtime.work is not None:
             self.runtime.work.release()
 
     def jobs(self) -> "Iterable[asyncio.Task[None]]":
@@ -476,7 +530,7 @@ class Activation:
         """Stop what it has started, and call its `hand_over`. Raises what that raises, `HandOverTooSlow` and `CalleeExited`."""
         control, lease, pacer = self.control, self.shard.lease, self.shard.site.pacer
         assert control is not None and control.dependents is not None
-        dependents, runtime = control.dependents, self.runtime
+        dependents = control.dependents
         if begun is None or isinstance(begun, Handed):
             # Not in the process: `hand_over` has to begin from the run queue, which keeps the turns of the loop short.
             await dependents.ended()
@@ -486,14 +540,9 @@ class Activation:
             return begun
 
         async def hand(server: Singleton[Any]) -> Handed:
-            if begun is not None:
-                state = marked(server, await begun)
-            else:
-                await self.not_retiring()
-                await dependents.ended()
-                dependents.exempt()
-                assert runtime is not None
-                state = None if self.stage in DELETED else await runtime.hand_over()
+            if begun is None:
+                return await self.call_hand_over()
+            state = marked(server, await begun)
             await dependents.ended()
             return self._handed(state)
 
@@ -507,10 +556,54 @@ class Activation:
         handed: Handed = handing.result()
         return handed
 
+    async def call_hand_over(self) -> Handed:
+        """The steps of `hand_over` that run in the process."""
+        runtime = self.runtime
+        assert runtime is not None and self.control is not None and self.control.dependents is not None
+        dependents = self.control.dependents
+        await self.not_retiring()
+        await dependents.ended()
+        if self._children:
+            await self._children.ended()
+        dependents.exempt()
+        state = None if self.stage in DELETED else await runtime.hand_over()
+        await dependents.ended()
+        return self._handed(state)
+
+    def hand_over_s(self) -> float:
+        """How long `call_hand_over` may take: its tasks have to end first."""
+        return self.shard.site.kernel.config.exit_deadline_s + self.shard.lease.patience_s()
+
+    def _last_task(self, reason: object) -> LastTask | None:
+        """The process exits. If it was interrupted, or was merging, `terminate` must not save what `reconcile` will get."""
+        merging = self.merging
+        if not self.keeps_changes or self.stage not in MAY_HANDLE:
+            return None
+        if merging is None and (self.is_fresh or not is_interruption(reason)):
+            return None
+        self._is_sealed = True
+        if merging is not None and merging.is_expendable:
+            return None
+        return LastTask(self._rescue, self.hand_over_s())
+
+    async def _rescue(self) -> None:
+        """Leave its state to the shard, which saves or parks it after the exit."""
+        reachable("shards: a failure of the cluster has interrupted an object")
+        handed = None if self.merging is None else self.merging.handed
+        try:
+            handed = handed or (await self.call_hand_over())._replace(interrupted=True)
+            if self.stage in MAY_HANDLE:
+                self.shard.mark_used()
+                self.shard.states.leave(self, handed)
+                self.write_off()
+        except USERS_ERRORS as error:
+            self.shard.lost(self, error)
+
     def _handed(self, state: object) -> Handed:
         site = self.shard.site
         if type(state) is LastSave:
             return Handed(state, state.data or site.no_state)
+        site.reports.counts[self.shard.kind, "hand_over"] += 1
         if self.runtime is not None and self.runtime.listener is not None:
             self.runtime.listener.hands_over(state)
         try:
@@ -558,6 +651,10 @@ class Activation:
             self.error = reason if self.stage is Stage.STARTING else failure
         if self.shard.site.listener is not None:
             self.shard.site.listener.stops(self, reason)
+        if not self.shard.lease.valid():
+            self.shard.site.reports.counts[self.shard.kind, "lost"] += 1
+        if self._drops_state():
+            self._report_drop(reason)
         self.step(Event.EXIT)
         if self.stage is Stage.CRASHED and isinstance(reason, BaseException):
             self.message_failed(reason)
@@ -575,6 +672,25 @@ class Activation:
         if self.control is not None:
             self.control.cell.drop_mailbox()
 
+    def _drops_state(self) -> bool:
+        """Whether its memory may have changes that `hand_over` would have kept."""
+        if not self._has_only_copy or self.runtime is None or not self.runtime.hands_over:
+            return False
+        if self.shard.description.durable or (self.merging is not None and self.merging.is_expendable):
+            return False
+        is_parked = not self.key and self.shard.states.known() is not None
+        return self.used and not self.is_fresh and not is_parked
+
+    def _report_drop(self, reason: object) -> None:
+        is_abandoned = self.stage not in MAY_HANDLE and not isinstance(reason, BaseException)
+        if self._is_sealed or is_abandoned:
+            drop = Drop.HAND_OVER
+        else:
+            drop = Drop.CRASH if isinstance(reason, BaseException) else Drop.EXIT
+        why = type(reason).__name__ if isinstance(reason, BaseException) else failure_text(reason)
+        text = "%s has ended with %s before it handed over, so any changes since its last checkpoint are dropped [notice]"
+        self.shard.dropped(self.key, drop, text, why)
+
     # What the object asks of its host (`HostServices`)
 
     def _require(self, fence: int) -> None:
@@ -583,6 +699,7 @@ class Activation:
             fence != self.fence
             or self.stage not in MAY_SAVE
             or self._retiring
+            or self._is_sealed
             or not self.shard.lease.valid()
         ):
             raise ClaimLost(self.term, fence)
@@ -590,18 +707,44 @@ class Activation:
     async def checkpoint(self, fence: int, state: object, merged: int | None) -> None:
         self._require(fence)
         self._acted = True
+        merging = self.merging
+        if merging is not None and merging.has_returned:
+            merged = merging.fence
+        was_unclear = merging is not None and merging.is_unclear
+        if merging is not None and merged == merging.fence:
+            merging.is_unclear = False
+        elif merging is not None and merging.is_unclear and merging.is_expendable:
+            await self._await_merge(merging)
+            self._require(fence)
         listener = None if self.runtime is None else self.runtime.listener
         ended = None if listener is None else listener.checkpoints(state)
         try:
             await self.shard.states.save(self, state, merged)
         except Exception as error:
+            if merging is not None and isinstance(error, EncodeError):  # no merge was recorded
+                merging.is_unclear = was_unclear
             if ended is not None:
                 ended(error)
             if isinstance(error, ClaimLost):
                 raise ClaimLost(self.term, fence) from None
             raise
+        if merging is not None and merged == merging.fence:
+            merging.is_saved = True
         if ended is not None:
             ended(None)
+        if self.shard.description.runs:
+            self.shard.site.on_work()
+
+    async def _await_merge(self, merging: Merging) -> None:
+        """Hold a checkpoint of `run`, which may or may not contain the parked state. The end of the merge cancels the caller."""
+        site = self.shard.site
+        merging.holds_checkpoint = True
+        until = site.now() + MERGE_S
+        while self.merging is merging and site.now() < until:
+            await sleep(site.clock, LOOK_S)
+        if not merging.is_unclear:  # it would replace the merged state with an earlier one
+            raise ClaimLost(self.term, self.fence)
+        merging.is_partly_saved = True
 
     def children(self) -> "Children":
         if self._children is None:
@@ -703,14 +846,15 @@ class Activation:
         return self.shard.site.ref(self.shard.lease.name, self.key)
 
     def dropped(self, parked: Parked[Any]) -> None:
-        text = f"%s dropped the state that was parked on {parked.node}; define reconcile() to merge it"
-        self.shard.site.report(text, self.key or self.shard.lease.name, self.fence)
+        text = "%s dropped the state that was parked on %s; define reconcile() to merge it"
+        self.shard.dropped(self.key, Drop.NO_RECONCILE, text, parked.node)
 
     def merge_failed(self) -> None:
         """It crashes, and the state will be offered again. So its `terminate` must not save what it has merged."""
         if self.control is not None and self.control.gate_open():
             reachable("shards: reconcile has failed")
-            self.step(Event.DROP)
+            if self.merging is None or self.merging.is_expendable:  # otherwise `_last_task` keeps its memory
+                self.step(Event.DROP)
 
     def message_failed(self, error: BaseException) -> None:
         if not is_repeated(error):
@@ -829,6 +973,12 @@ class States(Protocol):
     def put_away(self, activation: Activation, handed: Handed) -> Coroutine[Any, Any, object] | None:
         """Take what it has handed over. Returns what is left to do for that, if anything."""
 
+    def leave(self, activation: Activation, handed: Handed) -> None:
+        """`put_away` for one that exits, and whose caller should not wait for the store. The rest follows when it is gone."""
+
+    async def secure(self, activation: Activation, handed: Handed, merged: int | None) -> None:
+        """Save what it has handed over, although it goes on. Raises `EncodeError`, and as `Lease.txn` does."""
+
     def collected(self) -> Handed | None:
         """All activations have handed over: return the cargo."""
 
@@ -867,6 +1017,9 @@ class Home(Protocol):
     def answered(self, message: Message) -> None: ...
     def latest_start(self) -> float: ...
     def gone(self, one: Activation) -> None: ...
+    def lost(self, one: Activation, error: BaseException) -> None: ...
+    def dropped(self, key: bytes, reason: Drop, text: str, *args: object) -> None: ...
+    def mark_used(self) -> None: ...
     def exists(self, one: Activation) -> Sequence[Compare]: ...
     async def erase(self, one: Activation) -> None: ...
     def stop(self, one: Activation, steps: Coroutine[Any, Any, object]) -> None: ...

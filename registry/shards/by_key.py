@@ -25,6 +25,7 @@ from quorate.registry.objects.singleton import Parked
 from quorate.registry.objects.versions import Versioned, unmarked
 from quorate.registry.records.keys import decode_name, entity_key, holds_singletons
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
+from quorate.registry.records.state_events import Drop, Step
 
 from .activation import Activation, Handed
 from .lease import GuardedRecord, Write
@@ -40,6 +41,10 @@ INTERRUPTED = (
     "%s was stopped in the middle of a message, so its changes since its last checkpoint are dropped"
 )
 USED_SINCE = "%s was used since, so the state that was left is dropped; define reconcile() to merge it"
+PERHAPS_SAVED = (
+    "%s was used since, so the state that was left is dropped, unless another owner has saved it before; "
+    "define reconcile() to merge it [notice]"
+)
 OVERLAP = (
     "the state that %s left on %s cannot be merged, because it contains an earlier one that a later owner merges too. "
     "Its checkpoints are kept, and its other changes are dropped. It was %.10000r"
@@ -87,9 +92,11 @@ class StatesByKey:
     def blocks(self, key: bytes) -> bool:
         if key in self._adopting or key in self._recovering:
             return True
-        record, left = self._doubted.get(key), self._left.get(key)
-        if key in self._shard.active or not ((record and record.doubt) or (left and left.interrupted)):
+        if key in self._shard.active:
             return False
+        record, left = self._doubted.get(key), self._left.get(key)
+        if not ((record and record.doubt) or (left and left.interrupted)):
+            return self._merges is not None and self._merges.is_crowded(key)
         reachable("partitions: a start waits for what the last run has left unfinished")
         self._recovering.add(key)
         self._lease.site.task(self._recover(key))
@@ -97,13 +104,7 @@ class StatesByKey:
 
     async def _recover(self, key: bytes) -> None:
         """Complete what the last activation of a key, or an adoption, has left unfinished."""
-
-        async def finish() -> None:
-            async with (record := self._for_writing(key)).lock():
-                await record.settle(self._lease)
-            await self._pass_on_interrupted(key)
-
-        finished = await self._lease.persist(finish)
+        finished = await self._lease.persist(partial(self._pass_on_interrupted, key))
         self._recovering.discard(key)
         if finished:
             self._shard.settle(key)
@@ -217,7 +218,7 @@ class StatesByKey:
         if type(handed.state) is LastSave:
             return None
         if handed.interrupted:
-            changed = handed.outcome != state_in(record.last)
+            changed = handed.outcome != state_in(record.last) or bool(record.doubt and self._merges)
             return self._leave_interrupted(activation, handed) if changed else None
         data = None if handed.state is None else handed.encoded()
         _require_small(key, data)
@@ -231,6 +232,17 @@ class StatesByKey:
             return None  # otherwise the store has to show that it was used
         self._left[key] = self._leave(activation, data)
         return self._save_left(activation, data) if self._lease.valid() else None
+
+    def leave(self, activation: Activation, handed: Handed) -> None:
+        """The key's next start finds the state, or `blocks` does. Raises as `put_away` does."""
+        if (saving := self.put_away(activation, handed)) is not None:
+            saving.close()
+
+    async def secure(self, activation: Activation, handed: Handed, merged: int | None) -> None:
+        record = activation.record
+        data = None if handed.state is None else handed.encoded()
+        if merged or record.doubt or record.lock().locked() or data != state_in(record.last):
+            await self.save(activation, handed.state, merged)
 
     def _leave(self, activation: Activation, data: bytes | None) -> Left:
         record = activation.record
@@ -251,9 +263,13 @@ class StatesByKey:
     def _leave_interrupted(self, activation: Activation, handed: Handed) -> Coroutine[Any, Any, None] | None:
         reachable("partitions: an object hands over after an interrupted message")
         key = activation.key
-        if self._merges is None or not isinstance(handed.outcome, bytes):
-            activation.log.warning(f"{INTERRUPTED}; define reconcile() to merge them", activation)
+        if self._merges is None:
+            self._shard.dropped(key, Drop.NO_RECONCILE, f"{INTERRUPTED}; define reconcile() to merge them")
             return None
+        if not isinstance(handed.outcome, bytes):
+            self._shard.dropped(key, Drop.UNSAVABLE, f"{INTERRUPTED}: %s", handed.outcome)
+            return None
+        self._shard.kept_interrupted(key)
         left = self._leave(activation, state_in(activation.record.last))
         self._left[key] = left._replace(is_saved=True, interrupted=handed.outcome)
 
@@ -265,10 +281,12 @@ class StatesByKey:
         return pass_on() if self._lease.valid() else None
 
     async def _pass_on_interrupted(self, key: bytes) -> None:
+        async with (record := self._for_writing(key)).lock():
+            await record.settle(self._lease)  # a write in doubt decides about the state's base
         if (left := self._left.get(key)) is not None and left.interrupted and self._merges is not None:
-            await self._adopt_one(key, left, logging.INFO)
+            await self._adopt_one(key, left, PERHAPS_SAVED)
             self._left.pop(key, None)
-            self._merges.deliver()
+            self._merges.deliver_to(key)
 
     async def _save_left(self, activation: Activation, data: bytes | None) -> Exception | None:
         try:
@@ -295,11 +313,11 @@ class StatesByKey:
     # States that were left
 
     async def take(self, state: object) -> None:
-        left, self._left = _entries(state), {}
+        left, self._left = entries_in(state), {}
 
         async def save() -> None:
             if not self._shard.over:
-                await self._adopt(left, logging.INFO)  # a later owner may have saved them before
+                await self._adopt(left, PERHAPS_SAVED)
                 nothing = self._shard.site.encode_state({}, "states")
                 await self._holder.checkpoint(nothing)  # or the next owner adopts them again
 
@@ -323,7 +341,7 @@ class StatesByKey:
             try:
                 if not self._shard.is_open:
                     raise NoProcess("the shard is moving, so the state was not taken in")
-                await self._adopt(_entries(parked.state), logging.WARNING)
+                await self._adopt(entries_in(parked.state), USED_SINCE)
             except (NoProcess, StoreError, ClaimLost) as error:
                 caller.fail(error)  # it is offered again
             else:
@@ -331,8 +349,11 @@ class StatesByKey:
             if self._merges is not None:
                 self._merges.deliver()
 
-    async def _adopt(self, left: dict[bytes, Left], level: int) -> None:
-        """Save these states, some concurrently. Objects that run, but are unused, begin again with them."""
+    async def _adopt(self, left: dict[bytes, Left], used_since: str) -> None:
+        """Save these states, some concurrently. Objects that run, but are unused, begin again with them.
+
+        `used_since` is the warning for a state that comes too late, if the class has no `reconcile`.
+        """
         shard, clock, remaining = self._shard, self._lease.site.clock, iter(left.items())
         while some := dict(islice(remaining, SAVED_AT_ONCE)):
             unused = [one for key in some if (one := shard.active.get(key)) and one.rests and not one.used]
@@ -342,7 +363,7 @@ class StatesByKey:
                     one.end(SAVED)
                 while not self._adopting.isdisjoint(shard.active):
                     await sleep(clock, SOON_S)
-                saving = [self._adopt_one(key, one, level) for key, one in some.items()]
+                saving = [self._adopt_one(key, one, used_since) for key, one in some.items()]
                 done = await asyncio.gather(*saving, return_exceptions=True)
             finally:
                 adopted, self._adopting = self._adopting, set()
@@ -350,7 +371,7 @@ class StatesByKey:
             if errors := [error for error in done if error is not None]:
                 raise errors[0]
 
-    async def _adopt_one(self, key: bytes, left: Left, level: int) -> None:
+    async def _adopt_one(self, key: bytes, left: Left, used_since: str) -> None:
         shard, record, merges = self._shard, self._for_writing(key), self._merges if left.run else None
         if left.state is None and not shard.description.hands_over:
             return  # left by a version that took the lack of `hand_over` for a deletion
@@ -369,25 +390,34 @@ class StatesByKey:
                 runs = () if merges is None else merges.ledger.runs_of(key, left)
                 if await self._write(key, left.state, runs=runs, based_on=left.revision):
                     reachable("partitions: a state that was left is saved by a later owner")
+                    shard.note(key, Step.RESTORED, f"left on {left.node or 'an earlier owner'}")
                     return
+            replaces: list[int] = []
+            if merges is not None and left is self._left.get(key):
+                # No later activation has begun, so only this state has the merges that the store lacks.
+                replaces = [run for run, *_ in left.holds if merges.ledger.taken_by(key, run) == 0]
+                left = left._replace(holds=())
+            elif merges is not None:
+                replaces = [run for run, *_ in left.holds if merges.is_withheld(key, run)]
+                left = left._replace(holds=[one for one in left.holds if one[0] not in replaces])
             state, decision = left.interrupted or left.state, decide(left, record.last, unused=False)
             if merges is None:
                 if not left.is_saved:  # otherwise the later owner began with that state
                     reachable(
                         "partitions: a state that was left is dropped, because the object was used since"
                     )
-                    shard.log(key).log(level, USED_SINCE, shard.describe(key))
+                    shard.dropped(key, Drop.NO_RECONCILE, used_since)
             elif not isinstance(decision, Merge):
-                shard.log(key).error(OVERLAP, shard.describe(key), left.node, state)
-            elif decision.base != state:
+                shard.dropped(key, Drop.NO_BASE, OVERLAP, left.node, state, level=logging.ERROR)
+            elif decision.base != state or replaces:
                 reachable("partitions: a state that was left waits for reconcile")
-                await merges.add(key, record, left, decision.base)
+                await merges.add(key, record, left, decision.base, replaces)
         except TooLarge as error:
             text = "%s was left with a state that cannot be saved: %s"
-            shard.log(key).error(text, shard.describe(key), error)
+            shard.dropped(key, Drop.UNSAVABLE, text, error, level=logging.ERROR)
 
 
-def _entries(cargo: Any) -> dict[bytes, Left]:
+def entries_in(cargo: Any) -> dict[bytes, Left]:
     return {key: Left(*fields[: len(Left._fields)]) for key, fields in (unmarked(cargo) or {}).items()}  # type: ignore[attr-defined]
 
 

@@ -56,6 +56,9 @@ class JobKeeper:
         with self._job_watch.of(self._record.key, changed):
             yield
 
+    def begins(self) -> None:
+        self._lease.site.on_work()
+
     def count(self, result: str) -> None:
         self._directory.tally.job_runs[result] += 1
 

@@ -4,7 +4,8 @@ A state that waits for the `reconcile` of an object is stored beside the records
 moves with the shard. The checkpoint that contains it empties its record in the same transaction. That record stays while the state may be
 offered again, so it counts once.
 
-An owner may be cut off between a merge and that write. Then the state that it leaves `holds` one that a later owner merges too.
+An owner may be cut off between a merge and that write. Then the state that it leaves `holds` one that still waits, and takes its place.
+Only if one of the two owners is of an earlier release may both have merged it.
 
 A state was based either on its owner's last confirmed checkpoint, or on one in doubt. So whoever overwrites the last record of an earlier
 owner notes its revision.
@@ -89,6 +90,14 @@ class Ledger:
         items = self._store.peek_range(entity_key(self._name, _STATE)).value
         return [item for item in items if not fence_in(item)]
 
+    def waiting_for(self, key: bytes) -> list[KeyValue]:
+        ending = fence_bytes(hash64(key))
+        return [item for item in self.waiting() if item.key.endswith(ending)]
+
+    def waiting_of(self, key: bytes, run: int) -> KeyValue | None:
+        item = self._store.peek(self._path(_STATE, run, key)).value
+        return None if item is None or fence_in(item) else item
+
     def taken_by(self, key: bytes, run: int) -> int | None:
         """The owner that has taken in the state of an activation. 0: it waits. None: it has no record."""
         return self._number(_STATE, run, key)
@@ -124,10 +133,12 @@ class Ledger:
             return present.mod_revision
         return self._number(_REVISION, fence, key) or 0
 
-    def addition(self, key: bytes, left: Left, base: bytes | None) -> tuple[list[Compare], list[Put]]:
-        """The transaction after which a state waits for `reconcile`."""
+    def addition(
+        self, key: bytes, left: Left, base: bytes | None, at: float = 0.0
+    ) -> tuple[list[Compare], list[Put]]:
+        """The transaction after which a state waits for `reconcile`. Earlier releases ignore the time `at`."""
         path, retired = self._path(_STATE, left.run, key), self._path(_RETIRED, 0, key)
-        fields = [key, left.interrupted or left.state, left.run, left.node, base, bool(left.interrupted)]
+        fields = [key, left.interrupted or left.state, left.run, left.node, base, bool(left.interrupted), at]
         guards = [absent(path), unchanged(retired, revision_of(self._store.peek(retired).value))]
         return guards, [Put(path, fence_bytes(0) + pack(fields))]
 
@@ -135,8 +146,8 @@ class Ledger:
 
     def hold(self, key: bytes, run: int) -> None:
         """The memory of an object contains this waiting state from now on."""
-        item = self._store.peek(self._path(_STATE, run, key)).value
-        if item is not None and not fence_in(item) and run not in self.runs_in(key):
+        item = self.waiting_of(key, run)
+        if item is not None and run not in self.runs_in(key):
             _, parked = decoded(item)
             self.held.setdefault(key, []).append(Held(run, parked.state, parked.base))
 
@@ -189,6 +200,11 @@ def decide_without_base(left: Left, present: KeyValue | None, *, unused: bool) -
 def waits_for(item: KeyValue, head: bytes) -> bytes | None:
     """If a record of the shard whose records begin with `head` is a waiting state: the key of its object."""
     return decoded(item)[0] if item.key.startswith(_STATE, len(head)) else None
+
+
+def waits_since(item: KeyValue) -> float | None:
+    """The time of day at which a waiting state was stored. None: an earlier release has stored it."""
+    return next(iter(unpack(item.value[FENCE_BYTES:])[6:]), None)
 
 
 def decoded(item: KeyValue) -> tuple[bytes, Parked[bytes | None]]:

@@ -1,19 +1,25 @@
 """Delivers the states that wait in a shard's `Ledger` to the `reconcile` of their objects, and records the results."""
 
+import logging
 from collections import Counter
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from quorate.consensus import KeyValue
-from quorate.core import DecodeError, Request, backoff_s
+from quorate.core import DecodeError, backoff_s
 from quorate.registry.objects.singleton import Parked
-from quorate.registry.routing.messages import RECONCILE
+from quorate.registry.records.state_events import Drop, Step
 
+from .interruptions import CROWDED, Tries
 from .lease import GuardedRecord
 from .ledger import Ledger, Left, decoded
+from .merge_message import MergeInterrupted, MergeMessage
 from .shard import Shard
 
-TRIES = 5  # by each owner
 FIRST_DELAY_S, MAX_DELAY_S = 2.0, 60.0
+# Of one object: the refused states that stay in the store, because a deploy may mend `reconcile`.
+KEPT_LIMIT = 32
+GIVEN_UP = "the state that %s left on %s is not offered to this owner any more: it was refused %d times, the last time: %s. %s"
 
 
 class Merges:
@@ -22,22 +28,52 @@ class Merges:
     def __init__(self, shard: Shard) -> None:
         self._shard = shard
         self._under_way: set[bytes] = set()
-        self._failures: Counter[bytes] = Counter()
+        self._tries: dict[bytes, Tries] = {}
+        self._delayed: Counter[bytes] = Counter()  # by key: the states that wait for their next try
+        self._given_up: Counter[bytes] = Counter()  # by key
+        self._has_begun = False  # to deliver
+        self._is_deferring = False  # see `_must_wait`
         self.ledger = Ledger(shard.lease.name, shard.site.store)
 
     def any_waits(self) -> bool:
         return bool(self._under_way or self.ledger.waiting())
 
-    async def add(self, key: bytes, record: GuardedRecord, left: Left, base: bytes | None) -> None:
-        """Store a state, for `deliver`. Raises as `Lease.txn` does."""
+    def is_crowded(self, key: bytes) -> bool:
+        """Whether an object may start only for the next try of a merge."""
+        return self._delayed[key] >= CROWDED
+
+    def _must_wait(self, item: KeyValue) -> bool:
+        """Whether an earlier owner may have merged this state into one that is still missing."""
+        return item.mod_revision < self._shard.lease.fence and self._shard.holder.may_lack_merges()
+
+    def is_withheld(self, key: bytes, run: int) -> bool:
+        """Whether a state waits, and is not about to reach its object. Then one that contains it can take its place."""
+        item = self.ledger.waiting_of(key, run)
+        if item is None or item.key in self._under_way:
+            return False
+        return not self._has_begun or self._must_wait(item)
+
+    async def add(
+        self, key: bytes, record: GuardedRecord, left: Left, base: bytes | None, replaces: Sequence[int]
+    ) -> None:
+        """Store a state for `deliver`, in place of those of the activations that it `replaces`. Raises as `Lease.txn` does."""
         async with record.lock():  # so that the object does not retire meanwhile
             await record.settle(self._shard.lease)
             if not self.ledger.is_needless(key, left.run):
-                await self._shard.lease.txn(*self.ledger.addition(key, left, base))
+                guards, puts = self.ledger.addition(key, left, base, self._shard.site.clock.wall())
+                puts += [self.ledger.taking(key, run, self._shard.lease.fence) for run in replaces]
+                if (await self._shard.lease.txn(guards, puts)).succeeded:
+                    self._shard.note(key, Step.QUEUED, f"left on {left.node} for reconcile")
 
     def deliver(self) -> None:
         """Send the waiting states to their objects."""
+        self._has_begun = True
         self._shard.site.starts.add(self._deliver, self.ledger.waiting())
+
+    def deliver_to(self, key: bytes) -> None:
+        """Send the states of one object immediately, so that its next start begins with them."""
+        for item in self.ledger.waiting_for(key):
+            self._deliver(item)
 
     def _deliver(self, item: KeyValue) -> None:
         shard, decode = self._shard, self._shard.site.decode_state
@@ -46,17 +82,38 @@ class Merges:
         key, parked = decoded(item)
         if not (merge := Merge(self, item, key, parked.fence)).current:
             return
+        if self._must_wait(item):
+            if not self._is_deferring:
+                shard.site.later(FIRST_DELAY_S, self._deliver_deferred)
+            self._is_deferring = True
+            return
         self._under_way.add(item.key)
         try:
             offer = Parked(
                 decode(parked.state), parked.fence, parked.node, decode(parked.base), parked.interrupted
             )
         except DecodeError as error:
+            text = "the state that %s left on %s cannot be decoded here: %s"
+            shard.log(key).error(text, shard.describe(key), parked.node, error)
             merge.fail(error)
         else:
-            shard.deliver(key, Request(RECONCILE, (offer, lambda: merge.current), {}, merge))
+            MergeMessage(shard, key, offer, merge).send()
+
+    def _deliver_deferred(self) -> None:
+        if self._shard.over:
+            return
+        if self._shard.holder.may_lack_merges():
+            self._shard.site.later(FIRST_DELAY_S, self._deliver_deferred)
+        else:
+            self._is_deferring = False
+            self.deliver()
 
     def merged(self, merge: "Merge") -> None:
+        self.ledger.hold(merge.key, merge.run)
+        self._remove(merge)
+
+    def _remove(self, merge: "Merge") -> None:
+        """Record that a state waits no longer."""
         lease, key, path = self._shard.lease, merge.key, merge.item.key
 
         async def write() -> None:
@@ -68,21 +125,48 @@ class Merges:
                 self.ledger.recorded(key, merge.run)
                 self._over(path)
 
-        self.ledger.hold(key, merge.run)
         lease.site.task(record())
 
     def failed(self, merge: "Merge", error: Exception) -> None:
-        shard, path = self._shard, merge.item.key
-        failures = self._failures[path] = self._failures[path] + 1
-        if failures < TRIES:
-            self._over(path)
-            shard.site.later(backoff_s(failures - 1, FIRST_DELAY_S, MAX_DELAY_S), self._deliver, merge.item)
+        tries = self._tries.setdefault(merge.item.key, Tries())
+        # A state that cannot be decoded here waits for a node that has its types.
+        is_refused = not isinstance(error, MergeInterrupted | DecodeError)
+        delays = tries.failed(self._shard.site.now(), is_refused=is_refused)
+        if not tries.is_given_up:
+            self._try_again(merge, delays)
+            return
+        _, parked = decoded(merge.item)
+        self._given_up[merge.key] += 1
+        fate = "It stays in the store, for the next owner"
+        if self._given_up[merge.key] > KEPT_LIMIT:
+            fate = f"The store keeps {KEPT_LIMIT} such states already. It was {parked.state!r:.10000}"
+            self._remove(merge)
+        facts = parked.node, tries.refused, error, fate
+        self._shard.dropped(merge.key, Drop.SET_ASIDE, GIVEN_UP, *facts, level=logging.ERROR)
+
+    def _try_again(self, merge: "Merge", delays: int) -> None:
+        """Without `delays`, the state is there when the object starts again."""
+
+        def again() -> None:
+            self._delayed[merge.key] -= 1
+            if not self._delayed[merge.key]:
+                del self._delayed[merge.key]
+            self._under_way.discard(merge.item.key)
+            if merge.current:
+                self._deliver(merge.item)
+            elif not self._shard.over:
+                self._over(merge.item.key)
+                self._shard.settle(merge.key)
+
+        self._delayed[merge.key] += 1
+        if delays:
+            self._shard.site.later(backoff_s(delays - 1, FIRST_DELAY_S, MAX_DELAY_S), again)
         else:
-            text = "reconcile() of %s has failed %d times, the last time: %s. The state stays in the store, for the next owner"
-            shard.log(merge.key).error(text, shard.describe(merge.key), failures, error)
+            again()
 
     def _over(self, path: bytes) -> None:
         self._under_way.discard(path)
+        self._tries.pop(path, None)
         if not self._under_way:
             self._shard.states.tidy()
 

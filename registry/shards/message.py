@@ -26,6 +26,7 @@ class Origin(NamedTuple):
 
 
 LIBRARY = Origin()
+URGENT = 0  # the number of a message that overtakes the others while they are held, as during a start
 
 
 class Message:

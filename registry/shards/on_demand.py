@@ -23,6 +23,7 @@ from quorate.registry.outbox.protocol import CONFIRM
 from quorate.registry.outbox.rows import after_deletion
 from quorate.registry.outbox.stored import confirms
 from quorate.registry.records.keys import PARTITIONS, partition_named
+from quorate.registry.records.state_events import Drop
 from quorate.registry.routing.messages import DELETE, IMPORT, RECONCILE
 from quorate.registry.states.remains import Edit
 
@@ -333,7 +334,11 @@ class OnDemand(Keys):
         if why is not None and shard.lease.valid():
             reachable("entities: an idle entity goes on, because its state is not saved")
             entity.log.warning("%s is idle, but goes on, because its state is not saved: %s", entity, why)
-            await asyncio.wait([entity.take_over(handed.state)])
+            taking = entity.take_over(handed.state)
+            await asyncio.wait([taking])
+            if isinstance(why, EncodeError | TooLarge) and not taking.cancelled() and taking.exception():
+                text = "%s has failed to take its unsaved state back, so that is dropped [notice]"
+                shard.dropped(entity.key, Drop.UNSAVABLE, text)
         elif isinstance(why, EncodeError | TooLarge):
             shard.lost(entity, why)
         else:

@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from quorate.consensus import Compare, Delete, Op, Put, StoreError, created_at, unchanged
-from quorate.core import DecodeError, NoProcess, Timer, backoff_s, sleep
+from quorate.core import DecodeError, NoProcess, Timer, TooLarge, backoff_s, sleep
 from quorate.core.goals import reachable
 from quorate.registry.errors import ClaimLost, DoesNotStart, StaleFence, StateUnavailable
 from quorate.registry.logs import failure_text
@@ -121,7 +121,7 @@ class Residents(Keys):
         async def working() -> None:
             try:
                 await work
-            except (ClaimLost, StoreError, StaleFence, StateUnavailable) as error:
+            except (ClaimLost, StoreError, StaleFence, StateUnavailable, TooLarge) as error:
                 text = "cannot look up or delete %s yet, will retry: %s"
                 self.shard.log(key).info(text, self.shard.describe(key), error)
                 await sleep(self._site.clock, RETRY_S if isinstance(error, StoreError) else STEADY_S)

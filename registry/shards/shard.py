@@ -12,6 +12,7 @@ the `Intake` first.
 """
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -24,12 +25,14 @@ from quorate.consensus import Compare, Op
 from quorate.core import (
     CalleeExited,
     Caller,
+    EncodeError,
     MailboxFull,
     Pid,
     ProcessControl,
     QuorateError,
     Request,
     SubjectLogger,
+    TooLarge,
     start_proxy,
     timeout,
 )
@@ -42,6 +45,7 @@ from quorate.registry.logs import log_about
 from quorate.registry.objects.runtime import runtime_of
 from quorate.registry.objects.singleton import Singleton
 from quorate.registry.records.keys import STORED, decode_name
+from quorate.registry.records.state_events import Drop, Step
 from quorate.registry.routing.messages import IF_EXISTS
 from quorate.registry.routing.route_machine import HELD_LIMIT, HELD_LIMIT_BYTES
 from quorate.registry.states.hints import EXPIRING
@@ -52,7 +56,7 @@ from .activation import LOOK_S, Activation, Handed, States
 from .intake import Intake, Work, work_of
 from .lease import GuardedRecord, Lease
 from .lifecycle import DELETED, Event, Stage
-from .message import LIBRARY, Message, Origin
+from .message import LIBRARY, URGENT, Message, Origin
 from .pacer import Countdown
 from .quiescence import Alone, Patience, Quiescence
 from .stragglers import Stragglers
@@ -72,7 +76,17 @@ class Holder(Protocol):
 
     async def checkpoint(self, data: bytes, merged: int | None = None) -> None: ...
 
+    async def secure(self, data: bytes, merged: int | None) -> None:
+        """`checkpoint`, for a state of any size."""
+
     def last_save(self) -> bytes | None: ...
+
+    async def mark_merge(self) -> None:
+        """Record that this ownership may have merges of which the store does not know. Raises as `Lease.txn` does."""
+
+    def may_lack_merges(self) -> bool:
+        """Whether the state of such an ownership is missing. See `custody/merge_marks.py`."""
+        ...
 
     def may_lack(self) -> bool:
         """Whether an earlier owner may have left a state that no later one has received."""
@@ -177,7 +191,7 @@ class Shard:
         self._intake: Intake | None = None  # from the beginning of a drain
         self._stragglers: Stragglers | None = None  # while it quiesces
         self._saved: set[bytes] = set()  # see `_saves_first`
-        self._holder = holder
+        self.holder = holder
         self._quiescing = self._jobs_held = self._finishing = False
         self._change: asyncio.Future[None] | None = None
         self._stored: Owned | None = None
@@ -205,6 +219,22 @@ class Shard:
         """The logger for records about an object."""
         term = decode_name(key or self.lease.name)
         return log_about(self.site.node, term, fence or self.lease.fence, pid, kind=self.kind.__qualname__)
+
+    def note(self, key: bytes, step: Step, why: str) -> None:
+        """Tell operators what has become of an object's unsaved state."""
+        self.site.reports.note((self.lease.name, key), step, why)
+
+    def kept_interrupted(self, key: bytes) -> None:
+        text = "%s was interrupted, so its state is kept for reconcile() [notice]"
+        self.log(key).warning(text, self.describe(key))
+
+    def dropped(
+        self, key: bytes, reason: Drop, text: str, *args: object, level: int = logging.WARNING
+    ) -> None:
+        """Report that a state of an object is dropped. `text` has the object as its first argument."""
+        address = self.lease.name, key
+        log = self.active[key].log if key in self.active else self.log(key)
+        self.site.reports.dropped(address, reason, log, text, self.describe(key), *args, level=level)
 
     def pid_of(self, key: bytes) -> Pid | None:
         """The process of an object. A shard with many has one for itself too, which does nothing."""
@@ -314,6 +344,7 @@ class Shard:
 
     async def finish(self, reason: object) -> None:
         """End the shard when its jobs and the messages in progress are done, or have taken too long. No state is kept."""
+        self.write_off()
         if (one := self.active.get(b"")) is not None:
             await one.not_retiring()
         if one is None or one.stage not in DELETED:  # otherwise it ends by itself
@@ -323,6 +354,11 @@ class Shard:
             if one is not None:
                 one.step(Event.STOP)
             self.end(reason)
+
+    def write_off(self) -> None:
+        """The shard was removed, so the end of its objects drops nothing."""
+        for one in self.active.values():
+            one.write_off()
 
     def interrupt(self) -> None:
         """The lease is lost: cancel all work."""
@@ -393,7 +429,7 @@ class Shard:
 
     def dismantle(self) -> None:
         """It has ended without any work, a while ago. Its parts refer to it, and a node rarely collects old cycles."""
-        del self.keys, self.states, self._holder
+        del self.keys, self.states, self.holder
         self._intake = None
 
     def _next_change(self) -> "asyncio.Future[None]":
@@ -492,7 +528,7 @@ class Shard:
             if cargo is not None and not cargo.interrupted:
                 with suppress(QuorateError, TimeoutError):  # the stop tries again, and reports a failure
                     async with timeout(self.site.clock, self.site.config.park_s):
-                        await self._holder.checkpoint(cargo.encoded())
+                        await self.holder.checkpoint(cargo.encoded())
             if self.lease.valid():
                 if one.stage is Stage.HANDED:
                     one.log.warning(
@@ -551,7 +587,9 @@ class Shard:
         one = self.keys.called(key, self.active.get(key)) if key else self.active.get(key)
         return None if one is None or one.dormant else one.control
 
-    def deliver(self, key: bytes, request: Request, origin: Origin = LIBRARY) -> None:
+    def deliver(
+        self, key: bytes, request: Request, origin: Origin = LIBRARY, *, urgent: bool = False
+    ) -> None:
         """Pass on a message. Its caller gets the reply, or is among those of `take_unbegun`."""
         self.used = True
         self._numbers += 1
@@ -560,7 +598,7 @@ class Shard:
             request = Request(
                 method, request.args, request.kwargs, request.caller, request.chain, request.trace
             )
-        message = Message(key, request, self._numbers, origin)
+        message = Message(key, request, URGENT if urgent else self._numbers, origin)
         if self.site.listener is not None:
             self.site.listener.arrived(self.lease.name, message)
         for passing in (message,) if self._intake is None else self._intake.arrived(message):
@@ -687,6 +725,11 @@ class Shard:
         if self._jobs_held:
             one.hold_jobs()
 
+    def resume_jobs(self, one: Activation) -> None:
+        """A merge has held the jobs of an activation."""
+        if one.stage is Stage.RUNNING and not self._jobs_held:
+            one.release_jobs()
+
     def held_up(self) -> None:
         """See `Doors`. A stop without a drain has no time for further calls."""
         if self._stragglers is None or self.policy.alone:
@@ -807,6 +850,8 @@ class Shard:
 
     async def stop_alone(self, one: Activation, *, saves: bool) -> None:
         """Stop an activation after its jobs and the message in progress, while the shard goes on."""
+        if not saves:
+            one.write_off()
         rest = Quiescence(self.lease, Alone(one), self.policy.patience, self.lease.valid)
         if not await rest.wait(stops=True) and await rest.unfinished() and saves:
             await rest.break_off()
@@ -860,9 +905,11 @@ class Shard:
     def lost(self, one: Activation, error: BaseException) -> None:
         """Stop an activation that could not hand over."""
         reachable("shards: hand_over has failed")
-        one.log.error(
-            "hand_over of %s failed, so its state since its last checkpoint is lost", one, exc_info=error
-        )
+        reason = Drop.UNSAVABLE if isinstance(error, EncodeError | TooLarge) else Drop.HAND_OVER
+        text = "hand_over of %s failed, so its state since its last checkpoint is lost"
+        address = self.lease.name, one.key
+        self.site.reports.dropped(address, reason, one.log, text, one, level=logging.ERROR, error=error)
+        one.write_off()
         one.end(error if self.policy.alone else SAVED)
 
     def exists(self, one: Activation) -> Sequence[Compare]:

@@ -12,10 +12,12 @@ from weakref import WeakSet
 from quorate.consensus import Store
 from quorate.consensus.node_session import NodeSession
 from quorate.core import Backlog, ConfigError, EncodeError, Pid, ProcessNode, Ref, Subject, TooLarge
+from quorate.core.runtime.debugging import DebugClock
 from quorate.registry.due.stock import ReminderStock
 from quorate.registry.due.timetable import Budget
 from quorate.registry.due.waker import wakes_of_node
 from quorate.registry.logs import log_about
+from quorate.registry.objects.functions import blocking_function
 from quorate.registry.objects.singleton import Singleton, state_types
 from quorate.registry.objects.versions import Versioned
 from quorate.registry.outbox.post import Post
@@ -34,6 +36,7 @@ from quorate.registry.states.port import StateStore
 from .deadline import Deadline
 from .message import Message
 from .pacer import Pacer
+from .state_reports import StateReports
 
 if TYPE_CHECKING:
     from quorate.registry.objects.children import Children
@@ -96,7 +99,10 @@ class Site:
         self.ref = ref
         self.post = Post(node, store, directory, ref, transport.task)
         self.failures = Failures(self.class_of)
+        self.reports = StateReports(self.clock, self.failures)
+        self.failed_merges: set[tuple[bytes, bytes]] = set()  # by shard and key; see `merge_message.py`
         self.listener: ShardListener | None = None
+        self.on_work: Callable[[], object] = lambda: None
         self.importer: Callable[..., Awaitable[object]]  # see `entities/imports.py`
         self.starts = Backlog(self.clock, STARTS_AT_ONCE)
         self.due = Budget(self.clock, self.starts)
@@ -130,6 +136,10 @@ class Site:
     def import_with(self, importer: Callable[..., Awaitable[object]]) -> None:
         self.importer = importer
 
+    def watch_work(self, on_work: Callable[[], object]) -> None:
+        """For the harness: call back when a job begins a run, and when a loop has saved a checkpoint."""
+        self.on_work = on_work
+
     def listen(self, listener: ShardListener | None) -> None:
         self.listener = listener
 
@@ -149,7 +159,16 @@ class Site:
     def kinds(self) -> frozenset[str]:
         """The exported names of the classes that can run here."""
         servers = self.node.exports.servers()
-        return frozenset(name for name, kind in servers.items() if issubclass(kind, Singleton))
+        return frozenset(
+            name for name, kind in servers.items() if issubclass(kind, Singleton) and not self.skips(kind)
+        )
+
+    def skips(self, kind: type) -> bool:
+        """Whether this is a plain `def` function that development mode leaves out, for lack of child processes."""
+        runtime = self.node.runtime
+        if runtime.has_children or not isinstance(runtime.clock, DebugClock):
+            return False
+        return blocking_function(kind) is not None
 
     def runnable(self, kind: str) -> type[Singleton[Any]] | None:
         """The class exported as `kind`, or None if it cannot run here. Exports the types of its state too."""

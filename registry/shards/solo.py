@@ -4,14 +4,14 @@ import asyncio
 from typing import Any
 
 from quorate.consensus import Delete
-from quorate.core import Caller, Request
+from quorate.core import Caller
 from quorate.registry.objects.singleton import Parked
 from quorate.registry.records.keys import JOBS, WANTS
-from quorate.registry.routing.messages import RECONCILE
 
 from .activation import Activation, Handed
 from .lease import GuardedRecord
 from .lifecycle import Stage
+from .merge_message import MergeMessage
 from .retirement import seen_after, still_retired
 from .shard import SAVED, Holder, Keys, Shard
 
@@ -84,9 +84,9 @@ class WholeState:
     async def save(self, activation: Activation, state: object, merged: int | None) -> None:
         data, control = self._shard.site.encode_state(state, "checkpoint"), activation.control
         self._shard.note_use()
-        self._saving = (
-            data if control is not None and not (control.dependents or control.reentrant_calls) else None
-        )
+        is_alone = control is not None and not (control.dependents or control.reentrant_calls)
+        is_needed = activation.merging is None or not activation.merging.is_expendable
+        self._saving = data if is_alone and is_needed else None
         try:
             await self._holder.checkpoint(data, merged)
         except BaseException as error:
@@ -100,6 +100,11 @@ class WholeState:
     def put_away(self, activation: Activation, handed: Handed) -> None:
         self.cargo = handed
 
+    leave = put_away
+
+    async def secure(self, activation: Activation, handed: Handed, merged: int | None) -> None:
+        await self._holder.secure(handed.encoded(), merged)
+
     def collected(self) -> Handed | None:
         return self.cargo
 
@@ -107,7 +112,7 @@ class WholeState:
         return self.cargo if self._saving is None else Handed(None, self._saving)
 
     def merge(self, parked: Parked[Any], caller: Caller) -> None:
-        self._shard.deliver(b"", Request(RECONCILE, (parked,), {}, caller))
+        MergeMessage(self._shard, b"", parked, caller).send()
 
     def blocks(self, key: bytes) -> bool:
         return False

@@ -56,10 +56,9 @@ async def drain(host: Host, demand: Demand, deadline_s: float) -> DrainReport:
         await steps.finish()
         here.update(dict.fromkeys(host.shards))
         until = await steps.give_up()
-    if parking.in_memory:
-        await host.keeper.pass_on(until - site.now())
+    await host.keeper.pass_on(until - site.now())
     left = [name for name in here if name not in host.moved or name in host.releases]
-    parked = [name for name in parking.names() if name not in here]  # from before the drain
+    parked = [name for name in parking.names() if name not in here and host.keeper.only_here(name)]
     await _stay_for_others(site, deadline)
     names = [decode_name(name) async for some in slices(left + parked, NAMED_AT_ONCE) for name in some]
     return DrainReport(len(here) - len(left), tuple(names))
@@ -264,6 +263,7 @@ async def give_up(host: Host, limit_s: float | None) -> None:
         await while_falling(host.site.pacer, idle, host.shards.__len__, _giving_up_s(host.site))
     else:
         await idle
+    await host.keeper.deposit()
 
 
 def _giving_up_s(site: Site) -> float:

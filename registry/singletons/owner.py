@@ -64,6 +64,7 @@ from quorate.registry.records.singleton_records import (
     StartFailure,
     Target,
 )
+from quorate.registry.records.state_events import Drop
 from quorate.registry.routing.delivery_machine import Envelope, Flush
 from quorate.registry.routing.direct import MOVED
 from quorate.registry.routing.lost_links import LostLinks
@@ -75,6 +76,7 @@ from quorate.registry.routing.messages import (
     StateTransfer,
 )
 from quorate.registry.shards.activation import Handed
+from quorate.registry.shards.interruptions import INTERRUPTED
 from quorate.registry.shards.lease import Lease
 from quorate.registry.shards.shard import Shard
 from quorate.registry.shards.site import Site
@@ -87,7 +89,7 @@ from .transactions import Transactions
 LOOK_S = 0.1  # how often to look whether an earlier `hand_over` has ended
 DISMANTLE_S = 30.0  # after a release, when no task of its shard is left
 SAVE_S = 1.0  # for the checkpoint before `terminate`
-REMOVED, INTERRUPTED = "removed", "interrupted"  # exit reasons
+REMOVED = "removed"  # an exit reason
 
 
 class Home(Protocol):
@@ -117,6 +119,7 @@ class ShardOwner:
         "_given_up",
         "_host",
         "_log_try",
+        "_offers",
         "_prepared",
         "_restarts",
         "_settled",
@@ -154,6 +157,7 @@ class ShardOwner:
         self._found: Found | None = (
             None  # with which a start began that has not succeeded; the next one does too
         )
+        self._offers: tuple[ParkedStateOffer, ...] = ()  # that the last ownership did not get to merge
         self._failed = 0  # starts in a row, on all nodes
         self._error = ""  # of the last of them
         self._log_try = 1  # while starts fail with the same error, the number of the next one to log
@@ -195,6 +199,7 @@ class ShardOwner:
                 self._prepared = None
             if own.fence > self.gained:
                 self._found = None  # the other owner may have left a later state
+                self._offers = ()
 
     def want_changed(self) -> None:
         spec, wanted = self._site.directory.wants.get(self.name), self._site.directory.is_wanted(self.name)
@@ -274,9 +279,13 @@ class ShardOwner:
             case ParkedStateOffer() if tenure is not None and item.fence < tenure.lease.fence:
                 if not machine.started:
                     tenure.answered(item.fence, item)
-                elif not tenure.shard.over and tenure.offered(item):
-                    self._found, self._restarts = item, True
-                    tenure.shard.end(MOVED)
+                else:
+                    self._offered(tenure, item)
+
+    def _offered(self, tenure: Tenure, offer: ParkedStateOffer) -> None:
+        if not tenure.shard.over and tenure.offered(offer):
+            self._found, self._restarts = offer, True
+            tenure.shard.end(MOVED)
 
     def expire(self) -> None:
         if self.tenure is not None and self.machine.started:
@@ -355,6 +364,7 @@ class ShardOwner:
                 found, decoded = prepared[0], prepared[1:]
             else:
                 found, decoded = await tenure.newest(self._found), ()  # type: ignore[assignment]
+            offers = [*self._offers, *await tenure.unmerged(found)]
             if tenure.shard.over or not self._is_current(tenure) or self.machine.phase is not Phase.RUNNING:
                 return
             self._found = found  # its node may be gone at the next attempt
@@ -362,13 +372,14 @@ class ShardOwner:
         except Exception as error:  # noqa: BLE001 -- a state that cannot be decoded or saved is a failure to start
             tenure.shard.end(error, failure=error)
         else:
-            self._site.transport.submit(self._started, tenure)
+            self._site.transport.submit(self._started, tenure, offers)
 
-    def _started(self, tenure: Tenure) -> None:
+    def _started(self, tenure: Tenure, offers: list[ParkedStateOffer]) -> None:
         site, shard = self._site, tenure.shard
         if not self._is_current(tenure) or shard.over or not shard.begun:
             return
         self._prepared = self._found = None
+        self._offers = ()
         self.log.debug("the %s %r runs here with fence %d", self._noun, self.term, tenure.lease.fence)
         self._report(f"{site.node.name} runs %s", logging.INFO)
         if (
@@ -383,6 +394,8 @@ class ShardOwner:
         own = self.machine.own
         too_late = self.machine.closing and not shard.policy.alone and own is not None and not own.after
         if self.machine.phase is Phase.RUNNING and not too_late:
+            for offer in offers:
+                self._offered(tenure, offer)
             shard.open()
         self._perform(self.machine.process_started(tenure.lease.fence, site.now()))
         self.expire()
@@ -823,6 +836,8 @@ class ShardOwner:
                     self._report(
                         "this node has lost its session, so the state of %s is parked here for the next owner"
                     )
+            if not self.machine.wanted:
+                shard.write_off()
             shard.end(ClaimLost(self.term, fence))
             await shard.ended()
         self._site.transport.submit(self._parked, fence)
@@ -838,6 +853,7 @@ class ShardOwner:
         except (
             EncodeError
         ) as error:  # the last resort: log the state itself. So this record is never summarised
+            self._site.reports.count_drop((self.name, b""), Drop.UNSAVABLE)
             logging.getLogger(LOGGER).error(
                 "the state of the %s %r (fence %d) since its last checkpoint is lost: %s. The state was %.10000r",
                 self._noun,
@@ -863,6 +879,8 @@ class ShardOwner:
         shard, machine = tenure.shard, self.machine
         if not self._is_current(tenure) or machine.phase is Phase.PARKING:
             return
+        if shard.policy.alone and shard.description.keeps_changes:
+            self._offers += tenure.custody.unfinished()
         if shard.failure is not None and machine.wanted and tenure.lease.valid():
             self._count_failure(shard.failure)
         elif shard.crash is not None and not machine.steady(self._site.now()):

@@ -326,7 +326,13 @@ class Parts:
         for kind in self._node.exports.servers().values():
             if issubclass(kind, Singleton) and kind not in self._exported:
                 self._exported.add(kind)
-                if (key := description_of(kind).only_one) is not None:
+                if self.host.site.skips(kind):
+                    log.warning(
+                        "%s does not run on this node. A plain `def` function needs a child process, which is not possible on "
+                        "Windows, or in a frozen program. To run it here, make it `async def`",
+                        kind.__name__,
+                    )
+                elif (key := description_of(kind).only_one) is not None:
                     self.transport.task(self._start_only_one(get, Name(kind, key)))
                 elif description_of(kind).jobs:
                     self.transport.task(self._warn_if_unstarted(kind))

@@ -75,14 +75,11 @@ def _address(kind: str, key: object) -> tuple[bytes, bytes]:
 class Singletons:
     """The singletons of the cluster: it finds, starts, moves, pauses and removes them, and reports their status.
 
-    A `Node` has one, as `node.singletons`, and starts and stops it. Without a `Node`, create it on the loop of an open `ProcessNode`:
+    Each node has one, as `node.singletons`:
 
-        singletons = Singletons(node, store, disk=disk)
-        await singletons.start()
         ledger = await singletons.get(Name(Ledger, "billing/ledger"))     # Ref[Ledger]: starts or finds it
         balance = await ledger.call(Ledger.post, 10)                      # follows the owner wherever it moves
         report = await singletons.drain(10.0)
-        await singletons.stop()
     """
 
     def __init__(
@@ -148,7 +145,9 @@ class Singletons:
                 check_singleton(kind, self._node.exports)
                 for part in state_types(kind):
                     self._node.exports.export(part)
-            if (function := blocking_function(kind)) and not self._only_calls:
+            if self._only_calls or self._host.site.skips(kind):
+                continue
+            if function := blocking_function(kind):
                 from quorate.registry.objects.blocking import require_runnable
 
                 require_runnable(function, self._node.runtime)
@@ -466,7 +465,7 @@ class Singletons:
         """Hand over everything that runs here, and take no more singletons. Needs a quorum and another node.
 
         A singleton that is not handed over in time, or cannot run elsewhere, is stopped. Its state becomes
-        the checkpoint, or is parked. The `deadline_s` seconds include that.
+        the checkpoint, or is parked. Parked states are passed on to their owners. The `deadline_s` seconds include that.
 
         All objects finish their messages concurrently. If no node can take them, they also handle those that wait, as far as
         the time allows. Jobs, reentrant calls and `terminate` are cancelled in the last tenth of the time, and other messages at

@@ -69,6 +69,10 @@ class CheckedStore(ABC):
         """The settings without which the server may lose states, unless it is known to have them; or ""."""
         return ""
 
+    def why_row_refused(self, error: Exception) -> str | None:
+        """The database's reason, if this error of `write` says that it does not accept a row, and has changed nothing."""
+        return None
+
     def count_with(self, log: LogDatabase | None) -> None:
         """Keep within one limit of connections together with a node's log, if that is in the same kind of database."""
         return
@@ -151,6 +155,9 @@ class Adapted(CheckedStore):
     async def accept_losses(self) -> None:
         if isinstance(self._store, CheckedStore):
             await self._store.accept_losses()
+
+    def why_row_refused(self, error: Exception) -> str | None:
+        return self._store.why_row_refused(error) if isinstance(self._store, CheckedStore) else None
 
     @contextmanager
     def _explaining(self, owner: bytes, key: bytes | None = None) -> Iterator[None]:

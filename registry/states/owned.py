@@ -5,7 +5,8 @@ is gone. So while the ownership lasts, a read never meets a write in doubt.
 
 The first attempt at a save is part of a *batch*, which has the saves of all owners of the node, and is one commit. It needs no task of
 its own. If it fails, the save goes on alone like any other operation: in a task that belongs to the node, which finds out why.
-Consecutive saves of one state are one write, in a batch and alone.
+Consecutive saves of one state are one write, in a batch and alone. If the store refuses that write for its content, the saves
+go one by one. The refused save is not repeated, because it would hold up the other states of its owner.
 
 Before its first operation, an owner raises the fence in the store. After that, no late write of an earlier owner takes effect.
 That write begins a *claim*. A write has only the changed parts, so it is right only on the state that was loaded. Therefore:
@@ -70,7 +71,7 @@ from .coordination import REMINDERS, CoordinationStates
 from .hints import DUE, EXPIRING, EXPIRY, FLUSH, FLUSHED, FRONT, HINTED, Front, Watcher
 from .homes import Home, Homes, States
 from .losses import Losses, history_of
-from .port import Changes, Fence, SaveAll, StateStore, StateWrite
+from .port import Changes, Fence, RowRefused, SaveAll, StateStore, StateWrite, row_refused
 from .records import Stored, fence_in
 from .remains import MAIL, Edit, deletion, only_remains
 from .setting import StatesSetting
@@ -550,10 +551,17 @@ class Owned:
         if self.keeps_hints and (DUE in changes or EXPIRY in changes or key == FRONT):
             front = self.front or await self._load_front()
             if hints := front.before({key: changes}):
-                await self._store(FRONT, token, hints)
+                await self._store_hints(token, hints)
             if key == FRONT:
                 return
         await self._store(key, token, changes)
+
+    async def _store_hints(self, token: Loaded, hints: Changes) -> None:
+        try:
+            await self._store(FRONT, token, hints)
+        except RowRefused:
+            self._reload_front()  # or else each later flush would have the refused hint too
+            raise
 
     async def _store(self, key: bytes, token: Loaded, changes: Changes) -> None:
         since = self._confirmed
@@ -612,7 +620,14 @@ class Owned:
                     f"the state store ({database.name}) has lost writes that this state may depend on, so nothing was stored. "
                     "The state will be loaded again"
                 )
-            await database.write(self.name, key, fence, changes, since)
+            try:
+                await database.write(self.name, key, fence, changes, since)
+            except DatabaseProblem as problem:
+                if not changes or (cause := database.why_row_refused(problem)) is None:
+                    raise
+                # A higher fence stops earlier attempts that are still in doubt. If even this write fails, the row was not the cause.
+                await database.write(self.name, key, self._fence(since.era), {}, since)
+                raise row_refused(database, cause) from None  # the driver's error can quote the row
         except StaleFence:
             last = await database.fence(self.name)
             self._confirmed = None
@@ -712,8 +727,7 @@ class Owned:
             # The audit has to know of writes that their owner has not recorded.
             self._confirm(fence, {FRONT: {}})
         if self.front is not None:
-            self.front = None
-            self._watcher().open()
+            self._reload_front()
         return parts
 
     def _enter(self, home: Home) -> None:
@@ -830,6 +844,10 @@ class Owned:
             self.front = Front(token.claim, hints)
             self._watcher().found(hints)
         return self.front
+
+    def _reload_front(self) -> None:
+        self.front = None
+        self._watcher().open()
 
     def _saw(self, key: bytes, due: bytes | None) -> None:
         if self.front is not None:

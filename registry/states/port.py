@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from types import MappingProxyType
 from typing import NamedTuple, Protocol, runtime_checkable
 
+from quorate.core import TooLarge
 from quorate.registry.errors import StaleFence
 
 Changes = Mapping[bytes, bytes | None]
@@ -113,6 +114,20 @@ class StateStore(Protocol):
         ...
 
     async def close(self) -> None: ...
+
+
+class RowRefused(TooLarge):
+    """An index, constraint, trigger or limit of the database has refused a row, and the write has changed nothing.
+
+    It is a `TooLarge`, because that is the port's error for content that another attempt would not store either.
+    """
+
+
+def row_refused(store: StateStore, cause: str) -> RowRefused:
+    return RowRefused(
+        f"the state store ({store.name}) has refused a row, so this write was not stored: {cause}. Change the key or the "
+        "value, or the index, constraint or trigger on quorate_parts"
+    )
 
 
 def stale(store: StateStore, fence: Fence) -> StaleFence:

@@ -20,7 +20,7 @@ import asyncpg
 from quorate.consensus.engines.sql.patience import must_wait
 from quorate.consensus.engines.sql.port import DatabaseProblem, LogDatabase, Password
 from quorate.consensus.engines.sql.postgres import PostgresLog
-from quorate.consensus.engines.sql.postgres_connector import INCOMPLETE
+from quorate.consensus.engines.sql.postgres_connector import INCOMPLETE, refuses_row
 from quorate.consensus.engines.sql.postgres_line import Connection
 from quorate.consensus.engines.sql.postgres_lines import Lines, patiently
 from quorate.consensus.engines.sql.postgres_schema import entrance, find, identify, quoted
@@ -121,9 +121,12 @@ class PostgresStates(CheckedStore):
         try:
             return [bool(await self._writes.run(fetch, writes=True))]
         except DatabaseProblem as problem:
-            if not must_wait(problem):
+            if not (must_wait(problem) or refuses_row(problem)):
                 raise
             return [False]
+
+    def why_row_refused(self, error: Exception) -> str | None:
+        return vars(error)["message"] if refuses_row(error) else None
 
     async def delete(self, owner: bytes, fence: Fence) -> None:
         write = StateWrite(owner, fence, LOWEST, {})
@@ -169,7 +172,7 @@ class PostgresStates(CheckedStore):
         try:
             return await self._store(writes, history, *more)
         except DatabaseProblem as problem:
-            if not must_wait(problem):
+            if not (must_wait(problem) or refuses_row(problem)):
                 raise
             return [False] * len(writes)
 

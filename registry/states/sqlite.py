@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from quorate.consensus.engines.sql.port import DatabaseProblem
-from quorate.consensus.engines.sql.sqlite_connection import MEMORY, SqliteConnection, Work
+from quorate.consensus.engines.sql.sqlite_connection import MEMORY, SqliteConnection, SqliteProblem, Work
 from quorate.consensus.engines.sql.sqlite_place import warn_of_reloader, why_not_local
 from quorate.core.runtime.background import own_task
 
@@ -49,7 +49,8 @@ CREATE TEMP TRIGGER store AFTER UPDATE ON writes WHEN NEW.stored BEGIN
         SELECT found.rowid FROM changes CROSS JOIN quorate_parts AS found USING (owner, key, part)
         WHERE changes.owner = NEW.owner AND changes.value IS NULL
     );
-    INSERT OR REPLACE INTO quorate_parts SELECT * FROM changes WHERE owner = NEW.owner AND value IS NOT NULL;
+    INSERT INTO quorate_parts SELECT * FROM changes WHERE owner = NEW.owner AND value IS NOT NULL
+    ON CONFLICT (owner, key, part) DO UPDATE SET value = excluded.value;
 END;
 """
 STORE = """
@@ -57,6 +58,10 @@ UPDATE writes SET clears = :clears, stored = ifnull(
     (SELECT fence BETWEEN writes.since AND writes.fence FROM quorate_fences WHERE owner = writes.owner), :adds
 )
 """
+# After RAISE(FAIL) in a user's trigger, SQLite commits the first half of a statement. So triggers need an explicit transaction.
+STORE_WITHOUT_TRIGGERS = f"""{STORE} WHERE NOT EXISTS (
+    SELECT 1 FROM main.sqlite_master WHERE type = 'trigger' AND lower(tbl_name) IN ('quorate_fences', 'quorate_parts')
+)"""
 STAGED_AT_ONCE = (
     32  # rows. Each statement has to get the GIL back from the event loop, and each length is cached
 )
@@ -109,7 +114,15 @@ class SqliteStates(CheckedStore):
             raise stale(self, fence)
 
     async def save_all(self, writes: Sequence[StateWrite]) -> Sequence[bool]:
-        return await self._store(writes)
+        try:
+            return await self._store(writes)
+        except SqliteProblem as problem:
+            if not _refuses_row(problem):
+                raise
+            return [False] * len(writes)
+
+    def why_row_refused(self, error: Exception) -> str | None:
+        return str(error.__cause__) if isinstance(error, SqliteProblem) and _refuses_row(error) else None
 
     async def delete(self, owner: bytes, fence: Fence) -> None:
         if not all(await self._store([StateWrite(owner, fence, LOWEST, {})], adds=True, clears=True)):
@@ -160,7 +173,10 @@ class SqliteStates(CheckedStore):
             if database is not staged_in:  # this is repeated while another process writes
                 _stage(database, writes)
                 staged_in = database
-            database.execute(STORE, {"adds": adds, "clears": clears})
+            options = {"adds": adds, "clears": clears}
+            if not database.execute(STORE_WITHOUT_TRIGGERS, options).rowcount:
+                database.execute("BEGIN IMMEDIATE")
+                database.execute(STORE, options)
             refused = {owner for (owner,) in database.execute("SELECT owner FROM writes WHERE NOT stored")}
             return [one.owner not in refused for one in writes]
 
@@ -191,6 +207,13 @@ class SqliteStates(CheckedStore):
             warn_of_reloader(self._path)
             if why := why_not_local(self._path):
                 log.warning("%s loses states if two machines use it: %s", self._path, why)
+
+
+def _refuses_row(problem: SqliteProblem) -> bool:
+    # A function in an index or a trigger fails with the same code as a missing table.
+    if problem.code == sqlite3.SQLITE_ERROR:
+        return not str(problem.__cause__).startswith("no such")
+    return problem.code & 0xFF in (sqlite3.SQLITE_CONSTRAINT, sqlite3.SQLITE_TOOBIG, sqlite3.SQLITE_MISMATCH)
 
 
 def _stage(database: sqlite3.Connection, writes: Sequence[StateWrite]) -> None:

@@ -120,9 +120,6 @@ class View(Protocol):
         """Whether it reads the same as a missing part."""
         ...
 
-    def watch_step(self, origin: Transaction) -> Callable[[], None] | None:
-        """Returns what to call after a step of a task that `origin` has started."""
-
     def detached(self, value: Any) -> Any:
         """A reply or an argument, without its connection to the state."""
 
@@ -228,7 +225,7 @@ class Journal(ABC):
             if (task := current_task()) is None or not is_abandoned(task):
                 self.host.warn(
                     f"lets a task {what}, although the message or block that started it has failed. If the task is a part "
-                    "of that message, use asyncio.TaskGroup. If it is a worker, start it in take_over [advice]"
+                    "of that message, use asyncio.TaskGroup. If it is a worker, start it in take_over [notice]"
                 )
                 return
             text = (

@@ -142,8 +142,14 @@ CREATE OR REPLACE FUNCTION @.quorate_hash(jsonb) RETURNS bytea LANGUAGE sql IMMU
 CREATE OR REPLACE FUNCTION @.quorate_hash(numeric) RETURNS bytea LANGUAGE sql IMMUTABLE AS $$ SELECT @.quorate_hash(to_jsonb($1)) $$;
 
 -- Creates or replaces a view. If its columns have changed, it has to be dropped, and gets its grants again.
+-- Default privileges do not apply, because they would bring back a reader whose access was revoked.
 CREATE OR REPLACE FUNCTION @.quorate_view(name text, note text, query text) RETURNS void LANGUAGE plpgsql AS $$
-DECLARE creation text := 'CREATE OR REPLACE VIEW ' || name || ' WITH (security_barrier) AS ' || query; grants text[]; one text;
+DECLARE
+    earlier oid := to_regclass(name);
+    invoker text := (SELECT ', ' || setting FROM pg_class, unnest(reloptions) AS setting WHERE oid = earlier AND starts_with(setting, 'security_invoker'));
+    creation text := concat('CREATE OR REPLACE VIEW ', name, ' WITH (security_barrier', invoker, ') AS ', query);
+    grants text[] := '{}';
+    one text;
 BEGIN
     IF to_regclass(name) IS NOT NULL AND obj_description(to_regclass(name), 'pg_class') IS DISTINCT FROM note THEN
         RAISE USING MESSAGE = name || ' exists, and is not a view of this class. Nothing was changed. Rename it, or move it to another schema';
@@ -157,8 +163,16 @@ BEGIN
                 SELECT '(' || quote_ident(attname) || ')', attacl FROM pg_attribute WHERE attrelid = to_regclass(name)
             ) AS lists (columns, list), aclexplode(list) WHERE privilege_type = 'SELECT');
         EXECUTE 'DROP VIEW ' || name; EXECUTE creation;
-        FOREACH one IN ARRAY grants LOOP BEGIN EXECUTE one; EXCEPTION WHEN undefined_column THEN NULL; END; END LOOP;
     END;
+    FOR one IN SELECT DISTINCT coalesce(nullif(grantee, 0)::regrole::text, 'PUBLIC') FROM pg_class, aclexplode(relacl)
+        WHERE oid = to_regclass(name) AND oid IS DISTINCT FROM earlier AND grantee <> relowner
+    LOOP
+        EXECUTE 'REVOKE ALL ON ' || name || ' FROM ' || one;
+        IF earlier IS NULL THEN
+            RAISE NOTICE USING MESSAGE = concat('default privileges do not apply to views of states. If needed, GRANT SELECT ON ', name, ' TO ', one);
+        END IF;
+    END LOOP;
+    FOREACH one IN ARRAY grants LOOP BEGIN EXECUTE one; EXCEPTION WHEN undefined_column THEN NULL; END; END LOOP;
     EXECUTE 'COMMENT ON VIEW ' || name || ' IS ' || quote_literal(note);
 END $$;
 """

@@ -10,10 +10,12 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
 
+from quorate.consensus.engines.sql.state_tables import PREPARED
 from quorate.registry.models.declared import Declared, Node, Types
 from quorate.registry.models.layout import ORDERS, row_part
 from quorate.registry.records.keys import encode_name, singletons_partition
 from quorate.registry.states.hints import DUE
+from quorate.registry.states.postgres_schema import CREATION
 from quorate.registry.states.remains import LEFT, MAIL
 from quorate.registry.transactions.parts import VERSION
 
@@ -26,6 +28,10 @@ _STORED_VERSION = (
     f"min(encode(value, 'escape')::bigint) FILTER (WHERE part = decode('{VERSION.hex()}', 'hex'))"
 )
 _NO_TABLES = "has no tables of states. Start a node first, or give the schema of its URL as --schema"
+_NEW_TABLES = (
+    "had no tables of states, so they were created. The nodes must use this database and schema. The tables will hold secrets, "
+    "and default privileges apply to them, so REVOKE ALL ON quorate_parts from roles that may only read views"
+)
 _EMPTY = "has no rows yet. For a singleton, give module:Class=NAME. For a renamed class, give its Exports with `formerly`"
 _UNKNOWN = "is NULL in some rows, and a view cannot run its default_factory. Give the field a plain default, or read it in a call to each entity, which stores it"
 
@@ -43,8 +49,7 @@ class Source:
 def creation(schema: str, sources: Sequence[Source]) -> str:
     home = _name(schema)
     steps = [
-        f"IF to_regclass({_path(schema, 'quorate_parts')}) IS NULL THEN",
-        f"    RAISE USING MESSAGE = {_text(f'the schema {schema} {_NO_TABLES}')};\nEND IF;",
+        _require_tables(schema),
         FUNCTIONS.replace("@", home),
         _for_functions(schema, "'GRANT EXECUTE ON FUNCTION ' || one || ' TO PUBLIC'"),
     ]
@@ -154,6 +159,26 @@ class _Views:
         if (kind := self._columns.type_of(node)) == "jsonb":
             return f"nullif({value}, 'null')"
         return f"{self._home}.quorate_as({value}, NULL::{kind})"
+
+
+def _require_tables(schema: str) -> str:
+    """A new database gets the tables, because its migrations run before any node. In one with a store, the schema is a mistake.
+
+    The lock is that of a node which founds its cluster. The search path is restored for the rest of the migration.
+    """
+    return f"""PERFORM pg_advisory_xact_lock(hashtext({_text(f"quorate {schema}")})) WHERE to_regclass({_path(schema, "quorate_parts")}) IS NULL;
+IF NOT EXISTS (SELECT FROM pg_tables WHERE schemaname = {_text(schema)} AND tablename = 'quorate_parts') THEN
+    IF EXISTS (SELECT FROM pg_tables WHERE tablename = 'quorate_head') THEN
+        RAISE USING MESSAGE = {_text(f"the schema {schema} {_NO_TABLES}")};
+    END IF;
+    IF to_regnamespace({_path(schema)}) IS NULL THEN CREATE SCHEMA {_name(schema)}; END IF;
+    one := current_setting('search_path');
+    PERFORM set_config('search_path', {_path(schema)}, true);
+    EXECUTE $tables${CREATION}$tables$;
+    COMMENT ON TABLE quorate_fences IS {_text(PREPARED)};
+    PERFORM set_config('search_path', one, true);
+    RAISE NOTICE USING MESSAGE = {_text(f"the schema {schema} {_NEW_TABLES}")};
+END IF;"""
 
 
 def _block(steps: Sequence[str]) -> str:

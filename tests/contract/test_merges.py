@@ -10,7 +10,7 @@ from quorate.registry.records.keys import ENTITIES
 from tests.registry.support import next_write
 
 from .probes import Probe
-from .stage import FIRST, SECOND, on_stage
+from .stage import FIRST, KINDS, SECOND, on_stage
 
 
 class Merges(Probe):
@@ -92,15 +92,16 @@ async def test_an_owner_that_is_cut_off_in_a_merge_does_not_double_the_state(sta
 
 @pytest.mark.long
 @pytest.mark.slow
-@on_stage(Merges)
-async def test_a_state_whose_share_in_a_merge_is_unknown_is_logged_and_not_merged(stage, caplog):
-    only(stage, key := "entity/Merges")
+@pytest.mark.parametrize("style", ["Merges", "MergesInMemory"])
+@pytest.mark.parametrize("kind", KINDS)
+@on_stage(Merges, MergesInMemory)
+async def test_an_owner_that_is_cut_off_in_a_merge_keeps_its_unsaved_changes(stage, kind, style):
+    only(stage, key := f"{kind}/{style}")
     await park(stage)
     await stage.tell("save", "saved")
     await stage.tell("note", "unsaved")
     await cut_off_in_the_merge(stage, key, lands=False)
-    assert await words(stage) == {key: ["a", "parked", "saved"]}
-    assert any("cannot be merged" in text and "unsaved" in text for text in caplog.messages)
+    assert await words(stage) == {key: ["a", "parked", "saved", "unsaved"]}
 
 
 @pytest.mark.long

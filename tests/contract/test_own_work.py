@@ -7,8 +7,10 @@ from contextlib import suppress
 
 import pytest
 
+import quorate
 from quorate import every
 from quorate.jepsen_like import simulate
+from quorate.registry.objects.schedule import apart
 from tests.core.servers.library import Pool
 
 from .probes import Probe
@@ -204,3 +206,19 @@ def test_work_that_cannot_save_after_retire_leaves_no_error_to_the_event_loop(st
             await stage.sim.run_for(1)
 
     simulate(main)  # raises for an exception that was never retrieved
+
+
+def test_work_that_fails_just_before_its_object_is_abandoned_is_logged(caplog):
+    async def work():
+        raise quorate.NoQuorum("no majority")
+
+    async def main():
+        waiting = apart(work)
+        woken = waiting.send(None)
+        await asyncio.wait([woken])
+        waiting.close()  # as a gate does once another node may act
+
+    simulate(main)
+    assert [type(one.exc_info[1]) for one in caplog.records if "was stopping" in one.message] == [
+        quorate.NoQuorum
+    ]

@@ -68,7 +68,9 @@ def test_records_in_and_about_a_singleton_or_entity_have_all_fields(
             ref.cast(Talker.crash)
             await sim.run_for(5)
             all_four = pid.node, "one", fence, str(pid)
-            assert list(map(fields, filtered.records)) == [all_four, all_four, (None,) * 4, all_four]
+            *records, drop = filtered.records
+            assert list(map(fields, records)) == [all_four, all_four, (None,) * 4, all_four]
+            assert fields(drop) == all_four and "dropped" in drop.getMessage()
             fence, pid = await ref.call(Talker.talk)
             filtered.clear()
             await sim.start(sim.short(pid.node), sim.node(sim.short(pid.node)).drain())

@@ -26,12 +26,17 @@ def use(number: int) -> str:
     return sections[0] + sections[number]
 
 
-def test_a_name_of_the_readme_is_called_from_another_node_also_in_a_second_run(tmp_path: Path) -> None:
+def test_the_singleton_of_the_readme_survives_its_node_also_in_a_second_run(tmp_path: Path) -> None:
     text = with_ports(use(1), free_base_port())
-    save_program(text, "greeter.py", tmp_path)
+    save_program(text, "cluster.py", tmp_path)
     _, command = blocks(text, "sh")
+    (printed,) = blocks(text, "text")
+    owner = re.compile(r" on \S+")  # other ports give another ring
     for _ in range(2):
-        assert run(f"exec 2>log; {command}", tmp_path) == (0, *blocks(text, "text"))
+        code, output = run(f"exec 2>log; {command}", tmp_path)
+        assert (code, owner.sub("", output)) == (0, owner.sub("", printed))
+        first, second = owner.findall(output)
+        assert first != second
         assert "Traceback" not in (tmp_path / "log").read_text()
 
 

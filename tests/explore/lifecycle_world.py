@@ -15,6 +15,7 @@ Each disturbance counts as a fault, so `faults` limits the length of a story, an
 
 import asyncio
 import logging
+from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
@@ -200,6 +201,10 @@ class Run(Activation):
     def _report(self, *failure: object) -> None:
         """That is only for operators."""
 
+    def _drops_state(self) -> bool:
+        """That decides only about a report."""
+        return False
+
     def _taking(self, steps: Any, *how: object) -> "asyncio.Future[Any]":
         steps.close()
         self.control.taking = True
@@ -223,8 +228,9 @@ class Home(Shard):
     name, fence, now_s, clock, waiting, keys = KEY, FENCE, 0.0, None, {}, Keys(None)
     is_open = over = was_durable = _quiescing = _jobs_held = False
     _change = _on_end = _waker = None
-    lease = site = kernel = pacer = states = property(lambda self: self)
-    listener = None
+    lease = site = kernel = pacer = states = reports = property(lambda self: self)
+    listener = kind = None
+    counts = property(lambda self: Counter())  # only for reports, so no part of the searched state
 
     def __init__(self, *, alone: bool) -> None:
         self.alone, self.lease_valid, self.is_open, self.over = alone, True, False, False
@@ -247,6 +253,9 @@ class Home(Shard):
 
     def log(self, *about: object) -> Any:
         return SILENT
+
+    def dropped(self, *report: object, **how: object) -> None:
+        """That is only for operators."""
 
     def valid(self) -> bool:
         return self.lease_valid

@@ -35,21 +35,21 @@ class Trial:
 
     def sound(self, group: Group, mutants: list[Mutant]) -> str | None:
         """The first test that fails without any mutant, of those that the mutants are tried with first."""
-        return self._run(sorted({group.first_of(mutant) for mutant in mutants}))
+        return self.first_failure(sorted({group.first_of(mutant) for mutant in mutants}))
 
     def caught(self, group: Group, mutant: Mutant) -> str | None:
         """The test that catches a mutant; None when all of the group pass."""
         original = group.apply(self._copy, mutant)
         try:
-            found = self._run([group.first_of(mutant)])
+            found = self.first_failure([group.first_of(mutant)])
             if found is None and not group.only_first:
-                found = self._run(group.all_tests(self._copy))
+                found = self.first_failure(group.all_tests(self._copy))
                 found = None if found is None else f"{found}, and not {mutant.first}"
             return found
         finally:
             group.path_of(self._copy, mutant).write_text(original)
 
-    def _run(self, tests: list[str]) -> str | None:
+    def first_failure(self, tests: list[str]) -> str | None:
         """The name of the first of these tests that fails, or None when all pass."""
         try:
             done = self._python("-m", "pytest", "-q", "-x", "--tb=no", "--no-header", *tests)

@@ -8,6 +8,7 @@ from typing import Any
 from quorate.jepsen_like.runs.spec import RunSpec
 
 from . import convoy_plants as convoy
+from . import merge_plants as merges
 from . import outbox_plants as outbox
 from . import pool_plants as pools
 from . import process_plants as process
@@ -234,6 +235,23 @@ _ALL = (
         process.large_state_forgotten,
         "memory",
         faults="partition,pause,link",
+    ),
+    PlantedBug(
+        "failed-call-crashes",
+        "an object whose call fails in a partition crashes without `hand_over`",
+        merges.failed_call_crashes,
+        "handoff",
+        faults="partition-one",
+        nodes=5,
+    ),
+    PlantedBug(
+        "merge-without-saves",
+        "a merge is not saved before and after, so a second cut during it loses a state",
+        merges.merge_without_saves,
+        "handoff",
+        faults="partition-one,database-cut",
+        nodes=5,
+        store="sql",
     ),
     _by_default(
         "older-memory-wins",

@@ -175,12 +175,12 @@ def older_memory_wins() -> Iterator[None]:
     interrupted = vars(Activation)["interrupted"].fget
     midway = property(lambda self: interrupted(self) and self.record.doubt is None)
 
-    async def by_fence(self: StatesByKey, key: bytes, left: Left, level: int) -> None:
+    async def by_fence(self: StatesByKey, key: bytes, left: Left, used_since: str) -> None:
         record = self.record(key)
         replaces = key in self._adopting and left.interrupted is None
         if replaces and record.last is not None and fence_in(record.last) == left.fence:
             left = left._replace(revision=record.revision)
-        await adopt(self, key, left, level)
+        await adopt(self, key, left, used_since)
 
     def on_any_base(self: Custody, offer: ParkedStateOffer, missing: Missing, history: History) -> bool:
         return may_begin_with(self, offer, replace(missing, base=0), history)

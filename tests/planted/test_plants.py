@@ -65,7 +65,7 @@ from tests.registry.names.test_registry import Names
 from tests.registry.support import Ledger, Singles, next_write
 from tests.support import ManualClock, SeededEntropy, run
 
-from . import convoy_plants, outbox_plants, pool_plants, reminder_plants, stream_plants
+from . import convoy_plants, merge_plants, outbox_plants, pool_plants, reminder_plants, stream_plants
 from .bugs import BUGS
 
 ABC = Configuration(frozenset("abc"))
@@ -608,6 +608,8 @@ RIGHT: dict[str, Callable[[], bool]] = {
     "due-reminder-displaced": keeps_the_contract(
         "singleton", DurableByReminderThatGoesOn, struck_by(contract.kill), 1.0
     ),
+    "failed-call-crashes": merge_plants.a_failed_call_loses_nothing,
+    "merge-without-saves": merge_plants.a_cut_in_a_merge_loses_nothing,
     "sent-before-the-commit": outbox_plants.an_unsaved_message_has_no_effect,
     "receiver-forgets-at-a-start": outbox_plants.a_repeated_message_has_one_effect,
     "read-before-its-commit": convoy_plants.a_read_waits_for_the_commit_that_it_has_seen,

@@ -5,6 +5,8 @@ The standard library and other packages keep the real system, because their Wind
 
 import asyncio
 import builtins
+import selectors
+import socket
 import sys
 from types import ModuleType, SimpleNamespace
 
@@ -68,6 +70,16 @@ def not_on_the_proactor(method):
     return refusing
 
 
+def only_for_sockets(register):
+    def checking(selector, file, *arguments, **options):
+        if caller_is_quorate() and not isinstance(file, socket.socket):
+            raise OSError("Windows has no selector for pipes")
+        return register(selector, file, *arguments, **options)
+
+    return checking
+
+
 builtins.__import__ = windows_import
+selectors.DefaultSelector.register = only_for_sockets(selectors.DefaultSelector.register)
 for one in ("add_reader", "add_writer", "add_signal_handler"):
     setattr(asyncio.SelectorEventLoop, one, not_on_the_proactor(getattr(asyncio.SelectorEventLoop, one)))

@@ -149,6 +149,21 @@ def test_the_lease_applies_while_work_may_outlive_the_node(url, start, tmp_path,
         until(lambda: "no longer valid" in busy.output())
 
 
+@pytest.mark.parametrize("store", ["raft", "sqlite", "postgresql"])
+def test_a_node_without_quick_takeover_leaves_no_proof_but_is_a_witness(request, start, store):
+    if store == "raft":
+        voter = f"v@127.0.0.1:{run(free_port())}"
+        start("voter", name=voter, cookie=COOKIE, data_dir="v")
+        options = {"name": "m@127.0.0.1", "cluster": [voter], "cookie": COOKIE}
+    else:
+        options = {"store": "sqlite://quorate.db" if store == "sqlite" else request.getfixturevalue("url")}
+    witness, slow = (start(one, quick_takeover=False, **options) for one in ("witness", "slow"))
+    kill(slow)
+    kill(start("plain", **options))
+    until(lambda: is_free(witness, "plain"))
+    assert not is_free(witness, "slow")
+
+
 def test_on_raft_a_death_counts_only_when_the_guards_have_ended(start):
     name = f"v@127.0.0.1:{run(free_port())}"
     voter = start("voter", name=name, cookie=COOKIE, data_dir="v")

@@ -6,6 +6,7 @@ import json
 import re
 import shutil
 import subprocess
+import tracemalloc
 from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
@@ -14,10 +15,14 @@ from typing import Any
 from zoneinfo import ZoneInfo
 
 import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
 
 import quorate
+from quorate.cli import json_documents
 from quorate.cli.entity_import import Import
 from quorate.cli.failures import FAILED, UNREACHABLE, USAGE
+from quorate.core import RemoteError, TooLarge
 from tests.support import run
 
 from . import test_entity_commands as commands
@@ -45,9 +50,137 @@ def test_a_file_is_read_as_editors_and_jq_save_it(encoding):
         assert read(text.encode(encoding)) == LINES
 
 
+def joined(lines, **options):
+    return "\n".join(json.dumps(one, **options) for one in lines)
+
+
+LAYOUTS = pytest.mark.parametrize(
+    ("write", "indent"), [(write, indent) for write in (joined, json.dumps) for indent in (None, 0, 2)]
+)
+TEXTS = st.text('{}[],:"\\\n é\ufeff', max_size=6)
+JSON = st.recursive(
+    TEXTS | st.none(), lambda inner: st.lists(inner) | st.dictionaries(TEXTS, inner), max_leaves=8
+)
+
+
+def between(value):
+    return [LINES[0], {"key": "c", "version": 0, "state": {"a": value}}, LINES[1]]
+
+
+@LAYOUTS
+def test_arrays_and_many_lines_are_read(write, indent, capsys):
+    lines = between([LINES[0] | {"key": "no entity"}])
+    assert read(write(lines, indent=indent).encode()) == lines
+    assert read(b"\n".join(write([one], indent=indent).encode("utf-8-sig") for one in lines)) == lines
+    assert not capsys.readouterr().err
+
+
+@pytest.mark.long
+@settings(max_examples=200, deadline=None)
+@given(JSON, st.sampled_from([joined, json.dumps]), st.integers(1, 9), st.randoms(use_true_random=True))
+def test_spaces_and_the_size_of_reads_mean_nothing(value, write, size, random):
+    tokens = re.findall(r'"(?:\\.|[^"])*"|\w+|\S', write(between(value), ensure_ascii=False))
+    text = "".join(token + random.choice(["", "", "\n", "\n  ", "\n\n"]) for token in tokens)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(json_documents, "READ_CHARACTERS", size)
+        assert read(text.encode()) == between(value)
+
+
+@pytest.mark.parametrize("form", ["%s\n%s\n%s\n", "[\n%s,\n%s,\n%s\n]"])
+@pytest.mark.parametrize("indent", [None, 1])
+def test_an_object_that_is_cut_anywhere_costs_no_other(form, indent, capsys):
+    first, whole, last = (json.dumps(one, indent=indent) for one in between([{"b": "\\"}, 1]))
+    for end in range(1, len(whole)):
+        assert read((form % (first, whole[:end], last)).encode()) == LINES
+        assert capsys.readouterr().err.count("refused") == 1
+
+
+@LAYOUTS
+def test_a_mistake_is_named_by_its_line_and_column(write, indent, capsys):
+    text = write(between([True]), indent=indent).replace("true", "True")
+    before = text.partition("True")[0].split("\n")
+    assert read(text.encode()) == LINES
+    item = "" if write is joined else ", item 2"
+    assert (
+        f"line {len(before)}{item}: refused: invalid JSON in column {len(before[-1]) + 1}:"
+        in capsys.readouterr().err
+    )
+
+
+def test_damage_says_how_far_it_reaches(capsys):
+    assert read(b'[{"key": 1, ' + json.dumps(LINES)[1:].encode()) == LINES
+    assert "up to line 1, column 12 is skipped" in capsys.readouterr().err
+    assert read(b"a title\nof two lines\n" + TEXT.encode()) == LINES
+    assert "up to the end of line 2 is skipped" in capsys.readouterr().err
+
+
+def test_a_surplus_brace_does_not_import_half_a_state(capsys):
+    assert read(b'{"key": 1, "version": 0, "state": {"a": {}}}, "b": 2}}\n' + TEXT.encode()) == LINES
+    assert "line 1: refused: invalid JSON: more text follows" in capsys.readouterr().err
+
+
+def test_an_array_with_other_items_or_without_its_end_says_so(capsys):
+    assert read(json.dumps([LINES[0], None, LINES[1]])[:-1].encode()) == LINES
+    assert capsys.readouterr().err.splitlines() == [
+        "line 1, item 2: refused: it is no JSON object",
+        'line 1: refused: the array lacks its "]", so the file may be cut short',
+    ]
+
+
+@LAYOUTS
+def test_deep_nesting_is_refused_on_every_python(write, indent, capsys):
+    text = write(between(True), indent=indent).replace("true", "[" * 2000 + "]" * 2000)
+    assert read(text.encode()) == LINES
+    (refusal,) = capsys.readouterr().err.splitlines()
+    assert refusal.endswith("refused: it is nested too deeply")
+
+
+@LAYOUTS
+def test_a_huge_object_is_refused_in_bounded_memory(write, indent, capsys, monkeypatch):
+    monkeypatch.setattr(json_documents, "HELD_BYTES", 300_000)
+    data = write(between(["x" * 3_000_000, *[{"b": "x" * 30_000}] * 100]), indent=indent).encode()
+    tracemalloc.start()
+    try:
+        assert read(data) == LINES
+        assert tracemalloc.get_traced_memory()[1] < 2_000_000
+    finally:
+        tracemalloc.stop()
+    (refusal,) = capsys.readouterr().err.splitlines()
+    assert "refused: it is over 8 MiB" in refusal
+
+
+def test_the_limit_is_for_each_item_without_its_indentation(capsys):
+    data = json.dumps([*between("x" * 9_000_000), LINES[0] | {"key": "d"}])
+    assert [one["key"] for one in read(data.replace('"d"', " " * 9_000_000 + '"d"').encode())] == [*"abd"]
+    assert "line 1, item 2: refused: it is over 8 MiB" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("limit_bytes", "cure"), [(90, "import_state"), (1000, "Upgrade")])
+def test_a_line_that_no_request_can_carry_ends_no_import(limit_bytes, cure, capsys):
+    async def send(lines):
+        if (size_bytes := sum(map(len, lines))) > limit_bytes:
+            raise TooLarge("too large", size_bytes=size_bytes, limit_bytes=limit_bytes)
+        try:
+            return [["changed", ""] for _ in map(json.loads, lines)]  # as 0.5.0 does
+        except ValueError as error:
+            raise RemoteError(type(error).__name__, str(error)) from None
+
+    job = Import(dry_run=False)
+    asyncio.run(job.run(io.BytesIO(joined(between([*range(100)] * 10)).encode()), send))
+    assert job.summary() == "2 changed, 1 refused"
+    assert re.match(f"line 2: refused: .*{cure}", capsys.readouterr().err)
+
+
 def test_each_bad_line_is_named_and_the_others_are_sent(capsys):
-    assert read(b'{"key": \n' + (2 * TEXT).encode() + b'{"a": 1, "a": 2}\n{"\xe9": 1}\n[]') == LINES
-    causes = {1: "invalid JSON", 4: "line 2 has", 5: "line 3 has", 6: "twice", 7: "UTF-8", 8: "jq -c"}
+    assert read(b'{"key": \n' + (2 * TEXT).encode() + b'{"a": 1, "a": 2}\n{"\xe9": 1}\n[7]') == LINES
+    causes = {
+        1: "invalid JSON",
+        4: "line 2 has",
+        5: "line 3 has",
+        6: "twice",
+        7: "UTF-8",
+        "8, item 1": "no JSON object",
+    }
     for (number, cause), line in zip(causes.items(), capsys.readouterr().err.splitlines(), strict=True):
         assert line.startswith(f"line {number}: refused")
         assert cause in line
@@ -128,5 +261,20 @@ def test_a_migration_is_rolled_back_as_the_manual_says(url, typed, tmp_path):
             assert "imported before" in await imported(line, "--overwrite")
         assert "no running node" in await imported(line, code=FAILED)
         assert "need --import" in await typed("order", "--delete", "7", "--dry-run", code=USAGE)
+
+    run(main())
+
+
+@pytest.mark.long
+def test_a_state_whose_json_exceeds_a_request_is_imported(url, typed, tmp_path):
+    values = ["small", "\0" * 800_000]
+    lines = [{"key": key, "version": 0, "state": {"cents": [one]}} for key, one in enumerate(values)]
+    (file := tmp_path / "orders.jsonl").write_text(joined(lines))
+
+    async def main():
+        async with commands.running(url, exports=[Old], listen_host="127.0.0.1") as node:
+            assert await typed("order", "--import", str(file), "--create") == "2 created\n"
+            for key, one in enumerate(values):
+                assert (await node.entities(Old).show(key)).state == {"cents": [one]}
 
     run(main())

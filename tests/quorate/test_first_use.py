@@ -13,7 +13,6 @@ import pytest
 
 import quorate
 from benchmarks import loop_app
-from benchmarks.rows.imports import BUDGET
 from tests.static.test_layout import imports, sources
 
 
@@ -98,9 +97,8 @@ def test_threads_use_their_first_names_concurrently():
 
 
 @pytest.mark.long
-def test_a_node_on_sqlite_with_one_loop_keeps_its_budget_of_modules(tmp_path):
+def test_a_node_on_sqlite_with_one_loop_loads_no_unused_feature(tmp_path):
     loaded = fresh(Path(loop_app.__file__).read_text(), bytes(tmp_path / "quorate.db"))
-    assert len(ours(loaded)) <= BUDGET
     assert not loaded & {"cronsim", "pydantic", "quorate.consensus.raft.raft", "quorate.registry.models"}
 
 

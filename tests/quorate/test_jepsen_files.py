@@ -289,7 +289,7 @@ def test_a_run_at_the_limits_is_accepted() -> None:
         ('{"watchdog": "false"}', "watchdog must be true or false"),
         ('{"order": "FIFO"}', "order must be fifo, seeded or null"),
         ('{"operations": [{"at_s": "1", "client": 0, "f": "f", "key": "k"}]}', "at_s must be a number"),
-        ("[" * 30_000, "nested too deeply"),
+        ("[" * 1_000_000, "nested too deeply"),  # from Python 3.14 on, only the stack's size limits the depth
         (json_lines(), "expected one JSON object"),
     ],
     ids=lambda text: text[:30],

@@ -1,8 +1,8 @@
-"""From Python 3.14 on, a name under `TYPE_CHECKING` needs no quotes. `tests/test_installs.py` runs these on the newest Python."""
+"""From Python 3.14 on, a name under `TYPE_CHECKING` needs no quotes."""
 
 import sys
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 import quorate
 
@@ -49,3 +49,24 @@ def test_declarations_may_have_names_that_only_a_type_checker_knows():
     quorate.cron("* * * * *")(report)
     quorate.factory(Made, [])
     quorate.sim_test(scenario)
+
+
+def test_a_model_may_have_a_base_whose_annotations_were_never_read():
+    """The first read of a class's annotations adds to its `__dict__`."""
+    Item = TypeVar("Item")
+
+    class Described:
+        def describe(self):
+            return f"{self.item} in a box"
+
+    @dataclass
+    class Box(Described, Generic[Item]):
+        item: Item | None = None
+
+    class Shelf(quorate.Durable[Box[int]], name="shelf"):
+        def put(self, item: int) -> str:
+            self.state.item = item
+            return self.state.describe()
+
+    with quorate.Sandbox(Shelf) as box:
+        assert box.entity(Shelf, "top").call(Shelf.put, 3) == "3 in a box"

@@ -5,6 +5,7 @@ import io
 import json
 import math
 import os
+import random
 import re
 import shlex
 import subprocess
@@ -15,7 +16,7 @@ from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any, NamedTuple
 from urllib.parse import quote
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -24,7 +25,8 @@ import asyncpg
 import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
-from pydantic import AliasChoices, BaseModel, Field, SecretStr
+from pydantic import AliasChoices, BaseModel, Field, PlainValidator, SecretStr, TypeAdapter, field_validator
+from typing_extensions import TypedDict
 
 import quorate
 from quorate.cli import main as command
@@ -149,6 +151,51 @@ class Upgraded(Show, name="former"):
     def upgrade(self, old) -> None:
         for seat in (*old.state["seats"].values(), *old.state["best"]):
             seat["cents"] = 100 * seat.pop("euros")
+
+
+class Header(TypedDict):
+    token: Annotated[str, Field(repr=False)]
+
+
+class Pair(NamedTuple):
+    token: str = Field(repr=False)
+
+
+@dataclass
+class Key:
+    token: SecretStr
+
+
+@dataclass
+class Pin:
+    token: str = field(repr=False)
+
+
+def plainly(kind):
+    return Annotated[kind, PlainValidator(lambda value: TypeAdapter(kind).validate_python(value))]
+
+
+@dataclass
+class Login:
+    buyer: Buyer | None = None
+    pid: quorate.Pid | None = None
+    order: quorate.Ref[Order] | None = None
+    password: str = Field(default="", repr=False)
+    annotated: Annotated[str, Field(repr=False)] = ""
+    header: Header | None = None
+    pair: Pair | None = None
+    plain_key: plainly(Key) | None = None
+    plain_pin: plainly(Pin) | None = None
+    mixed: tuple[Buyer, dict[str, plainly(Buyer)]] | None = None
+    validated: Buyer | None = None
+
+    @field_validator("validated", mode="plain")
+    @classmethod
+    def _validate(cls, value):
+        return value and Buyer.model_validate(value)
+
+
+class Account(quorate.Durable[Login], name="account"): ...
 
 
 RENAMED = quorate.Exports()
@@ -339,6 +386,67 @@ def test_a_role_with_one_view_gets_no_secret_and_no_other_class_and_cannot_write
     run(main())
 
 
+def test_no_form_of_a_secret_becomes_a_column():
+    columns = re.findall(r'AS "(\w+)"', views("s", "Account"))
+    assert columns == ["key", "key_hash", "state_version", "buyer", "pid", "order"]
+
+
+def test_default_privileges_give_no_view_a_reader(server):
+    async def main():
+        async with cluster(server, "g", Order) as (_, database):
+            await database.execute("""
+                CREATE ROLE anon; CREATE ROLE clerk; ALTER DEFAULT PRIVILEGES IN SCHEMA g GRANT ALL ON TABLES TO anon, PUBLIC
+            """)
+            readers = "SELECT one FROM unnest('{anon,clerk}'::text[]) AS one WHERE has_any_column_privilege(one, 'g.order', 'SELECT')"
+            await database.execute(views("g", "Order"))
+            assert await rows(database, readers) == []
+            await database.execute("GRANT SELECT (cents) ON g.order TO clerk")
+            for kind in ("Order", "Later"):
+                await database.execute(views("g", kind))
+                assert await rows(database, readers) == [("clerk",)]
+
+    run(main())
+
+
+def test_a_view_keeps_security_invoker(server):
+    async def main():
+        async with cluster(server, "i", Order) as (_, database):
+            if database.get_server_version().major < 15:
+                pytest.skip("security_invoker needs PostgreSQL 15")
+            await database.execute(f"{views('i', 'Order')} ALTER VIEW i.order SET (security_invoker)")
+            for kind in ("Order", "Later"):
+                await database.execute(views("i", kind))
+                options = await database.fetchval(
+                    "SELECT reloptions FROM pg_class WHERE oid = to_regclass('i.order')"
+                )
+                assert options == ["security_barrier=true", "security_invoker=true"]
+
+    run(main())
+
+
+@pytest.mark.parametrize(("name", "schema"), [("beside", "public"), ("odd", ODD), ("separate", "billing")])
+def test_views_from_the_migration_of_a_new_database_show_later_states(server, tmp_path, caplog, name, schema):
+    servers.run_postgres_program("psql", "-d", server, "-c", f"CREATE DATABASE {name}")
+    address = server.replace("/postgres?", f"/{name}?")
+    url, query = f"{address}&schema={quote(schema)}", f"SELECT cents FROM {quoted(schema)}.order"
+    store, states = (f"sqlite://{tmp_path}/log.db", url) if name == "separate" else (url, None)
+
+    async def main():
+        database = await asyncpg.connect(address)
+        async with database.transaction():
+            await database.execute(views(schema, "Later") + views(schema, "Order"))
+            assert await database.fetchval("SHOW search_path") == '"$user", public'
+        assert await rows(database, query) == []
+        async with running(store, states=states, exports=[Order]) as node:
+            await place(node, 7)
+        async with running(url, exports=[Order]):
+            assert ("older than this new cluster" in caplog.text) == (name == "separate")
+        assert await rows(database, query) == [(7,)]
+        await database.close()
+
+    run(main())
+
+
 def test_old_and_odd_states_fail_no_query(server):
     states = {
         "a": {"amount": 1, "status": Status.PAID, "buyer": Buyer(id=2), "guests": {"g": {"gone": "hush"}}},
@@ -487,6 +595,9 @@ def test_the_queries_of_the_manual_run_and_a_key_uses_an_index(server):
             assert re.search(r"Index Cond[^\n]*sha256\(\w*\.?key\) =", await plan(queries[-1], database))
             await database.execute(*_queries("CREATE INDEX"))
             assert "quorate_by_key" in await plan("SELECT * FROM billing.order WHERE key = 'o7'", database)
+            key = random.Random(1).randbytes(1500).hex()  # too long for a B-tree
+            await node.entity(Order, key).within(60).call(Order.place, 3)
+            assert await rows(database, "SELECT cents FROM billing.order WHERE key = $1", key) == [(3,)]
 
     async def plan(query, database):
         return "\n".join(line for (line,) in await rows(database, f"EXPLAIN {query}"))

@@ -57,6 +57,46 @@ STARTS = """
 with quorate.start(store="sqlite://q.db") as cluster:
     cluster.ready(timeout_s=60)
 """
+BLOCKS = """
+import time
+import quorate
+
+starts = []
+
+@quorate.only_one("poll")
+def poll(own):
+    starts.append(own.fence)
+    time.sleep(3600)
+"""
+CRASHES = """
+from blocks import poll, starts
+
+with quorate.Sandbox(poll) as box:
+    box.advance(seconds=15)
+    box.restart(crash=True)
+    box.advance(seconds=15)
+print(len(starts))
+"""
+ENCODED = """
+from unittest.mock import patch
+from quorate.consensus.engines.sql.sqlite_url import sqlite_path
+
+url = "sqlite:///C%3A%5Capp%5Cq.db"
+print(sqlite_path(url), flush=True)
+with patch("os.path.isfile", return_value=True), patch("os.access", return_value=True):  # as 0.5.0 has left it
+    print(sqlite_path(url))
+"""
+READS_EARLY = """
+import asyncio, socket
+from quorate.core.runtime.early_reads import check_loop, with_data
+
+with asyncio.Runner() as runner:
+    check_loop(runner.get_loop())
+sender, receiver = socket.socketpair()
+with sender, receiver:
+    sender.send(b"x")
+    print(with_data({sender.fileno(): print, receiver.fileno(): print}, 10_000) == [receiver.fileno()])
+"""
 
 
 @pytest.fixture
@@ -114,6 +154,39 @@ def test_states_outlast_their_node(windows, arguments):
     assert (re.findall(r"^\d$", said, re.MULTILINE), code) == (["1", "2"], 0) and "Traceback" not in said, (
         said
     )
+
+
+def test_seeds_run_in_several_processes(windows):
+    said, code = ended(windows(command("jepsen sim --workload register --seeds 1..2 --jobs 2")))
+    assert code == 0 and "2 seeds: 2 valid" in said, said
+
+
+def test_a_sandbox_restarts_a_blocking_loop(windows, tmp_path):
+    (tmp_path / "blocks.py").write_text(BLOCKS)
+    assert ended(windows(CRASHES)) == ("2\n", 0)
+
+
+@pytest.mark.parametrize(
+    ("dev", "counts", "words"),
+    [(True, ["1", "2"], "poll does not run on this node"), (False, [], "QUORATE_DEV=1")],
+)
+def test_only_development_mode_starts_without_a_blocking_loop(windows, tmp_path, dev, counts, words):
+    (tmp_path / "blocks.py").write_text(BLOCKS)
+    program = COUNTER.format(f"store='sqlite://q.db', dev={dev}").replace("[Counter]", "[Counter, poll]")
+    said, _ = ended(windows("from blocks import poll" + program))
+    assert re.findall(r"^\d$", said, re.MULTILINE) == counts, said
+    assert words in said
+    assert ("Traceback" not in said) == dev
+
+
+def test_a_selector_loop_is_read_early(windows):
+    assert ended(windows(READS_EARLY)) == ("True\n", 0)
+
+
+def test_the_encoded_path_of_django_is_decoded_unless_a_file_has_that_name(windows):
+    said, _ = ended(windows(ENCODED))
+    assert said.splitlines()[0] == r"C:\app\q.db"
+    assert said.splitlines()[-1] == "/C%3A%5Capp%5Cq.db"
 
 
 def test_a_url_may_begin_with_a_drive(windows):

@@ -28,5 +28,11 @@ def third(tmp_path):
 
 
 @pytest.fixture
-def fourth(tmp_path):
-    return unpacked("71e70bd0", tmp_path / "fourth")
+def fifth(tmp_path):
+    return unpacked("c9c6f4a1", tmp_path / "fifth")
+
+
+@pytest.fixture(params=["71e70bd0", "c9c6f4a1"])
+def release(request, tmp_path):
+    """Each one from the fourth on."""
+    return unpacked(request.param, tmp_path / "release")

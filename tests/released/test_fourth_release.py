@@ -1,4 +1,4 @@
-"""What 71e70bd0 has stored opens, whole: the earlier formats, and those of `bank.py`."""
+"""What 71e70bd0 and each later release have stored opens, whole: the earlier formats, and those of `bank.py`."""
 
 from functools import partial
 
@@ -68,40 +68,40 @@ async def open_bank(setup, folder, server=None):
         await check_bank(node)
 
 
-def test_a_cluster_has_every_kind_of_record(fourth):
-    check_cluster(fourth / "cluster", facts(fourth), parked=True)
+def test_a_cluster_has_every_kind_of_record(release):
+    check_cluster(release / "cluster", facts(release), parked=True)
 
 
-def test_a_backup_has_what_was_saved(fourth, tmp_path):
-    assert restore(tmp_path / "restored", fourth / "store.backup") == DONE
-    check_cluster(tmp_path / "restored", facts(fourth), parked=False)
+def test_a_backup_has_what_was_saved(release, tmp_path):
+    assert restore(tmp_path / "restored", release / "store.backup") == DONE
+    check_cluster(tmp_path / "restored", facts(release), parked=False)
 
 
-def test_states_that_only_their_file_has(fourth):
-    run(check_alone(fourth / "sqlite/node", f"sqlite://{fourth}/sqlite/states.db"))
-    run(check_alone(fourth / "voters/node", "voters"))
+def test_states_that_only_their_file_has(release):
+    run(check_alone(release / "sqlite/node", f"sqlite://{release}/sqlite/states.db"))
+    run(check_alone(release / "voters/node", "voters"))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("setup", SETUPS)
-def test_each_store_has_the_earlier_kinds_of_records(fourth, setup):
+def test_each_store_has_the_earlier_kinds_of_records(release, setup):
     async def main():
-        async with shop(setup, fourth / "shop", server) as node:
-            await check_shop(node, facts(fourth)[setup], ROWS + 1)
+        async with shop(setup, release / "shop", server) as node:
+            await check_shop(node, facts(release)[setup], ROWS + 1)
 
-    with server_with(fourth / "shop" / setup) as server:
+    with server_with(release / "shop" / setup) as server:
         run(main())
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("setup", SETUPS)
-def test_each_store_has_its_models_outboxes_and_reminders(fourth, setup):
-    with server_with(fourth / "bank" / setup) as server:
-        run(open_bank(setup, fourth / "bank", server))
+def test_each_store_has_its_models_outboxes_and_reminders(release, setup):
+    with server_with(release / "bank" / setup) as server:
+        run(open_bank(setup, release / "bank", server))
 
 
-def test_a_released_partition_starts_for_the_hints_in_its_pages(fourth):
-    found = directories(fourth / "bank/cluster")
+def test_a_released_partition_starts_for_the_hints_in_its_pages(release):
+    found = directories(release / "bank/cluster")
 
     async def main():
         async with stopped_cluster(found, bank.EXPORTS) as sim:
@@ -113,19 +113,19 @@ def test_a_released_partition_starts_for_the_hints_in_its_pages(fourth):
 
 
 @pytest.mark.parametrize("source", ["sqlite", "postgresql"])
-def test_a_backup_has_the_tables(fourth, source, tmp_path):
-    backup = f"{fourth}/bank/{source}.backup"
+def test_a_backup_has_the_tables(release, source, tmp_path):
+    backup = f"{release}/bank/{source}.backup"
     (tmp_path / "sqlite").mkdir()
     assert cli.main(["store", "copy", backup, f"sqlite://{tmp_path}/sqlite/store.db"]) == DONE
     run(open_bank("sqlite", tmp_path))
 
 
-def test_states_are_found_where_they_were_moved(fourth):
-    run(open_bank("sqlite", fourth / "moved"))
+def test_states_are_found_where_they_were_moved(release):
+    run(open_bank("sqlite", release / "moved"))
 
 
-def test_a_seal_holds_until_it_is_released(fourth):
+def test_a_seal_holds_until_it_is_released(release):
     with pytest.raises(quorate.QuorateError, match="refuses nodes"):
-        run(open_bank("sqlite", fourth / "sealed"))
-    assert cli.main(["store", "release", f"sqlite://{fourth}/sealed/sqlite/store.db"]) == DONE
-    run(open_bank("sqlite", fourth / "sealed"))
+        run(open_bank("sqlite", release / "sealed"))
+    assert cli.main(["store", "release", f"sqlite://{release}/sealed/sqlite/store.db"]) == DONE
+    run(open_bank("sqlite", release / "sealed"))

@@ -4,7 +4,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from .code import LAST, ROOT, TOO_OLD, Running, node_names, source_of
+from .code import BRIDGE, ROOT, TOO_OLD, Running, node_names, source_of
 
 PROGRAM = """
 import asyncio, os, sys
@@ -75,7 +75,7 @@ def test_a_node_is_refused_and_both_cures_work(store, tmp_path, tmp_path_factory
         nodes[last].stop()
         assert nodes[first].ask("add") == "2"
 
-        assert start(source_of(LAST, tmp_path_factory), last) == {"ready"}
+        assert start(source_of(BRIDGE, tmp_path_factory), last) == {"ready"}
         assert nodes[last].ask("add") == "3"
 
         for node in nodes.values():

@@ -59,6 +59,8 @@ def write_here():
             facts |= of_the_shop()
         if hasattr(quorate, "Table"):
             of_the_bank()
+        if hasattr(quorate, "Retry"):
+            of_the_hotel()
     else:
         facts = simulate(of_the_first_release)
         simulate(without_snapshots)
@@ -261,6 +263,15 @@ def dump(server, folder):
     (folder / "dump.sql").write_text("".join(one for one in lines if one[0] != "\\"))
 
 
+async def deploy(sim, exports):
+    for name in sim.names:
+        sim.kill(name)
+        sim.configure(name, exports=exports)
+    for name in sim.names:
+        sim.restart(name)
+    await sim.run_for(15)
+
+
 def of_the_bank():
     """As `of_the_shop`, with backups of the tables. Also a simulated cluster, a store whose states have moved, and a sealed one."""
     from quorate import cli
@@ -273,12 +284,7 @@ def of_the_bank():
     async def simulated():
         async with Simulation(exports=bank.FORMER) as sim:
             await sim.start("n1", bank.fill_former(sim.node("n1")))
-            for name in sim.names:
-                sim.kill(name)
-                sim.configure(name, exports=bank.EXPORTS)
-            for name in sim.names:
-                sim.restart(name)
-            await sim.run_for(15)
+            await deploy(sim, bank.EXPORTS)
             await sim.start("n1", bank.fill(sim.node("n1"), bank.SLEEP_S))
             for name in sim.names:
                 sim.kill(name)
@@ -313,6 +319,65 @@ def of_the_bank():
     command("backup", "--store", f"sqlite://{OUT}/bank/sqlite/store.db", "--out", f"{OUT}/bank/sqlite.backup")
     shutil.copytree(OUT / "bank/sqlite", OUT / "sealed/sqlite")
     command("store", "seal", f"sqlite://{OUT}/sealed/sqlite/store.db")
+
+
+def of_the_hotel():
+    """As `of_the_shop`, with exact exports. A simulated cluster also has replies that expire, tickets, and a replacement."""
+    from quorate.jepsen_like import Simulation, simulate
+    from tests import servers
+
+    from . import hotel
+    from .shop import SETUPS, shop, until
+
+    async def simulated():
+        async with Simulation(exports=hotel.FORMER) as sim:
+            await sim.start("n1", hotel.fill_former(sim.node("n1")))
+            await deploy(sim, hotel.EXPORTS)
+            n1, _, n3 = map(sim.node, sim.names)
+            await n1.entity(hotel.Desk, 1).once("expired").call(hotel.Desk.count)
+            for name in sim.names:
+                sim.jump(name, 4.5 * hotel.HOUR_S)
+            await sim.run_for(120)
+            for key in (1, 2):
+                await n1.entity(hotel.Desk, key).once("kept").call(hotel.Desk.count)
+            await sim.start("n1", hotel.fill(n1))
+            await sim.run_for(120)
+
+            for name in ("queued", "replaced"):
+                await sim.start("n1", hotel.hold(n1, name))
+            for place in range(3):
+                sim.start("n3", hotel.hold(n3, "queued", wait=True, metadata=place))
+                await sim.run_for(1)
+            sim.isolate("n1")
+            sim.start("n3", hotel.hold(n3, "replaced", replace=True))
+            await until(lambda: n3.store.range(b"nr/"))
+            for name in sim.names:
+                sim.kill(name)
+            keep(sim, "hotel/cluster")
+
+    async def write(setup):
+        (folder / setup).mkdir(parents=True)
+        async with shop(setup, folder, server, hotel.FORMER) as node:
+            await hotel.fill_former(node)
+        async with shop(setup, folder, server, hotel.EXPORTS) as node:
+            await hotel.fill(node)
+            if setup == "sqlite":
+                for kind in ("guest", "safe", "bill"):
+                    await asyncio.to_thread(export, kind)
+
+    def export(kind):
+        words = "entities", kind, "--export", "--exact", "--store", f"sqlite://{folder}/sqlite/store.db"
+        lines = subprocess.check_output([sys.executable, "-m", "quorate", *words])
+        (folder / f"{kind}.jsonl").write_bytes(lines)
+
+    folder = OUT / "hotel"
+    simulate(simulated, limit_s=None)
+    with servers.folder() as sockets, servers.postgres(sockets):
+        server = without_path(sockets)
+        for setup in SETUPS:
+            asyncio.run(write(setup))
+            if setup.startswith("postgresql"):
+                dump(server, folder / setup)
 
 
 def without_path(sockets):

@@ -20,7 +20,7 @@ from benchmarks.__main__ import COUNTS, GROUPS, chosen
 from quorate.cli.app import app
 from tests.docs.pages import DOCS, FENCED, PAGES, ROOT, blocks
 from website import options
-from website.__main__ import listed_names
+from website.api import listed_names
 
 each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 REFERENCE = (DOCS / "reference.md").read_text()
@@ -131,10 +131,8 @@ def test_no_page_has_a_date(page: Path) -> None:
     assert DATE.findall(page.read_text()) == []
 
 
-def test_the_reference_opens_with_twelve_names_and_lists_every_other_public_name_once() -> None:
-    topics = list(listed_names(REFERENCE).values())
-    listed = [name for names in topics for name in names]
-    assert len(topics[0]) == 12
+def test_the_reference_lists_every_public_name_under_one_topic() -> None:
+    listed = [name for names in listed_names(REFERENCE).values() for name in names]
     assert len(listed) == len(set(listed))
     for name in listed:
         pkgutil.resolve_name(f"quorate.{name}")

@@ -12,6 +12,7 @@ REAL_RUNTIME = {
     "core/runtime/real_disk.py",
     "core/runtime/systemd.py",
     "core/runtime/commands.py",
+    "core/runtime/early_reads.py",
     "core/runtime/fork_guard.py",
     "core/runtime/guard.py",
     "core/runtime/guarded_child.py",

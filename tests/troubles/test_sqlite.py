@@ -17,6 +17,7 @@ import pytest
 
 import quorate
 from quorate.consensus.engines.sql import sqlite_connection
+from quorate.consensus.engines.sql.sqlite_hold import FileHold
 from quorate.registry.shards.site import HostConfig
 from quorate.registry.states import availability, voters
 from quorate.registry.states.journal import RECORDS
@@ -321,6 +322,23 @@ def test_a_user_who_may_not_open_the_file_is_told_how_to_share_it():
         assert "mode 0660" in subprocess.run(command, capture_output=True, text=True, check=False).stderr
         file.chmod(0o666)
         subprocess.run(command, check=True)
+
+
+def test_the_wal_is_measured_although_the_shm_has_no_inode(tmp_path, monkeypatch):
+    def as_under_wine(path, **options):
+        found = os.stat(path, **options)
+        return os.stat_result((found.st_mode, 0, *found[2:])) if path.name.endswith("-shm") else found
+
+    for name in ("q.db", "q.db-wal", "q.db-shm"):
+        (tmp_path / name).write_bytes(bytes(200))
+    monkeypatch.setattr(Path, "stat", as_under_wine)
+    hold = FileHold(tmp_path / "q.db")
+    hold.take()
+    hold.take_wal()
+    found = hold.why_lost(), hold.wal_bytes
+    (tmp_path / "q.db-wal").unlink()
+    hold.release()
+    assert found == ("", 200)
 
 
 def test_all_new_files_are_private(user):

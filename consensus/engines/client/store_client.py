@@ -294,6 +294,10 @@ class StoreClient(ABC):
             locks, self._clock, tasks, lambda: lives_in(self._machine), close, self._keeper.lifetime_s
         )
 
+    def withhold_proofs(self) -> None:
+        """Let nobody prove this node's death, so that its session has to expire. Call it in the turn that has made the store."""
+        self._keeper.leaves_proofs = False
+
     def _forked(self) -> None:
         if self._witness is not None:
             self._keeper.session.forked(self._witness.locks.has_parent_ended)

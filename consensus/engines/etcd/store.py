@@ -267,6 +267,10 @@ class EtcdStore:
             voters=self._members,
         )
 
+    def withhold_proofs(self) -> None:
+        """Let nobody prove this node's death, so that its session has to expire. Call it in the turn that has made the store."""
+        self._keeper.leaves_proofs = False
+
     async def close(self) -> None:
         if self._stopped:
             return

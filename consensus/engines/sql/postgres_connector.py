@@ -66,6 +66,9 @@ _REFUSALS = {
     ),
     "55P03": ("is blocked by a lock, or waits for a synchronous standby. See pg_stat_activity", False),
 }
+# Classes of SQLSTATE: errors in data, constraints, limits and users' functions; and those of the server's present condition.
+_OF_A_ROW = ("09", "20", "21", "22", "23", "27", "2F", "38", "39", "44", "54", "P0")
+_OF_THE_SERVER = ("08", "25", "40", "53", "55", "57", "58", "XX")
 _BAD_PARAMETER = ("cannot be used with a parameter of its URL. Correct or remove it", True)
 # PgBouncer has one SQLSTATE for all its errors.
 _POOLER_REFUSALS = {
@@ -320,6 +323,17 @@ def _with_ports(hosts: tuple[Host, ...]) -> list[Host]:
         Host(host.name, host.port or default) if host.name else host
         for host, default in zip(hosts, cycle(defaults))
     ]
+
+
+def refuses_row(error: Exception) -> bool:
+    """Whether the server has rolled a statement back because of its data. The connection is still good."""
+    if getattr(error, "severity_en", None) != "ERROR":
+        return False
+    state: str = getattr(error, "sqlstate", None) or ""
+    # A trigger may raise any code, and a policy for rows has that of a missing permission.
+    if getattr(error, "server_source_function", None) in ("exec_stmt_raise", "ExecWithCheckOptions"):
+        return not state.startswith(_OF_THE_SERVER)
+    return state.startswith(_OF_A_ROW)
 
 
 def _refusal(error: Exception) -> tuple[str, bool] | None:

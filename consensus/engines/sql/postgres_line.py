@@ -17,7 +17,7 @@ from quorate.core.runtime.hurry import Allowance, busy_hurry, current_hurry, pat
 
 from .patience import Contended
 from .port import DatabaseProblem
-from .postgres_connector import Connector, Dropped
+from .postgres_connector import Connector, Dropped, refuses_row
 
 T = TypeVar("T")
 
@@ -97,7 +97,8 @@ class Connection:
         return result
 
     def _on_message(self, driver: object, message: Any) -> None:
-        if message.severity_en == "WARNING":
+        # A warning that a user's trigger raises says nothing about the commit.
+        if message.severity_en == "WARNING" and message.server_source_function != "exec_stmt_raise":
             self.warnings.append(message.message)
 
 
@@ -252,7 +253,7 @@ class Line:
             result = await action(connection)
         except Exception as error:  # noqa: BLE001 - asyncpg's errors have no common base
             problem = connector.problem(error, sent=True, writes=writes)
-            usable = isinstance(problem, Contended | Dropped) and self.connected
+            usable = (isinstance(problem, Contended | Dropped) or refuses_row(error)) and self.connected
             if not usable and self.connection is connection:
                 connection.asked_at = inf
                 self.drop()

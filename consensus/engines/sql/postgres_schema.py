@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from .port import FORMAT, READ_BYTES, READ_ROWS, TRIM_ROWS, Identity
-from .state_tables import COLUMN, NAMES
+from .state_tables import COLUMN, NAMES, PREPARED
 
 TRIM_PARTS = 16  # of snapshots, that one call deletes
 LOCK_TIMEOUT = "5s"  # a server does not notice that the client of a waiting statement has left
@@ -292,8 +292,10 @@ def creation(schema: str, identity: Identity, state_tables: str = "") -> str:
     more = f"""
     IF NOT EXISTS (SELECT FROM pg_tables WHERE schemaname = current_schema() AND tablename IN {NAMES}) THEN
         EXECUTE convert_from({_literal(state_tables.encode())}, 'UTF8');
-        ALTER TABLE quorate_head ADD {COLUMN} boolean NOT NULL DEFAULT true;
-    END IF;"""
+    ELSIF obj_description(to_regclass('quorate_fences'), 'pg_class') IS DISTINCT FROM '{PREPARED}' THEN RETURN;
+    ELSIF EXISTS (SELECT FROM quorate_fences) THEN RETURN;
+    END IF;
+    ALTER TABLE quorate_head ADD {COLUMN} boolean NOT NULL DEFAULT true;"""
     return f"""SET LOCAL role TO DEFAULT; {entrance(schema)}
 DO $$ BEGIN
     PERFORM FROM pg_tables WHERE schemaname = current_schema() AND tablename = 'quorate_head';

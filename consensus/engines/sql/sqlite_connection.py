@@ -23,6 +23,7 @@ from typing import Any, TypeVar
 from weakref import WeakSet
 
 from quorate.core.runtime.debugging import unseen_by_debuggers
+from quorate.core.runtime.file_owners import chown_advice, copy_owner
 from quorate.core.runtime.hurry import result_of
 from quorate.core.runtime.patches import at_every_fork
 
@@ -77,9 +78,14 @@ class _Occupied(DatabaseProblem):
 
 
 def create_private(path: Path) -> None:
-    """Create the file for its owner alone, unless it exists. SQLite gives its -wal and -shm the same mode."""
+    """Create the file for its owner alone, unless it exists. SQLite gives its -wal and -shm the same mode and owner.
+
+    Root creates it for the owner of the folder, who could replace it anyway.
+    """
     with _CREATING, suppress(FileExistsError):
-        os.close(os.open(path, os.O_CREAT | os.O_EXCL, 0o600))
+        descriptor = os.open(path, os.O_CREAT | os.O_EXCL, 0o600)
+        copy_owner(path.parent, descriptor)
+        os.close(descriptor)
 
 
 class SqliteConnection:
@@ -193,8 +199,14 @@ class SqliteConnection:
                 lasting = isinstance(error, PermissionError | FileNotFoundError | NotADirectoryError)
                 text = f"{error.strerror}: {error.filename or self._path}"
                 if isinstance(error, PermissionError):
-                    text += f". {SHARING}"
+                    text += f". {self._cure_for_denial()}"
                 raise DatabaseProblem(text, in_doubt=self._database is not None, lasting=lasting) from error
+
+    def _cure_for_denial(self) -> str:
+        for suffix in ("", "-wal", "-shm", "-nodes"):
+            if advice := chown_advice(Path(f"{self._path}{suffix}")):
+                return f"{advice}. {SHARING}"
+        return SHARING
 
     def _attempt(self, work: Work[T]) -> T:
         # A write may begin the -wal anew, and a change of the file would then pass for a checkpoint.

@@ -77,7 +77,11 @@ class FileHold:
 
     def take_wal(self) -> None:
         """Call this after a statement, for which SQLite has opened the -wal."""
-        if not any(self._wal_inodes) and all(inodes := (_inode_of(self._wal), _inode_of(self._shm))):
+        if any(self._wal_inodes):
+            return
+        wal, shm = _stat_of(self._wal), _stat_of(self._shm)
+        if wal is not None and shm is not None:
+            inodes = wal.st_ino, shm.st_ino  # Windows may report 0 for a file that is in use
             self._open(self._shm)
             self._wal_inodes = inodes
             _share(self._descriptors.get(self._path), *SHARED_BYTES)

@@ -33,9 +33,10 @@ def sqlite_path(url: str) -> Path | None:
         return None
     text = _text_of_path(bare, decodes=True)
     path, literal = Path(text), Path(_text_of_path(written, decodes=False))
-    if literal != path and (
-        os.path.isfile(literal) or (literal.parent != path.parent and os.path.isdir(literal.parent))
-    ):
+    in_literal_folder = literal.parent != path.parent and os.path.isdir(literal.parent)
+    if literal.parent == Path("/") and _has_drive(unquote(bare[2])):
+        in_literal_folder = False  # the backslashes are encoded, and the root folder always exists
+    if literal != path and (os.path.isfile(literal) or in_literal_folder):
         path = literal
     elif text.strip("/") in ("", ":memory:") or "\0" in text:
         raise ConfigError(f"an SQLite URL needs the path of a file: {_EXAMPLES}")
@@ -59,9 +60,13 @@ def _has_login(path: Path, url: re.Match[str]) -> bool:
     return not os.path.isfile(path) and _LOGIN.search(f"{unknown}?{url[3]}") is not None
 
 
+def _has_drive(text: str) -> bool:
+    return sys.platform == "win32" and re.match(r"/[A-Za-z]:", text) is not None
+
+
 def _text_of_path(url: re.Match[str], *, decodes: bool) -> str:
     driver, text = url[1], url[2].strip()
-    has_drive = sys.platform == "win32" and re.match(r"/[A-Za-z]:", text)
+    has_drive = _has_drive(unquote(text) if decodes else text)
     if (
         driver or has_drive or text.startswith(("//", "/./", "/../", "/~/"))
     ):  # only SQLAlchemy's rule explains these

@@ -2,6 +2,8 @@
 
 So all nodes agree whether the cluster began with them, and only the first node needs the right to create tables. The head of such
 a log has the column `COLUMN`, which earlier releases ignore. The registry says what the tables are.
+
+In PostgreSQL, the SQL of the views may have made the tables earlier. It marks them as `PREPARED`, and a founding takes them if they are unused.
 """
 
 import logging
@@ -10,6 +12,7 @@ from dataclasses import dataclass
 log = logging.getLogger("quorate.consensus")
 
 COLUMN = "has_state_tables"
+PREPARED = "Made by quorate states views, before the first node"  # the comment on quorate_fences
 NAMES = "('quorate_fences', 'quorate_parts')"
 
 

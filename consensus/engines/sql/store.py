@@ -328,7 +328,10 @@ class SqlStore(StoreClient):
 
     async def _join(self) -> None:
         identity = await within(self._clock, BULK_S, self.database.open(self._proposed))
-        await within(self._clock, BULK_S, self.database.attend(self._name, self._creation, self._hinted))
+        creation = self._creation
+        if self.database.proves_deaths and not self._keeper.leaves_proofs:
+            creation = -creation  # `View.dead` and nodes of 0.4.0 look for the creation that the session has
+        await within(self._clock, BULK_S, self.database.attend(self._name, creation, self._hinted))
         self._cluster = identity.cluster
         self._joined(identity)
         self._attends.set()

@@ -8,6 +8,7 @@ what would have happened without it.
 from typing import ClassVar
 
 from quorate.jepsen_like.nemesis.fault import Fault
+from quorate.jepsen_like.nemesis.kinds import without_leader
 
 from .context import FaultContext
 
@@ -38,6 +39,10 @@ class FaultInjector:
         """Whether the fault could have had an effect at some time. If not, it is skipped instead of recorded."""
         self.began_s = self.sim.now
         self.nodes: tuple[str, ...] = self.aim()
+        self.kind = fault.kind
+        """The kind in its record. A fault of the leader counts as one only if it hits the leader."""
+        if fault.kind.endswith("-leader") and self.sim.leader() not in self.nodes:
+            self.kind = without_leader(fault.kind)
         if self.needs:
             for name in self.nodes:
                 context.claim(self, self.needs, name)

@@ -39,14 +39,16 @@ class Moments:
         group = current_group()
         if group is None or group.name not in self._sim.names:
             return
+        struck: Moment | None = None  # faults with equal moments begin together
         for future, waiter in self._waiting.items():
             moment = waiter.moment
             wanted = mark.startswith(moment.mark) if moment.mark else is_library
             spared = not is_library and self._sim.now < self._spared_until_s.get(group.name, 0.0)
-            if wanted and not spared and not (moment.new and mark in self._seen):
+            if wanted and (moment == struck or not spared) and not (moment.new and mark in self._seen):
                 waiter.counted.add(mark)
                 if len(waiter.counted) == moment.nth and not future.done():
                     future.set_result(Reached(mark, group.name))
+                    struck = moment
                     self._spared_until_s[group.name] = self._sim.now + SPARED_S
         self._seen.add(mark)
 

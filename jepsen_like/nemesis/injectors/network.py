@@ -21,9 +21,10 @@ class LinkInjector(FaultInjector):
         super().__init__(context, fault)
 
     def watch(self, link: Link) -> None:
-        """Start counting the effects on a link."""
+        """Start counting the effects on a link. A connect that still waits counts, because its node makes no other meanwhile."""
         state = self.sim.link(*link)
-        self._watched.setdefault(link, (state.held_bytes, state.blocked_connects, state.delayed_bytes))
+        ended_connects = state.blocked_connects - sum(not one.done() for one in state.connects)
+        self._watched.setdefault(link, (state.held_bytes, ended_connects, state.delayed_bytes))
 
     def counted(self) -> tuple[int, int, int]:
         """Return the bytes held, connects blocked and bytes delayed on the watched links since `watch`."""

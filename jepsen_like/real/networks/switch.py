@@ -149,7 +149,8 @@ class Switch:
 
 
 def _open_port(interface: str) -> socket.socket:
-    assert sys.platform == "linux"
+    if sys.platform != "linux":
+        raise OSError("the switch needs the packet sockets of Linux")
     port = socket.socket(socket.AF_PACKET, socket.SOCK_RAW, 0)
     port.setsockopt(_SOL_PACKET, _PACKET_VNET_HDR, 1)  # veth leaves checksums and segmentation undone
     try:

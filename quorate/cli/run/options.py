@@ -6,11 +6,13 @@ from typing import Annotated
 import typer
 
 from quorate.cli.jepsen_options import (
+    FaultTimeOption,
     JsonOption,
     JunitOption,
     NodesOption,
     NoVerdict,
     PresetOption,
+    RequireHooksOption,
     WorkloadOption,
     was_given,
 )
@@ -92,6 +94,8 @@ def run(
     ] = None,
     junit: JunitOption = None,
     json: JsonOption = False,
+    fault_time_s: FaultTimeOption = None,
+    require_hooks: RequireHooksOption = False,
 ) -> None:
     """Run a workload on real processes of this computer under faults, and check what its clients saw.
 
@@ -129,6 +133,8 @@ def run(
         each_kind,
         attach,
         store,
+        fault_time_s,
+        require_hooks,
     )
     if spec.nodes != nodes and was_given(context, "nodes"):
         raise NoVerdict(f"{attach} has {spec.nodes} nodes, not {nodes}: leave out --nodes")

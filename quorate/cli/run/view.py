@@ -6,7 +6,7 @@ from rich.console import Console, Group, RenderableType
 from rich.table import Table
 from rich.text import Text
 
-from quorate.cli.sim.output import COLOURS, indented, print_failure
+from quorate.cli.sim.output import COLOURS, indented, print_coverage, print_failure
 from quorate.core.runtime.escapes import printable
 from quorate.jepsen_like.real.machine import Machine
 from quorate.jepsen_like.real.runner import RealRun
@@ -33,7 +33,7 @@ class Progress:
         state = "its client" if run.spec.attach else "state"
         table = Table("node", state, "starts", "faults", box=None, pad_edge=False, header_style="bold")
         for name, machine in run.cluster.machines.items():
-            kinds = [strike.fault.kind for strike in run.nemesis.under_way if name in strike.nodes]
+            kinds = [strike.kind for strike in run.nemesis.under_way if name in strike.nodes]
             table.add_row(name, _state(machine), str(machine.boots), Text(", ".join(kinds), "magenta"))
         return Group(Text(self._head()), table, Text(self._rates()), self._so_far())
 
@@ -77,6 +77,8 @@ class Progress:
         ]
         if problems:
             return Text.assemble("so far: ", ("invalid", COLOURS["invalid"]), f": {printable(problems[0])}")
+        if not any(one.valid and one.checker != "errors" for one in run.so_far):
+            return Text("not checked yet", "dim")
         return Text.assemble("so far: ", ("nothing wrong found", COLOURS["valid"]))
 
 
@@ -132,7 +134,8 @@ def print_result(people: Console, record: RunRecord, summary: RunSummary, report
         kinds = count(record.figures["kinds"], "kind")
         people.print(Text(f"{count(len(record.faults), 'fault')} of {kinds}, {proof} of an effect"))
     if missing := record.figures["kinds_without_a_turn"]:
-        people.print(Text(f"no time for: {', '.join(missing)}", "dim"))
+        people.print(Text(f"not injected: {', '.join(missing)}", "dim"))
+    print_coverage(people, record.coverage)
     if record.outcome != "valid":
         print_failure(people, summary, record.history, report, brief=False)
     elif report is not None:

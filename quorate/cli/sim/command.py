@@ -59,10 +59,13 @@ class SimOptions:
     junit: Path | None = None
     fail_fast: bool = False
     json: bool = False
+    require_hooks: bool = False
 
     def __post_init__(self) -> None:
         if self.trace is not None and len(self.seeds) != 1:
             raise ConfigError("--trace needs a single seed, for example --seeds 7")
+        if self.require_hooks and ":" not in self.spec.workload:
+            raise ConfigError("--require-hooks is for your own workload: add --workload module:Class")
         if self.report_all and self.report is None:
             raise ConfigError("--report-all needs --report DIR")
         if self.hashes and self.json:
@@ -73,7 +76,7 @@ class SimOptions:
 
 def default_jobs() -> int:
     """Return the number of cores that this process may use."""
-    if hasattr(os, "sched_getaffinity"):
+    if sys.platform == "linux" and hasattr(os, "sched_getaffinity"):
         return len(os.sched_getaffinity(0))
     return os.cpu_count() or 1
 
@@ -96,7 +99,7 @@ def simulate(options: SimOptions) -> int:
     check_spec(options.spec)
     clock = RealClock()
     people = people_console(json=options.json, to_stderr=options.hashes)
-    campaign = _Campaign(options, people)
+    campaign = _Campaign(options, people, Tally(require_hooks=options.require_hooks))
     campaign.save()  # fails now, rather than after the runs, if the files cannot be written
     interrupted = False
     with quiet():
@@ -172,6 +175,23 @@ class _Campaign:
                 progressing.show(self.tally)
                 if options.fail_fast and result.outcome == "invalid":
                     break
+        if self.tally.goals.missed() and self.tally.outcomes["valid"] == self.tally.runs:
+            self._reach_goals(keep)
+
+    def _reach_goals(self, keep: Keep) -> None:
+        """Run the seeds again with faults of the whole cluster, until the goals are reached. Only an invalid run is kept."""
+        specs = [one.spec for one in self._ordered() if one.spec.aim != "owners" and one.spec.aims_at_owners]
+        if not specs:
+            return
+        again = [replace(spec, aim="cluster") for spec in specs]
+        with closing(run_campaign(again, jobs=self.options.jobs, keep=keep)) as results:
+            for result in results:
+                self.tally.goals.add(*result.goals)
+                if result.outcome == "invalid":
+                    self.tally.outcomes["valid"] -= 1  # the first run of its seed
+                    self._add(result)
+                if result.outcome == "invalid" or not self.tally.goals.missed():
+                    break
 
     def _add(self, result: Result) -> None:
         options, seed = self.options, result.spec.seed
@@ -212,7 +232,7 @@ class _Campaign:
         options = self.options
         summaries = [result.summary for result in self._ordered()]
         links = [self.links.get(result.spec.seed) for result in self._ordered()]
-        missed = self.tally.goals.missed()
+        missed = self.tally.missed()
         if options.report is not None:
             save_file(options.report / "index.html", index_page(summaries, links, missed))
         if options.junit is not None:

@@ -6,11 +6,13 @@ from typing import Annotated
 import typer
 
 from quorate.cli.jepsen_options import (
+    FaultTimeOption,
     JsonOption,
     JunitOption,
     NodesOption,
     NoVerdict,
     PresetOption,
+    RequireHooksOption,
     WorkloadOption,
     was_given,
 )
@@ -27,6 +29,8 @@ _SPECIFYING = (
     "time_s",
     "rate",
     "preset",
+    "aim",
+    "fault_time_s",
 )
 
 
@@ -114,6 +118,16 @@ def sim(
     junit: JunitOption = None,
     fail_fast: Annotated[bool, typer.Option("--fail-fast", help="Stop at the first invalid seed.")] = False,
     json: JsonOption = False,
+    fault_time_s: FaultTimeOption = None,
+    require_hooks: RequireHooksOption = False,
+    aim: Annotated[
+        str,
+        typer.Option(
+            help="What faults test: cluster, owners or both. Default: both for your own workload, otherwise cluster.",
+            metavar="AIM",
+            show_default=False,
+        ),
+    ] = "",
 ) -> None:
     """Run a workload on a simulated cluster under faults, for many seeds, and check what its clients saw.
 
@@ -128,7 +142,11 @@ def sim(
     from .command import simulate as simulate_all
 
     if plan is not None:
-        given = [f"--{name.removesuffix('_s')}" for name in _SPECIFYING if was_given(context, name)]
+        given = [
+            f"--{name.removesuffix('_s').replace('_', '-')}"
+            for name in _SPECIFYING
+            if was_given(context, name)
+        ]
         if given:
             raise NoVerdict(f"--plan already defines the run: leave out {', '.join(given)}")
         spec = read_plan(plan)
@@ -148,6 +166,8 @@ def sim(
             spares=spares,
             watchdog=watchdog,
             store=store,
+            aim=aim,
+            fault_s=fault_time_s,
         )
     options = SimOptions(
         spec=spec,
@@ -163,5 +183,6 @@ def sim(
         junit=junit,
         fail_fast=fail_fast,
         json=json,
+        require_hooks=require_hooks,
     )
     raise typer.Exit(simulate_all(options))

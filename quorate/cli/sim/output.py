@@ -14,6 +14,7 @@ from rich.text import Text
 from quorate.cli.output import PlainConsole, console
 from quorate.core import Clock
 from quorate.core.runtime.escapes import printable
+from quorate.jepsen_like.coverage import Coverage
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.report import RunSummary
@@ -198,6 +199,7 @@ def print_sum(people: Console, tally: Tally, took_s: float) -> None:
                 f"{count(tally.repeated, 'seed')} repeated with other faults, because clients were hardly served during the first"
             )
         )
+    print_coverage(people, tally.coverage)
     if tally.goals:
         goals = tally.goals.verdict()
         for line in goals.problems or (goals.summary,):
@@ -208,6 +210,11 @@ def print_sum(people: Console, tally: Tally, took_s: float) -> None:
         style="default",
     )
     people.print(verdict)
+
+
+def print_coverage(people: Console, coverage: Coverage | None) -> None:
+    for line in () if coverage is None else coverage.lines():
+        people.print(Text(printable(line)), soft_wrap=True)
 
 
 def _print_faults(people: Console, tally: Tally) -> None:

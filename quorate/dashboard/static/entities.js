@@ -4,6 +4,7 @@ import { h } from "./dom.js";
 import { age, counted, number, time } from "./format.js";
 import { messages } from "./outbox.js";
 import { action, card, facts, figure, heading, href, link, nodeName, note, panel, search, table } from "./parts.js";
+import { parked } from "./parked.js";
 import { story } from "./story.js";
 
 const OLD_S = 30; // from which on the age of the counts is shown
@@ -42,8 +43,8 @@ export function entities(page, data) {
     !open && failing && h("div.undelivered", card("Undelivered messages", failing)),
     h(
       open ? "div.split.open.even" : "div",
-      h("div.beside", story(page, data.story), card(null, list, problems(data), (after || data.next) && h("span.pager", h("span.dim", "In the order of partitions"), steps))),
-      open && (data.open ? entity(page, data.open, data.open_problem, failing) : absent(page, data.open_problem)),
+      h("div.beside", parked(page, data.parked), story(page, data.story), card(null, list, problems(data), (after || data.next) && h("span.pager", h("span.dim", "In the order of partitions"), steps))),
+      open && (data.open ? entity(page, data.open, data.open_problem, failing) : absent(page, data.open_problem, data.parked?.waiting.length > 0)),
     ),
   ];
 }
@@ -56,7 +57,10 @@ export function matchingEntities(page, found) {
   return card("Entities", list, problems(found), found.next && h("span.pager", h("a", { href: href(place) }, "Show more")));
 }
 
-const absent = (page, problem) => (problem ? panel(page, "Not known", note(problem)) : panel(page, "Gone", note("There is no such entity.")));
+function absent(page, problem, isParked) {
+  if (problem) return panel(page, "Not known", note(problem));
+  return isParked ? panel(page, "Not running", note("This entity has no saved state yet.")) : panel(page, "Gone", note("There is no such entity."));
+}
 
 function entity(page, one, problem, failing) {
   const details = (each) =>

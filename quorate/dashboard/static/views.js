@@ -10,6 +10,7 @@ import {
   orders, pager, panel, search, short, table,
 } from "./parts.js";
 import { pools } from "./pools.js";
+import { parked } from "./parked.js";
 import { story } from "./story.js";
 import { troubles } from "./troubles.js";
 
@@ -37,7 +38,7 @@ function now(page, { census, nodes, events, troubles: failures, jobs: ofJobs, po
   };
   const event = (one) =>
     h(
-      `li.${levelOf(one.kind)}`,
+      `li.${one.level ?? levelOf(one.kind)}`,
       h("time", time(one.at, page.doc.at)),
       h(
         "div",
@@ -101,7 +102,7 @@ function singletons(page, data) {
     heading(page, search(page, "Name, key, node or state"), orders(page, { changed: "Last changed", name: "Name", state: "Trouble first" })),
     h(
       open ? "div.split.open" : "div",
-      h("div.beside", story(page, data.story), card(null, list, pager(page, data, ROWS, data.partitions > 0 && `: ${placed(data.total, data.partitions)} of entities`))),
+      h("div.beside", parked(page, data.parked), story(page, data.story), card(null, list, pager(page, data, ROWS, data.partitions > 0 && `: ${placed(data.total, data.partitions)} of entities`))),
       open && (data.open ? singleton(page, data.open) : panel(page, "Gone", note("This singleton does not exist any more."))),
     ),
     matchingEntities(page, data.entities),

@@ -2,8 +2,10 @@
 
 import asyncio
 import socket
+from asyncio.proactor_events import BaseProactorEventLoop
 from concurrent.futures import Future
 from functools import partial
+from unittest.mock import Mock
 
 import pytest
 
@@ -146,6 +148,11 @@ def test_only_many_long_turns_extend_a_handshake_and_are_called_an_overload(turn
         assert (allowance.extended(), bool(hurry.pace.overload())) == (lasts, overloaded)
 
     asyncio.run(main())
+
+
+def test_the_default_loop_of_windows_is_reported_with_its_cure(caplog):
+    check_loop(Mock(BaseProactorEventLoop))
+    assert "SelectorEventLoop" in caplog.text and "Upgrade" not in caplog.text
 
 
 def test_only_a_loop_that_cannot_be_read_early_is_reported(caplog):

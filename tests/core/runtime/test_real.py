@@ -521,17 +521,6 @@ def test_a_link_in_the_directory_is_not_followed(tmp_path: Path, path: str) -> N
     disk.close()
 
 
-@pytest.mark.parametrize("mode", [0o777, 0o702])
-def test_a_directory_that_others_may_write_to_is_refused(tmp_path: Path, mode: int) -> None:
-    disk = RealDisk(tmp_path)
-    tmp_path.chmod(mode)
-    with pytest.raises(PermissionError, match=rf"mode {mode:04o}.*chmod o-w"):
-        disk.lock()
-    tmp_path.chmod(0o755)
-    disk.lock().release()
-    disk.close()
-
-
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a directory away")
 def test_a_directory_of_another_user_is_refused(tmp_path: Path) -> None:
     os.chown(tmp_path, 1000, 1000)

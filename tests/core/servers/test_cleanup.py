@@ -2,6 +2,7 @@
 
 import asyncio
 import contextvars
+import gc
 import signal
 import sys
 from contextlib import suppress
@@ -287,6 +288,8 @@ def test_anyio_and_httpx_work_beside_eager_tasks_and_their_tasks_belong_to_the_p
             assert await control.run(lambda _: group(control)) == 1
             assert await control.run(lambda _: fetch(port)) == await fetch(port) == 204
         assert asyncio.create_task(turns(0)).done(), "tasks are still eager"
+        # From Python 3.15 on, a closed transport keeps the process's context until it is collected.
+        gc.collect()
         await world.close()
         assert asyncio.get_running_loop().get_task_factory() is asyncio.eager_task_factory
 

@@ -91,7 +91,8 @@ def test_a_peer_cannot_have_other_files_read_as_time_zones(key: str, monkeypatch
 
 
 def test_every_time_zone_can_be_sent_and_a_missing_one_is_named() -> None:
-    keys = zoneinfo.available_timezones() - {"localtime"}
+    # A file `localtime` is the machine's setting, not a zone. Conda has it in `build/etc`.
+    keys = {key for key in zoneinfo.available_timezones() if key.rpartition("/")[2] != "localtime"}
     assert [key for key in keys if not real.ZONE_KEY.fullmatch(key)] == []
     for key in ("Europe/Atlantis", "Europe"):
         with pytest.raises(DecodeError, match=f"lacks the time zone '{key}'"):

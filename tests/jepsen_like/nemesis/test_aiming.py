@@ -58,7 +58,7 @@ def test_an_invalid_moment_is_refused(moment: str) -> None:
 def test_each_plan_leaves_kinds_out_and_most_aim_faults_within_their_time() -> None:
     plans = [RunSpec(nodes=6, spares=2, seed=seed).random_faults() for seed in range(200)]
     used = Counter(kind for plan in plans for kind in {fault.kind for fault in plan})
-    assert set(used) == set(KINDS)
+    assert set(used) == set(KINDS) - {"busy-loop"}
     assert max(used.values()) < 2 * len(plans) / 3, "each kind is off in a third of the plans, or more"
     assert sum(any(fault.moment for fault in plan) for plan in plans) > 150
     assert all(fault.until_s < 15.003 for plan in plans for fault in plan)

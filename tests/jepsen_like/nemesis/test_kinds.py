@@ -13,8 +13,9 @@ def test_every_kind_has_a_line_for_people_and_a_name_that_tells_its_group() -> N
         assert ("{nodes}" in kind.says) == (kind.takes != "none")
 
 
-def test_all_selects_every_kind_and_a_group_its_own() -> None:
-    assert select("all") == tuple(KINDS)
+def test_all_selects_every_kind_but_the_busy_loop_and_a_group_its_own() -> None:
+    assert select("all,busy") == tuple(KINDS)
+    assert "busy-loop" not in select("all")
     assert select("pause") == ("pause-one", "pause-leader", "pause-minority", "pause-all")
     assert [select(group) for group in GROUPS] == [
         tuple(name for name in KINDS if KINDS[name].group == group) for group in GROUPS

@@ -157,12 +157,12 @@ def test_faults_of_the_leader_hit_whoever_leads_at_that_time(kind: str) -> None:
     on_a_cluster(body, nodes=3)
 
 
-def test_without_a_leader_the_named_node_is_hit() -> None:
+def test_without_a_leader_the_named_node_is_hit_and_no_fault_of_the_leader_is_counted() -> None:
     async def body(sim: Simulation) -> None:
         plan = [Fault(0.0, "kill-minority", 4.0, ("n1", "n2")), Fault(3.0, "pause-leader", 0.5, ("n3",))]
         nemesis = Nemesis(sim, plan)
         await nemesis.run()
-        assert nemesis.records[1].nodes == ("n3",)
+        assert (nemesis.records[1].kind, nemesis.records[1].nodes) == ("pause-one", ("n3",))
 
     on_a_cluster(body, nodes=3)
 
@@ -611,3 +611,20 @@ def test_two_nodes_that_do_not_reach_each_other_have_sessions_all_the_same() -> 
         assert [sim.node(name).store.session.id for name in sim.names] == sessions
 
     on_a_cluster(body, nodes=3)
+
+
+def test_a_cut_that_keeps_an_earlier_connect_waiting_has_an_effect() -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=3, start=False) as sim:
+            sim.cut("n1", "n2")
+            for name in sim.names:
+                sim.restart(name)
+            await sim.run_for(0.5)
+            nemesis = Nemesis(sim, [Fault(0.0, "partition-two", 0.2, ("n1", "n2"))], patience_s=0.1)
+            running = asyncio.create_task(nemesis.run())
+            await sim.run_for(0.1)
+            sim.mend("n1", "n2")
+            await running
+            assert [record.evidence for record in nemesis.records] == [1]
+
+    simulate(main)

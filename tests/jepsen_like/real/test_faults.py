@@ -55,7 +55,7 @@ def test_damage_hits_only_a_minority_of_the_voters() -> None:
 def test_all_is_what_the_computer_allows_and_says_what_is_missing() -> None:
     choice = choose(RealSpec(network="proxy"))
     assert dict(choice.left_out)["disk-slow"] == "there is no strace"
-    assert {*choice.kinds, *dict(choice.left_out)} == {*WAYS}
+    assert {*choice.kinds, *dict(choice.left_out)} == {*WAYS} - {"busy-loop"}
     assert "kill" in choice.required and "disk" not in choice.required and "kill-one" not in choice.required
     assert {*choice.kinds} <= {*choose(RealSpec(network="proxy", each_kind=True)).required}
 
@@ -70,6 +70,7 @@ def test_all_is_what_the_computer_allows_and_says_what_is_missing() -> None:
         ("--faults rot --nodes 3 --spares 1", "it needs 3 voters"),
         ("--faults partition-ring --nodes 3", "it needs 4 nodes"),
         ("--faults kill --workload memory", "cannot survive it"),
+        ("--faults busy --node-command true", "cannot block the event loop of another program"),
         ("--faults rot --node-command true", "cannot repair another program"),
         ("--faults database --store sqlite", "it needs --store postgresql"),
         ("--faults disk --store sqlite", "keep no log"),

@@ -142,11 +142,28 @@ def test_the_documented_command_runs_a_program_as_the_nodes(monkeypatch: pytest.
 def test_clients_without_a_node_reach_a_program_that_a_probe_has_found_ready() -> None:
     record = run(
         f"{PLANTS}:Pages",
-        "kill-one,partition-one",
+        "kill-one,partition-leader",
         node_command=f"{sys.executable} -m http.server {{port2}} --bind {{listen_host}} -d {{data_dir}}",
         ready="http://{listen_host}:{port2}/",
     )
     assert record.outcome == "valid", told(record)
+    assert {fault.kind for fault in record.faults} == {"kill-one", "partition-one"}, "it has no leader"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("exported", [True, False])
+def test_only_the_program_runs_the_classes_of_a_workload(exported: bool) -> None:
+    module = "tests.jepsen_like.real.rooms"
+    options = "--name {name} --voters {cluster} --data-dir {data_dir} --listen-host {listen_host}"
+    command = f"{shlex.join(QUORATE)} node {options}" + f" --export {module}:Room" * exported
+    record = run(f"{module}:Visits", "none", 0.5, nodes=1, node_command=command)
+    assert record.outcome == ("valid" if exported else "invalid"), told(record)
+    assert any(pair.outcome == "ok" for pair in record.history.pairs()) == exported
+    assert verdict(record, "goals").valid == exported
+    assert record.coverage is not None and record.coverage.observed
+    assert ("room" in record.coverage.classes) == exported
+    if not exported:
+        assert "uses room, which no node of the program runs" in verdict(record, "run").problems[0]
 
 
 @pytest.mark.long

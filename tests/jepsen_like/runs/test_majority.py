@@ -168,3 +168,14 @@ def test_a_node_that_only_the_database_reaches_has_to_give_up_its_objects(compla
     record = run(RunSpec("handoff", nodes=3, store="sql", seed=1, time_s=5.0, preset="local", plan=plan))
     (verdict,) = [one for one in record.verdicts if one.checker == "isolations"]
     assert (verdict.outcome, record.outcome) == (outcome, outcome)
+
+
+@pytest.mark.long
+def test_the_time_before_the_first_start_of_a_cluster_does_not_count() -> None:
+    plan = (
+        Fault(1.0, "busy-loop", 13.0, ("n1",), 0.15),
+        Fault(3.0, "partition-one", 4.0, ("n1",)),
+        Fault(9.0, "restart-drain", 1.0, ("n1",)),
+    )
+    record = run(RunSpec("registry", nodes=3, plan=plan))
+    assert [one.outcome for one in record.verdicts if one.checker == "majority"] == ["valid"]

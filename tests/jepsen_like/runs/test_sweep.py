@@ -10,6 +10,7 @@ from zlib import crc32
 
 import pytest
 
+from quorate.jepsen_like.nemesis import Fault
 from quorate.jepsen_like.nemesis.kinds import SIM_KINDS
 from quorate.jepsen_like.runs.campaign import quiet
 from quorate.jepsen_like.runs.runner import RunSpec, run
@@ -19,6 +20,7 @@ pytestmark = pytest.mark.long
 
 STORES = ("raft", "sql")
 CANDIDATES = 100  # seeds of a case
+UNDECIDED = 1  # runs of a case that may be replaced
 
 
 @cache
@@ -40,12 +42,16 @@ def groups(kinds: set[str]) -> set[str]:
 def cover(plans: dict[RunSpec, set[str]], proves=lambda spec: True) -> list[RunSpec]:
     """Choose few runs that together have all the faults of these plans."""
     left, missing, chosen = dict(plans), set().union(*plans.values()), []
+    undecided = []
     while missing:
         spec = max(left, key=lambda one: len(left[one] & missing))
         assert left.pop(spec) & missing, f"no run has a verdict on {missing}"
         if proves(spec):
             chosen.append(spec)
             missing -= plans[spec]
+        else:
+            undecided.append(spec.command())
+            assert len(undecided) <= UNDECIDED, "\n".join(["too many runs are undecided:", *undecided])
     return chosen
 
 
@@ -62,6 +68,13 @@ def is_valid(spec: RunSpec) -> bool:
     return record.outcome == "valid"
 
 
+def test_a_case_fails_if_every_other_run_is_undecided() -> None:
+    plans = {RunSpec(seed=seed): {"kill" if seed < 5 else "pause"} for seed in range(10)}
+    assert [spec.seed for spec in cover(plans, lambda spec: spec.seed != 0)] == [1, 5]
+    with pytest.raises(AssertionError, match="too many runs are undecided"):
+        cover(plans, lambda spec: spec.seed not in (0, 5))
+
+
 @pytest.mark.parametrize("store", STORES)
 @pytest.mark.parametrize("workload", WORKLOADS)
 def test_a_workload_keeps_its_promises_under_faults(workload: str, store: str) -> None:
@@ -73,4 +86,14 @@ def test_the_promises_hold_under_each_kind_of_fault_that_those_runs_lack() -> No
     plans = {spec: kinds for case in cases for spec, kinds in plans_of(*case).items()}
     tried = {kind for case in cases for spec in cover(groups_of(*case)) for kind in plans[spec]}
     more = cover({spec: kinds - tried for spec, kinds in plans.items()}, is_valid)
-    assert tried.union(*(plans[spec] for spec in more)) == set(SIM_KINDS)
+    assert tried.union(*(plans[spec] for spec in more)) == set(SIM_KINDS) - {"busy-loop"}
+
+
+@pytest.mark.parametrize(("workload", "store"), [("singletons", "sql"), ("handoff", "raft")])
+def test_the_promises_hold_while_a_busy_node_is_cut_off_and_restarted(workload: str, store: str) -> None:
+    plan = (
+        Fault(3.0, "busy-loop", 12.0, ("n1",), 0.25),
+        Fault(5.0, "database-cut" if store == "sql" else "partition-one", 4.0, ("n1",)),
+        Fault(11.0, "restart-drain", 1.0, ("n1",)),
+    )
+    assert is_valid(RunSpec(workload, nodes=3, store=store, plan=plan))

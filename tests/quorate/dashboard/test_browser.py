@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 from playwright.async_api import Page, ViewportSize, async_playwright, expect
 
-from quorate import Node, RemoteError, only_one
+from quorate import Name, Node, RemoteError, only_one
 from quorate.consensus import Timing
 from quorate.dashboard.playground import COUNTERS, keep_busy, playground
 from quorate.dashboard.query import KEYS, VIEWS
@@ -31,6 +31,7 @@ from tests import servers
 from tests.jepsen_like.report.test_browser import BROWSER
 from tests.quorate.node_in_thread import free_port
 
+from .test_parked import Views
 from .test_troubles import Order, Stock
 
 SCREENSHOTS = os.environ.get("SCREENSHOTS")
@@ -398,6 +399,48 @@ def test_what_keeps_failing_is_listed_and_leads_to_the_story_of_its_object(
             await expect(page.locator(".story code *")).to_have_count(0)
             await one.fits(f"story-{'states' if states else 'plain'}")
             assert errors == []
+
+    asyncio.run(main())
+
+
+def test_the_page_shows_parked_merged_and_dropped_states(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def main() -> None:
+        async with AsyncExitStack() as stack, async_playwright() as playwright:
+            url, timing = f"sqlite://{tmp_path}/quorate.db", Timing(session_ttl_s=60.0, request_s=30.0)
+            node = await stack.enter_async_context(
+                Node("shop@127.0.0.1", store=url, timing=timing, exports=[Views])
+            )
+            await node.ready()
+            command = await asyncio.create_subprocess_exec(
+                *(sys.executable, "-m", "quorate", "ui", "--store", url, "--port", "0"),
+                stdout=asyncio.subprocess.PIPE,
+            )
+            stack.push_async_callback(command.communicate)
+            stack.callback(command.kill)
+            browser = await playwright.chromium.launch(executable_path=BROWSER)
+            page = await browser.new_page(viewport=VIEWPORT)
+            await page.goto(await next_link(command))
+            one, card = Tab(page), page.locator(".parked")
+            refs = {"ada": node.entity(Views, "ada"), "home": await node.singleton(Name(Views, "home"))}
+            for name, ref in refs.items():
+                await ref.call(Views.leave)
+                await page.locator(".troubles a", has_text=name).click()
+                await expect(card).to_contain_text("a state was dropped on shop")
+                monkeypatch.setattr(Views, "merges", False)
+                await ref.call(Views.add)
+                with pytest.raises(RemoteError):
+                    await ref.call(Views.time_out)
+                await expect(card).to_contain_text(re.compile(r"since \d.*is parked.*waits for reconcile"))
+                await one.fits(f"parked-{name}")
+                monkeypatch.setattr(Views, "merges", True)
+                await expect(card).to_contain_text(
+                    re.compile("None is parked now.*a state was merged on shop")
+                )
+                await one.view("now")
+            await expect(page.locator("main")).to_contain_text(re.compile("(was|were) merged on shop"))
+            await one.fits("parked-events")
 
     asyncio.run(main())
 

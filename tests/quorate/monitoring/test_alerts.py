@@ -84,6 +84,8 @@ CASES: list[tuple[dict[str, str], list[str]]] = [
     ({"quorate_job_late_seconds": "0+60x60"}, ["JobLate"]),
     ({"quorate_job_failed": "1x60"}, ["JobFailed"]),
     ({"quorate_trouble": "1x60"}, ["KeepsFailing"]),
+    ({"quorate_states_dropped_total": "0x50 1x9"}, ["StateDropped"]),
+    ({"quorate_states_dropped_total": "3x60"}, []),
     ({"quorate_pool_failing": "1x60"}, ["PoolFailing"]),
     ({"quorate_pool_failing": "1 0 0 0 " * 16}, ["PoolFailing"]),  # its calls are rare
     ({"quorate_pool_failing": "0x30 1 1 0x27"}, []),

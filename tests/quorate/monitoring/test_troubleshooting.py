@@ -255,6 +255,21 @@ async def a_message_is_not_delivered(cluster: Cluster, patch: pytest.MonkeyPatch
         await cluster.type_next_block()
 
 
+async def a_state_was_dropped(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
+    class Tab(quorate.Singleton[int], name="tab"):
+        def hand_over(self) -> int:
+            return 1
+
+        def leave(self) -> None:
+            raise quorate.Exit("normal", reply=None)
+
+    voters = list(cluster.voters.values())
+    async with quorate.Node("w@127.0.0.1", cookie=COOKIE, cluster=voters, exports=[Tab]) as node:
+        await node.ready(timeout_s=PATIENCE_S)
+        await node.entity(Tab, "ada").within(PATIENCE_S).call(Tab.leave)
+        await cluster.type_next_block()
+
+
 async def runners_do_not_boot(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
     refuse = ["sh", "-c", "echo quota exceeded >&2; exit 1", "{id}", "{env}"]
     backend = quorate.pools.Command(start=refuse, stop=["true", "{id}"], list=["true", "{group}"])

@@ -13,6 +13,14 @@ PATIENCE_S = 60.0
 ROOT = Path(__file__).parents[3]
 
 
+def _command(process: psutil.Process) -> list[str]:
+    """Empty if the process has ended since it was listed."""
+    try:
+        return process.cmdline()
+    except psutil.NoSuchProcess:
+        return []
+
+
 class Machine:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
@@ -27,7 +35,7 @@ class Machine:
         return found
 
     def runner(self, id: str) -> psutil.Process:
-        (found,) = [one for one in self.processes() if id in one.cmdline() and "-S" not in one.cmdline()]
+        (found,) = [one for one in self.processes() if id in (words := _command(one)) and "-S" not in words]
         return found
 
     def files(self) -> list[Path]:
@@ -37,7 +45,7 @@ class Machine:
         """Processes that are no children of this one announce their end by no event."""
         until = time.monotonic() + PATIENCE_S
         while left := [one for one in self.processes() if one.pid not in pids]:
-            assert time.monotonic() < until, [one.cmdline() for one in left]
+            assert time.monotonic() < until, [_command(one) for one in left]
             time.sleep(0.1)
 
 

@@ -1,11 +1,10 @@
 """An owner takes back a state of its own, after a move was called off."""
 
-import logging
 from types import SimpleNamespace
 
 from quorate.consensus import TxnResult
 from quorate.registry.description import Description
-from quorate.registry.shards.by_key import StatesByKey
+from quorate.registry.shards.by_key import PERHAPS_SAVED, StatesByKey
 from quorate.registry.shards.lease import Write
 from quorate.registry.shards.ledger import Left, decoded, fence_bytes
 from tests.explore.partition_world import Records
@@ -22,11 +21,11 @@ def test_a_state_that_equals_its_checkpoint_is_kept_if_a_later_write_in_doubt_la
             store.put(put.key, put.value)
         return TxnResult(True, 0, (store.get(puts[0].key),))
 
-    site = SimpleNamespace(store=store)
+    site = SimpleNamespace(store=store, clock=SimpleNamespace(wall=float))
     lease = SimpleNamespace(name=b"partition", fence=FENCE, site=site, txn=txn)
     description = Description(reconciles=True, hands_over=True)
     states = StatesByKey(
-        SimpleNamespace(lease=lease, site=site, active={}, description=description),
+        SimpleNamespace(lease=lease, site=site, active={}, description=description, note=lambda *_: None),
         SimpleNamespace(may_lack=bool),
     )
     store.put(states.record(b"key").key, fence_bytes(FENCE) + b"first")
@@ -34,6 +33,6 @@ def test_a_state_that_equals_its_checkpoint_is_kept_if_a_later_write_in_doubt_la
     record.doubt = Write(fence_bytes(FENCE) + b"second")
     states._adopting = {b"key"}
     left = Left(b"first", record.revision, FENCE, run=FENCE, base=b"first", doubt=b"second")
-    run(states._adopt_one(b"key", left, logging.INFO))
+    run(states._adopt_one(b"key", left, PERHAPS_SAVED))
     (waiting,) = [decoded(item)[1] for item in states._merges.ledger.waiting()]
     assert (waiting.state, waiting.base) == (b"first", b"second")

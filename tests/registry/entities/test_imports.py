@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
-from typing import Any
+from typing import Annotated, Any
 from zoneinfo import ZoneInfo
 
 import pydantic
@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 import quorate
 from quorate.cli.json_text import json_text
 from quorate.core import Codec
+from quorate.core.values.codec import ELEMENTS_LIMIT
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.entities import lines
 from quorate.registry.entities.mask import STARS
@@ -235,7 +236,7 @@ def test_an_imported_state_that_is_emptied_leaves_nothing():
 def test_the_stored_mark_of_an_import_is_read():
     order = lines.Order('{"key": 1, "state": {"a": 1}, "version": 0}', True, False, False)
     stored = {b"a": b"\2", b"\0imported1": bytes.fromhex("813267a8d5130a2876d316d7")}
-    assert asyncio.run(lines.plan(order, Plain, stored, Codec())) == ("repeated", {})
+    assert asyncio.run(lines.plan(order, Plain, stored, Codec(), ELEMENTS_LIMIT)) == ("repeated", {})
 
 
 def test_a_write_that_races_with_an_import_is_never_lost():
@@ -388,3 +389,91 @@ def test_an_older_state_has_to_survive_its_upgrade():
         assert await node.entity(Newer, "a").call(Newer.read) == 3
 
     run(steps)
+
+
+@pytest.mark.parametrize(("kind", "name"), [(Order, "anything"), (Plain, "value")])
+def test_a_time_with_an_offset_and_a_zone_keeps_its_instant(kind, name):
+    async def steps(node):
+        them, line = node.entities(kind), {"key": 1, "version": 0}
+        given = {"$local_datetime": ["2024-10-27T01:30:00Z", 0, "Europe/Berlin"]}
+        await them.import_state(line | {"state": {name: given}}, create=True)
+        stored = (await them.show(1)).state[name]
+        assert (stored.isoformat(), stored.tzinfo.key) == ("2024-10-27T02:30:00+01:00", "Europe/Berlin")
+        with pytest.raises(ValueError, match="both an offset and the zone"):
+            await them.import_state(line | {"state": {name: {"$time": ["12:00Z", 0, "Europe/Berlin"]}}})
+
+    run(steps)
+
+
+@pytest.mark.parametrize(("tag", "depth"), [("a", 2000), ("$tuple", 200)])
+def test_deep_nesting_is_refused_on_every_python(tag, depth):
+    async def steps(node):
+        value = None
+        for _ in range(depth):
+            value = {tag: [value]}
+        with pytest.raises(ValueError, match="nested too deeply"):
+            await node.entities(Order).import_state({"key": 1, "version": 0, "state": {"anything": value}})
+
+    run(steps)
+
+
+VALIDATED = []  # in this turn of the loop
+Noted = Annotated[Any, pydantic.AfterValidator(lambda value: VALIDATED.append(value) or value)]
+
+
+@dataclass
+class Readings:
+    rows: quorate.Table[int, list[Noted]]
+    listed: list[Noted] = field(default_factory=list)
+    named: dict[str, list[Noted]] = field(default_factory=dict)
+
+
+class Meter(quorate.Durable[Readings], name="meter"):
+    pass
+
+
+async def planned(state, limit=1000, kind=Meter):
+    VALIDATED.clear()
+    text = json.dumps({"key": 1, "version": 0, "state": state})
+    order = lines.Order(text, overwrite=False, create=True, dry_run=True)
+    return (await lines.plan(order, kind, {}, Codec(elements_limit=limit), limit))[0]
+
+
+@pytest.mark.parametrize("name", ["listed", "named", "rows"])
+def test_a_value_past_the_limit_is_refused_before_the_model_sees_it(name):
+    prices = [{"$decimal": "9.90"}] * 100
+    with pytest.raises(ValueError, match=rf"state.{name}.* more than 1,000 parts"):
+        asyncio.run(planned({name: prices if name == "listed" else {"1": prices}}))
+    assert VALIDATED == []
+
+
+def test_the_limit_counts_neither_other_rows_nor_the_marks_of_unset_fields():
+    records = [{"$type": "", "a": 0, "$unset": {"a": 0}}] * 140
+    rows = dict.fromkeys("123", [{"a": 0}] * 140)
+    assert asyncio.run(planned({"listed": records, "named": rows, "rows": rows})) == "created"
+
+
+def test_large_rows_do_not_share_a_turn_of_the_loop():
+    async def main():
+        rows = {str(key): ["x" * 20_000] for key in range(60)}
+        task, counts = asyncio.create_task(planned({"rows": rows})), set()
+        while not task.done():
+            await asyncio.sleep(0)
+            counts.add(len(VALIDATED))
+            VALIDATED.clear()
+        assert (task.result(), counts) == ("created", {0, 1})
+
+    asyncio.run(main())
+
+
+def test_a_long_list_that_the_model_makes_too_large_is_refused_by_its_beginning():
+    @dataclass
+    class Prices:
+        listed: list[Decimal] = field(default_factory=list)
+
+    class Shop(quorate.Durable[Prices], name="shop"):
+        pass
+
+    prices = ["9.90"] * 13_000 + ["1e99999"]  # encoding the last one would raise another error
+    with pytest.raises(quorate.TooLarge, match="listed has more than"):
+        asyncio.run(planned({"listed": prices}, ELEMENTS_LIMIT, Shop))

@@ -16,6 +16,7 @@ SAVINGS = [
     "test_no_turn_handles_all_rows",
     "test_no_turn_undoes_all_rows",
     "test_no_turn_takes_all_rows_of_an_assigned_dict",
+    "test_no_turn_takes_all_rows_of_an_assigned_state",
 ]
 
 

@@ -272,12 +272,34 @@ class Payer(Sender, name="payer"):
 
 
 def paid(body, method, base=quorate.Durable[Book]):
-    """The receiver's items, the number of refunds, the runs and the log."""
+    """The receiver's items, the number of refunds, the runs and the problems."""
     with quorate.Sandbox(kind := class_with(body, base), Payer) as box:
         payer, ref = box.entity(Payer, 1), box.entity(kind, 1)
         ref.call(kind.be_paid, method)
         box.advance(10)
-        return ref.call(kind.items), len(payer.call(Payer.items)), kind.runs, str(box.problems(advice=True))
+        return ref.call(kind.items), len(payer.call(Payer.items)), kind.runs, str(box.problems())
+
+
+@methods
+@pytest.mark.parametrize("base", [quorate.Durable[Book], quorate.Durable])
+def test_a_class_can_ask_to_refuse_after_a_commit(method, base):
+    async def body(self):
+        async with nullcontext() if base is quorate.Durable else quorate.transaction():
+            self.put()
+        await quorate.commit()
+        raise Declined
+
+    class Refusing(base):
+        refuses_after_commit = True
+
+    *outcome, problems = paid(body, method, base)
+    assert outcome == [[1], 0, [1]] and "refuses_after_commit = True" in problems
+    assert paid(body, method, Refusing) == ([1], 1, [1], "[]")
+
+
+def test_refuses_after_commit_is_checked():
+    with pytest.raises(TypeError, match="refuses_after_commit must be"):
+        type("Wrong", (quorate.Durable,), {"refuses_after_commit": "no"})
 
 
 @methods

@@ -55,7 +55,7 @@ def test_no_call_is_lost_if_a_singleton_is_paused_when_its_move_is_called_off(tu
     run(main())
 
 
-def test_a_pause_that_cuts_off_the_call_for_which_a_move_waited_drops_the_memory() -> None:
+def test_a_pause_that_cuts_off_the_call_for_which_a_move_waited_leaves_the_memory_to_reconcile() -> None:
     async def main() -> None:
         async with Singles() as singles:
             ref, _, waiting = await moving(singles)
@@ -65,7 +65,8 @@ def test_a_pause_that_cuts_off_the_call_for_which_a_move_waited_drops_the_memory
             await asyncio.gather(waiting, return_exceptions=True)
             await singles["a"].move("x", singles.full("a"))
             await singles["a"].resume("x")
-            assert await singles.soon(ref.within(None).call(Ledger.add, 0)) == 0
+            assert await singles.soon(ref.within(None).call(Ledger.add, 0)) == 5
+            assert any(what[:2] == ("reconcile", 5) for _, _, what in Ledger.log)
 
     run(main())
 

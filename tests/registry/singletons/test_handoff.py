@@ -1,7 +1,10 @@
 """Moves of singletons between live nodes, with messages in transit, and with crashes at every step."""
 
 import asyncio
+import gc
+from logging import Logger
 from math import inf
+from types import FunctionType, ModuleType
 from typing import Any
 
 import pytest
@@ -532,6 +535,28 @@ def test_nothing_is_kept_of_messages_for_singletons_that_do_not_exist() -> None:
     run(main())
 
 
+def entries_for(singles: Singles, keys: list[str]) -> int:
+    """How often the dictionaries and sets of these nodes have the encoded name of one of these singletons.
+
+    It follows references, because `gc.get_objects()` depends on the rest of the process. That list has the objects of other
+    threads, and lacks all that any node has frozen.
+    """
+    names = {encode_name(key) for key in keys}
+    seen: dict[int, object] = {}
+    pending: list[Any] = [singles]
+    entries = 0
+    while pending:
+        one = pending.pop()
+        kind = type(one)
+        if id(one) in seen or issubclass(kind, type | ModuleType | Logger):
+            continue
+        seen[id(one)] = one
+        if issubclass(kind, dict | set):
+            entries += len(names.intersection(one))
+        pending += (one.__closure__ or ()) if kind is FunctionType else gc.get_referents(one)
+    return entries
+
+
 def test_a_lasting_flood_of_messages_for_singletons_that_do_not_exist_does_not_pile_up(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -547,7 +572,7 @@ def test_a_lasting_flood_of_messages_for_singletons_that_do_not_exist_does_not_p
                     singles.receive("a", key, envelope)
                 await singles.clock.pass_time(2.0)
                 if first in (0, 40):
-                    kept.append(tables_with(*keys))
+                    kept.append(entries_for(singles, keys))
             assert 0 < kept[1] <= kept[0]
 
     run(main())

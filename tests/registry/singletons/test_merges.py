@@ -63,9 +63,10 @@ def test_two_owners_that_made_no_checkpoint_lose_nothing_by_merging_the_same_sta
             await cluster["c"].move("x", cluster.full("b"))
             await cluster.runs_on("x", "b")
             assert await add(cluster, Ledger, 100) == 101
-            cluster.stores["b"].disconnect()
+            store = cluster.stores["b"]
+            merge = next_write(store, CHECKPOINTS, "is lost", only=of_state(111), before=store.disconnect)
             cluster.heal("a")
-            await cluster.until(lambda: Ledger.log[-1][2][0] == "reconcile", step_s=0.05)
+            await cluster.until(lambda: merge.count == 1, step_s=0.05)
             cluster.cut_off("b")
             await cluster.until(lambda: cluster["a"].parked() == 0, 100.0)
             cluster.heal("b")
@@ -129,9 +130,10 @@ def test_a_merge_counts_once_if_the_next_owner_begins_with_a_checkpoint_that_had
             await cluster["c"].move("x", cluster.full("c"))
             await cluster.runs_on("x", "c")
             await add(cluster, Ticking, 100)
-            await cluster.until(lambda: cluster["a"].parked() == 0, 100.0)
+            if behind != "a checkpoint":  # otherwise the state waits for that of b, which contains it
+                await cluster.until(lambda: cluster["a"].parked() == 0, 100.0)
             cluster.heal("b")
-            await cluster.until(lambda: cluster["b"].parked() == 0, 100.0)
+            await cluster.until(lambda: cluster["a"].parked() == cluster["b"].parked() == 0, 100.0)
             assert await add(cluster, Ticking, 0) == 111
 
     run(main())

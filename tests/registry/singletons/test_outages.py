@@ -19,6 +19,7 @@ from tests.registry.support import (
     Singles,
     next_write,
     of_state,
+    shrink,
     to_node,
 )
 from tests.support import run
@@ -136,7 +137,7 @@ def test_a_merge_counts_once_however_late_its_checkpoint_arrives() -> None:
             await cluster.until(lambda: cluster.owner_or_none("x") not in (first, None))
             assert await add(cluster, Cautious, 1) == 1
             store = cluster.stores[cluster.owner("x")]
-            late, arrived = next_write(store, CHECKPOINTS, "is lost"), list[Any]()
+            late, arrived = next_write(store, CHECKPOINTS, "is lost", only=of_state(6)), list[Any]()
 
             async def arrive() -> None:
                 arrived.append(await late.arrive())
@@ -271,7 +272,7 @@ def test_a_state_that_two_owners_have_merged_counts_once(
             assert await add(cluster, kind, 0) == 110
 
     run(main(), allow_unhandled=True)
-    assert "not known what they have in common" in caplog.text
+    assert "not known what they have in common" not in caplog.text
 
 
 class Worker(Plain):
@@ -346,7 +347,11 @@ class Unable(Ledger):
         raise ValueError("cannot merge")
 
 
-def test_a_state_that_cannot_be_merged_is_given_up_by_a_node_without_a_disk_too() -> None:
+def test_a_state_that_cannot_be_merged_is_given_up_by_a_node_without_a_disk_too(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    shrink(monkeypatch, refused_s=28)
+
     async def main() -> None:
         Ledger.log.clear()
         async with Singles() as cluster:

@@ -419,8 +419,10 @@ class Grim(Ledger):
 
 @pytest.mark.long
 def test_a_state_that_reconcile_refuses_is_set_aside_after_some_tries(
-    caplog: pytest.LogCaptureFixture,
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    shrink(monkeypatch, refused_s=28)
+
     async def main() -> None:
         async with Simulation(seed=3, nodes=3, exports=[Grim]) as sim:
             await sim.run_for(2)
@@ -439,7 +441,7 @@ def test_a_state_that_reconcile_refuses_is_set_aside_after_some_tries(
                 except QuorateError:
                     await sim.run_for(0.1)
                 await sim.run_for(1.0)
-            assert 1 <= Ledger.starts < 10
+            assert Ledger.starts == 10  # before and after each of the five tries
             assert sim.node("n3").singletons.parked() == 0
 
     simulate(main)
@@ -492,8 +494,8 @@ def test_calls_answered_during_the_last_checkpoint_of_an_owner_that_is_cut_off_a
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("later", "stands"), [(7, 18), (-1, 11)])
-def test_a_checkpoint_that_was_given_up_is_replaced_by_memory_unless_that_equals_the_earlier_one(
+@pytest.mark.parametrize(("later", "stands"), [(7, 18), (-1, 10)])
+def test_a_checkpoint_that_was_given_up_is_replaced_by_memory_even_if_that_equals_the_earlier_one(
     later: int, stands: int
 ) -> None:
     async def main() -> None:

@@ -1,5 +1,6 @@
-"""An upgrade can be rolled back until the state changes."""
+"""An upgrade can be rolled back on request, until the state changes."""
 
+import re
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from inspect import isawaitable
@@ -28,6 +29,7 @@ def release(model, version, upgrade=None, **attributes):
     class Order(quorate.Durable[Sums] if model else quorate.Durable):
         state_version = version
         idle_after_s = 1
+        roll_back_before = "2023-11-14T22:23:00Z"  # nearly ten minutes after the start of a simulation
 
         def put(self, *, fails=False, **values):
             (vars(self.state) if model else self.state).update(values)
@@ -90,6 +92,39 @@ def test_a_rollback_is_saved_and_logged_and_may_span_upgrades(model, caplog):
 
     simulate(main)
     assert "from version 2 to 0" in caplog.text
+
+
+def test_a_rollback_needs_a_request_which_spares_later_upgrades(model):
+    numbers = count(1)
+
+    def draw(self, old):
+        old.state["drawn"] = next(numbers)
+
+    async def main():
+        async with order(model, Database()) as (sim, _, read_by):
+            assert await read_by(1, draw) == [2, 1, 0]
+            with pytest.raises(quorate.DoesNotStart, match="has version 1") as refusal:
+                await read_by(0, roll_back_before=None)
+            with pytest.raises(quorate.DoesNotStart, match="in the future"):
+                await read_by(0, roll_back_before="2999-01-01T00:00:00Z")
+            assert await read_by(1, draw) == [2, 1, 0]
+
+            [time] = re.findall('roll_back_before = "(.*?)"', str(refusal.value))
+            assert await read_by(0, roll_back_before=time) == [2, 0, 0]
+
+            await sim.run_for(1)
+            assert await read_by(1, draw) == [2, 2, 0]
+            with pytest.raises(quorate.DoesNotStart, match="roll_back_before"):
+                await read_by(0, roll_back_before=time)
+            assert await read_by(1, draw) == [2, 2, 0]
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("time", [True, 1, "", "today", "2027-01-02T08:00"])
+def test_a_request_needs_a_time_with_a_zone(model, time):
+    with pytest.raises(TypeError, match=r"Order\.roll_back_before must be"):
+        release(model, 0, roll_back_before=time)
 
 
 def test_nothing_is_rolled_back_beside_a_node_of_a_later_version(model):

@@ -146,7 +146,7 @@ LATER = {
 
 @pytest.mark.parametrize("whole", [False, True])
 @pytest.mark.parametrize("later", LATER)
-def test_a_later_change_of_what_was_replaced_warns(later, whole):
+def test_a_later_assignment_to_what_was_replaced_fails_and_another_change_is_noticed(later, whole):
     model = make_dataclass(
         "Shop", [("rows", quorate.Table[int, list[int]]), ("log", list[int], field(default_factory=list))]
     )
@@ -164,10 +164,18 @@ def test_a_later_change_of_what_was_replaced_warns(later, whole):
         state.rows[0].append(1)
         assert rows == {0: [1], 1: [], 2: []}
     assert not stored.warnings
-    with stored.message():
-        LATER[later](old, rows)
     lost = whole or later not in ("field", "list")
-    assert ["is not saved" in text for text in stored.warnings] == [True] * lost
+    fails = lost and later in ("assign", "field")
+    if not fails:
+        with stored.message():
+            LATER[later](old, rows)
+    else:
+        for _ in range(2):
+            with pytest.raises(quorate.EncodeError, match="Read it from self"), stored.message():
+                LATER[later](old, rows)
+            assert rows == {0: [1], 1: [], 2: []} and old.log == []
+    assert [text.endswith("[notice]") for text in stored.warnings] == [True] * (lost and not fails)
+    assert stored.loaded().rows == {0: [1]}
 
 
 @pytest.mark.parametrize("later", [None, "cents", "assign", "delete", "stored row"])
@@ -389,7 +397,7 @@ async def test_a_row_that_is_put_into_a_replaced_table_warns(bench, how, caplog)
 
 @pytest.mark.parametrize("how", ["plain", "awaited"])
 @on_bench(Typed)
-async def test_a_change_of_an_assigned_template_warns(bench, how, caplog):
+async def test_an_assigned_template_gets_its_values_back(bench, how):
     def reset(self, cents):
         self.state = template
         self.state.cents = cents
@@ -397,7 +405,7 @@ async def test_a_change_of_an_assigned_template_warns(bench, how, caplog):
     for cents in (0, 1):
         template = Purse()
         await bench.do(reset, cents, how=how)
-        assert ("deepcopy(template)" in caplog.text) == bool(cents)
+        assert template == Purse() and await bench.do(lambda self: self.state.cents) == cents
 
 
 @on_bench(Typed)

@@ -1,7 +1,8 @@
 """Generated methods do the same to a `Durable[Model]` as to a plain object that is copied before each message.
 
 A task that a failure has left behind may fail a later message, which then returns to its last commit.
-A method keeps parts of the state in variables. For a campaign, run `python -m tests.registry.transactions.test_generated 1000`.
+A method keeps parts of the state in variables. Helpers keep tables and states, and templates outlast restarts.
+For a campaign, run `python -m tests.registry.transactions.test_generated 1000`.
 """
 
 import asyncio
@@ -17,7 +18,7 @@ import pytest
 import quorate
 from quorate.registry.models import state as model_state
 
-from .support import Refusal, Scripted, on_bench
+from .support import Bench, Refusal, Scripted, on_bench
 
 
 @dataclass
@@ -383,8 +384,107 @@ def test_no_reference_count_changes_what_a_variable_means_after_an_undo(seed):
     assert counted == held
 
 
+class Helper:
+    def __init__(self, state):
+        self.state, self.rows, self.done = state, state.rows, state.done
+
+
+class Helped(Orders):
+    def take_over(self, state):
+        self.helper = Helper(self.state)
+
+
+def templates_with(table):
+    full = Order(1, [Line(1, [1])], {1}, {"1": [1]}, table({1: Line(1)}), table())
+    return [Order(rows=table(), done=table()), full, replace(full, total=2)]
+
+
+HELPER_EDITS = [
+    "self.helper.state.total += n",
+    "self.helper.state.lines.append(Line(n))",
+    "self.helper.rows[n] = Line(n)",
+    "self.helper.rows.pop(n, None)",
+    "self.helper.done.setdefault(n, Line(n)).count += 1",
+]
+ASSIGN_TEMPLATE = "self.state = templates[n]"
+DISMISS = "vars(self.helper).clear()"
+CODE.update({edit: compile(edit, "edit", "exec") for edit in (*HELPER_EDITS, ASSIGN_TEMPLATE, DISMISS)})
+
+
+class WithTemplates:
+    def edit(self, code, n, variables):
+        super().edit(code, n, {"templates": self.templates} if code == ASSIGN_TEMPLATE else variables)
+
+
+class HelpedPlain(WithTemplates, Plain):
+    """Each message gets a new helper and new templates."""
+
+    def __init__(self, state):
+        super().__init__(state)
+        self.helper, self.templates = Helper(self.state), templates_with(dict)
+        self.changes_former = False  # something that the helper has, and the state no longer
+
+    def edit(self, code, n, variables):
+        live = parts_of(self.state)
+        kept = [one for one in parts_of(vars(self.helper)) if not is_dataclass(one)]
+        former = [(one, copy(one)) for one in kept if not any(one is part for part in live)]
+        super().edit(code, n, variables)
+        for one, before in former:
+            if one != before or list(map(id, parts_of(one)[1:])) != list(map(id, parts_of(before)[1:])):
+                self.changes_former = True
+
+
+class HelpedReal(WithTemplates, Real):
+    def __init__(self, valid, templates):
+        super().__init__(valid, [], [])
+        self.templates = templates
+
+
+@on_bench(Helped)
+async def compare_with_helpers(bench, random):
+    benches = [bench, Bench(bench.node, Helped, bench.database, bench.node.entity(Helped, "y"))]
+    states = {one: Order(rows={}, done={}) for one in benches}
+    templates, edits = templates_with(quorate.Table), random.sample(EDITS, random.randrange(10, len(EDITS)))
+    for _ in range(30):
+        one, how = random.choice(benches), random.choice(["plain", "awaited", "beside"])
+        steps = [(edit, random.randrange(3)) for edit in random.sample(HELPER_EDITS, 2)]
+        if random.random() < 0.3:
+            steps.append((ASSIGN_TEMPLATE, random.randrange(3)))
+        steps += generated(random, edits)
+        plain, outcome = HelpedPlain(states[one]), nullcontext()
+        try:
+            async with plain.block():
+                await plain.run(steps)
+                plain.look()
+        except Refusal:
+            outcome = pytest.raises(Refusal)
+        except LookupError as error:
+            outcome = pytest.raises(quorate.RemoteError, match=type(error).__name__)
+        states[one], real = plain.state, HelpedReal(plain.valid, templates)
+        if plain.changes_former:  # beside a helper, that is refused: see test_kept_references.py
+            steps.insert(2, (DISMISS, 0))
+        with outcome:
+            await one.do(real.handle, steps, how == "beside", how=how)
+        assert real.seen == plain.seen, steps
+        assert list(map(shown, templates)) == list(map(shown, templates_with(dict))), steps
+        real.variables.clear()
+        if random.random() < 0.15 or plain.changes_former:
+            assert await one.stored() == shown(states[one])
+        if random.random() < 0.15:
+            templates = templates_with(quorate.Table)
+    assert [await one.stored() for one in benches] == list(map(shown, states.values()))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(8))
+def test_helpers_and_templates_behave_as_if_each_message_had_new_ones(seed):
+    with patch.multiple(model_state, MANY_ROWS=1, ROWS_AT_ONCE=2) if seed % 2 else nullcontext():
+        compare_with_helpers(random=Random(seed))
+
+
 if __name__ == "__main__":
     for seed in range(int(sys.argv[1])):
         print("seed", seed)
+        test_helpers_and_templates_behave_as_if_each_message_had_new_ones(seed)
         test_no_reference_count_changes_what_a_variable_means_after_an_undo(seed)
         test_a_durable_behaves_as_a_plain_object_that_is_copied_before_each_message(seed)

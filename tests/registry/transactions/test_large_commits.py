@@ -12,8 +12,9 @@ from quorate.registry.models.rows import Rows
 from quorate.registry.models.snapshot import Snapshot
 from quorate.registry.transactions import journal, parts
 
-from .support import Refusal, Typed, on_bench
+from .support import Purse, Refusal, Typed, on_bench
 from .test_convoy import add, outcomes, queued, refuse_next_write
+from .test_kept_references import other
 
 ROWS = {n: [n] for n in range(60)}
 
@@ -235,6 +236,39 @@ async def test_no_turn_takes_all_rows_of_an_assigned_dict(bench, step, code):
     await bench.do(fill)
     assert await most_in_a_turn(*step, bench.do(code, how="plain")) < 20
     assert await bench.stored() == {"rows": REWRITTEN}
+
+
+@pytest.mark.parametrize("kind", [dict, quorate.Table])
+@on_bench(Typed)
+async def test_no_turn_takes_all_rows_of_an_assigned_state(bench, kind):
+    def reset(self):
+        self.state = new = Purse(rows=kind({n: [] for n in ROWS}))
+        for n, row in new.rows.items():
+            row.append(n)
+
+    await bench.do(fill)
+    assert await most_in_a_turn(state.ModelState, "_checked_row", bench.do(reset, how="plain")) < 20
+    assert await bench.stored() == {"rows": ROWS}
+
+
+@pytest.mark.parametrize("kind", [dict, quorate.Table])
+@on_bench(Typed)
+async def test_messages_share_nothing_through_a_large_template(bench, kind):
+    template = Purse(rows=kind({n: [n] for n in ROWS}))
+
+    async def reset(self):
+        self.state = template
+        rewrite(self)
+        await quorate.commit()
+        await asyncio.sleep(1)
+
+    benches = [other(bench, key) for key in "abc"]
+    await asyncio.gather(benches[0].do(reset), benches[1].do(reset))
+    await benches[2].do(reset)
+    for one in benches:
+        await one.do(lambda self: self.state.rows[0].clear())
+        assert await one.stored() == {"rows": REWRITTEN | {0: []}}
+    assert template.rows == ROWS
 
 
 @pytest.mark.parametrize("back", [False, True])

@@ -115,7 +115,141 @@ async def test_copying_an_own_checkpoint_at_each_start_warns(bench, caplog):
     await bench.do(lambda self: self.checkpoint(1))
     await bench.ref.call(Adds.stop)
     assert await bench.do(lambda self: self.state.cents) == 1
-    assert "delete it afterwards with checkpoint(None)" in caplog.text
+    assert 'own_checkpoints = "formerly"' in caplog.text and "[notice]" in caplog.text
+
+
+async def restarted(bench):
+    await bench.ref.call(bench.kind.stop)
+    return await bench.ref.call(bench.kind.read)
+
+
+class Copies(Typed):
+    def take_over(self, state):
+        if state is not None:
+            self.state.cents = state
+
+
+class CopiesAndCommits(Copies):
+    async def take_over(self, state):
+        super().take_over(state)
+        await quorate.commit()
+
+
+class CopiesWithoutModel(Untyped):
+    def take_over(self, state):
+        if state is not None:
+            self.state["cents"] = state
+
+
+copiers = pytest.mark.parametrize("kind", [Copies, CopiesAndCommits, CopiesWithoutModel])
+
+
+@copiers
+@pytest.mark.parametrize("stored", [None, 7, 100])
+@on_bench()
+async def test_a_start_that_would_overwrite_saved_changes_fails_with_its_cure(
+    bench, kind, stored, monkeypatch
+):
+    await bench.do(lambda self: self.take_over(stored))
+    await bench.do(lambda self: self.checkpoint(100))
+    assert await restarted(bench) == await restarted(bench) == {"cents": 100}
+    await bench.do(add)
+    with pytest.raises(quorate.DoesNotStart, match=r'own_checkpoints = "formerly" if.*True if it still does'):
+        await restarted(bench)
+    monkeypatch.setattr(kind, "own_checkpoints", "formerly")
+    await asyncio.sleep(5)
+    assert await restarted(bench) == {"cents": 101}
+
+
+@copiers
+@on_bench()
+async def test_a_class_that_no_longer_makes_checkpoints_gets_its_last_one_once(bench, kind, monkeypatch):
+    await bench.do(lambda self: self.checkpoint(100))
+    monkeypatch.setattr(kind, "own_checkpoints", "formerly")
+    for cents in (100, 101, 102):
+        assert await restarted(bench) == {"cents": cents}
+        await bench.do(add)
+    with pytest.raises(quorate.RemoteError, match="nothing was stored"):
+        await bench.do(lambda self: self.checkpoint(5))
+
+
+@pytest.mark.parametrize("cents", [100, 200])
+@on_bench(Copies)
+async def test_a_new_checkpoint_may_overwrite_the_state(bench, cents):
+    await bench.do(lambda self: self.checkpoint(100))
+    await restarted(bench)
+    await bench.do(add)
+    await bench.do(lambda self: self.checkpoint(cents))
+    assert await restarted(bench) == {"cents": cents}
+
+
+class CopiesRows(Typed):
+    def take_over(self, state):
+        self.state.rows = quorate.Table(state or {})
+
+
+@pytest.mark.parametrize("rows", [{1: [10], 2: [30]}, {1: [10]}, {1: [10], 2: [20], 3: [30]}])
+@on_bench(CopiesRows)
+async def test_a_table_is_not_set_back_either(bench, rows):
+    await bench.do(lambda self: self.checkpoint({1: [10], 2: [20]}))
+    await restarted(bench)
+    await bench.do(lambda self: self.take_over(rows))
+    with pytest.raises(quorate.DoesNotStart, match="would overwrite"):
+        await restarted(bench)
+
+
+class CopiesFlags(Untyped):
+    def take_over(self, state):
+        self.state["seen"] = state
+
+
+@pytest.mark.parametrize("shape", [dict, lambda flags: [flags]])
+@on_bench(CopiesFlags)
+async def test_a_whole_checkpoint_is_recognized_without_numbers_or_strings(bench, shape):
+    await bench.do(lambda self: self.checkpoint(shape({"ada": True})))
+    await restarted(bench)
+    await bench.do(lambda self: self.take_over(shape({"ada": True, "bob": True})))
+    with pytest.raises(quorate.DoesNotStart, match=r"would overwrite.*Call each entity once"):
+        await restarted(bench)
+
+
+class CountsAndResets(Typed):
+    def take_over(self, state):
+        self.state.cents += 1
+        self.state.tags = ["idle"]
+
+
+@on_bench(CountsAndResets)
+async def test_take_over_may_make_other_changes_at_each_start(bench):
+    await bench.do(lambda self: self.checkpoint(3))
+    for starts in (2, 3, 4):
+        await bench.do(lambda self: self.state.tags.append("busy"))
+        assert await restarted(bench) == {"cents": starts, "tags": ["idle"]}
+
+
+class Resets(Typed):
+    def take_over(self, state):
+        self.state.cents = 3
+
+
+@on_bench(Resets)
+async def test_a_value_that_take_over_also_sets_without_a_checkpoint_is_no_copy(bench):
+    await bench.do(lambda self: self.checkpoint(4))
+    assert bench.database.written[-1][b"\0presets1"].hex().startswith("8a5553d569c797e7")
+    await restarted(bench)
+    await bench.do(lambda self: self.checkpoint(3))
+    for _ in range(3):
+        await bench.do(add)
+        assert await restarted(bench) == {"cents": 3}
+
+
+@on_bench(Copies)
+async def test_the_record_of_a_copy_keeps_its_format(bench):
+    await bench.do(lambda self: self.checkpoint(100))
+    await restarted(bench)
+    assert (
+        bench.database.written[-1][b"\0copied1"].hex() == "0df333348bb2c4f0605e010b6706f5bb6a3d0a68a37a1a94"
+    )
 
 
 def test_the_setting_is_checked():

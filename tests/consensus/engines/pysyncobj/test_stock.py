@@ -17,6 +17,7 @@ def a_run(workload: str, store: str, seed: int) -> RunRecord:
 
 
 @pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.timeout(300)
 def test_stock_pysyncobj_is_convicted_and_the_stores_of_this_library_are_not() -> None:
     for seed in SEEDS:

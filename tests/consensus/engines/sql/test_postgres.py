@@ -443,9 +443,9 @@ def test_a_silent_host_is_not_tried_first_again(place):
 def test_a_hurried_write_does_not_overtake_its_warning(place, either):
     async def main():
         log, _ = await place.opened(either)
-        script = "DO $$ BEGIN SET LOCAL client_min_messages = warning; RAISE WARNING 'unreplicated'; END $$"
+        script = "DO $$ BEGIN SET LOCAL client_min_messages = warning; PERFORM pg_advisory_unlock(1); END $$"
         write = log.lines.main.run(lambda connection: connection.execute(script), writes=True)
-        await refused(await begun_late(lambda hurry: write), "unreplicated", in_doubt=True)
+        await refused(await begun_late(lambda hurry: write), "own a lock", in_doubt=True)
 
     place.run(main)
 

@@ -1,0 +1,95 @@
+"""The checker of merges excuses the documented losses, and no others."""
+
+import pytest
+
+from quorate.jepsen_like.checkers.merges import check_merges
+from quorate.jepsen_like.history import History
+
+
+def tally(what, node="n1", fence=1, ids=(1,), merges=(), **facts):
+    return "tally", "t", {"what": what, "node": node, "fence": fence, "ids": ids, "merges": merges, **facts}
+
+
+def fault(kind, node="n1", f="fault"):
+    return f, None, {"kind": kind, "nodes": [node]}
+
+
+def failover(since_s):
+    return "log lost", None, {"since_s": since_s, "rows": 1}
+
+
+KILL, STOP, NO_DISK = ("exit", "n1", "killed"), ("exit", "n1", "stopped"), ("disk", "n1", False)
+CUT, HEAL = fault("partition-one"), fault("partition-one", f="fault over")
+RESTART = tally("taken over", fence=2, ids=())
+OFFER = tally("offered", "n2", 2, parked=1)
+MERGE = tally("merged", "n2", 2, parked=1, interrupted=True)
+
+
+def checked(notes, final, outcome="ok", **value):
+    """The id 1 is added on n1, and a note follows every ten seconds."""
+    history = History()
+    invoked = history.invoke(0, 0, "add", "t", {"id": 1, **value})
+    history.note(0, "world", *tally("added"))
+    history.complete(0, invoked, outcome)
+    for number, note in enumerate(notes, 1):
+        history.note(10 * number, "world", *note)
+    return check_merges(history, {"t": final, "u": []})
+
+
+@pytest.mark.parametrize(("outcome", "counts"), [("ok", [1]), ("info", [0, 1]), ("fail", [0])])
+def test_a_change_counts_as_its_outcome_says(outcome, counts):
+    assert [count for count in range(3) if checked([], [1] * count, outcome).outcome != "invalid"] == counts
+
+
+def test_the_change_of_a_callee_counts_too_and_nothing_else_does():
+    assert checked([], [1, 7], peer="u").problems == (
+        "u: -1 (entry 0) was acknowledged, and is lost",
+        "t: 7 counts, but no client requested it",
+    )
+
+
+@pytest.mark.parametrize(
+    "notes",
+    [
+        [KILL],
+        [tally("handed over"), RESTART, KILL],
+        [NO_DISK, CUT, STOP],
+        [CUT, STOP, fault("directory-lost")],
+        [tally("saved"), failover(5)],
+    ],
+)
+def test_a_documented_loss_is_excused(notes):
+    assert checked(notes, []).problems == ()
+    assert checked(notes, [1, 1]).outcome == "invalid"
+
+
+@pytest.mark.parametrize(
+    "notes",
+    [
+        [CUT],
+        [("exit", "n2", "killed")],
+        [tally("saved"), KILL],
+        [RESTART, KILL],
+        [tally("taken over", "n2", 2), KILL],
+        [MERGE, tally("saved", "n2", 2, merges=[1]), KILL],
+        [CUT, STOP, KILL],
+        [NO_DISK, CUT, HEAL, STOP],
+        [tally("saved"), failover(15)],
+    ],
+)
+def test_no_other_loss_is_excused(notes):
+    assert checked(notes, []).problems == ("t: 1 (entry 0) was acknowledged, and is lost",)
+
+
+@pytest.mark.parametrize("proof", ["saved", "taken over"])
+def test_a_state_is_offered_again_only_until_its_merge_is_saved(proof):
+    notes = [OFFER, MERGE, OFFER, MERGE, tally(proof, "n2", 2, merges=[1])]
+    assert checked(notes, [1]).summary.startswith("1 merges, 1 of interrupted states")
+    assert "offered again" in checked([*notes, OFFER], [1]).problems[0]
+
+
+@pytest.mark.parametrize(("since_s", "is_excused"), [(5, True), (15, False)])
+def test_a_failover_excuses_later_changes_only_of_an_owner_that_it_has_lost(since_s, is_excused):
+    neighbour = "tally", "u", RESTART[2]
+    verdict = checked([neighbour, failover(since_s), RESTART, tally("added", fence=2)], [])
+    assert (not verdict.problems) == is_excused

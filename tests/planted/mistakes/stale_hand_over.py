@@ -1,0 +1,40 @@
+"""`hand_over` returns the state with which the owner began."""
+
+import quorate
+from quorate.jepsen_like import Nemesis, Simulation
+from quorate.jepsen_like.testing.clients import Clients
+
+from . import Switch
+
+
+class Tickets(quorate.Singleton[int]):
+    def take_over(self, state: int | None) -> None:
+        self.first = self.last = state or 0
+
+    def hand_over(self) -> int:
+        return self.last if Switch.mended else self.first
+
+    async def draw(self) -> int:
+        self.last += 1
+        await self.checkpoint(self.last)
+        return self.last
+
+
+EXPORTS = [Tickets]
+
+
+async def draw(node: quorate.Node) -> int:
+    tickets = await node.singleton(quorate.Name(Tickets, "tickets"))
+    return await tickets.call(Tickets.draw)
+
+
+async def scenario(clients: Clients, nemesis: Nemesis, sim: Simulation) -> None:
+    drawn = []
+
+    async def step() -> None:
+        done = await clients.call(draw)
+        if done.type == "ok":
+            drawn.append(done.value)
+
+    await clients.repeat(step)
+    assert sorted(drawn) == sorted(set(drawn))

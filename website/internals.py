@@ -1,0 +1,52 @@
+"""What the API reference leaves out of the public classes.
+
+The parts of the library call each other through members without an underscore. Those members cannot be renamed, because a
+released program may use them. So this module lists them. All names are relative to `quorate`.
+"""
+
+# The classes whose constructors have arguments that only the library passes. The constructors of errors are not shown either.
+CONSTRUCTORS = """
+    BackgroundNode Cached Change Changes ChildCounts ChildInfo ChildSpec Claim ClaimRegained DrainReport Entities EntityInfo
+    EntityResult Entry Events From GroupMember Groups HandlerRef Health JobStatus Jobs LaneStats LinkStats Lock Member MessageTimer
+    MonitorRef NameRef Namespace NodeResults Own Page PoolRef PoolStatus Process Ref Registered Registry ReplyStream Results
+    Singletons Statistics StoredState Subscriber SyncClaim SyncClient SyncEntities SyncLock SyncPool SyncRef SyncStream Sys Task
+    Tasks Vitals jepsen_like.Clients pools.RunnerStatus registry.SingletonStatus
+"""
+
+# The members of classes and modules that only the library uses.
+MEMBERS = {
+    "Changes": "outdate prefix push",
+    "ChildSpec": "deadline_s is_server is_supervisor rule",
+    "Claim": "end ended key leaving of_block session_id",
+    "Entry": "attempt session",
+    "Exports": """
+        class_named conversion declared_types examined factory_of follow_renames function infer is_explicit is_guess is_inferred
+        is_renamed is_transient known_as message_name message_type names_of places_of raised_as registration revision servers
+        startable
+    """,
+    "Groups": "close in_namespace",
+    "Jobs": "described",
+    "NameRef": "address",
+    "Node": """
+        admin admin_client application_failed attach client handlers kernel link_down link_up lowlevel managed_pools needs
+        not_reached
+    """,
+    "QuorateError": "with_outcome",
+    "Registry": "close groups in_namespace lost_count row_count",
+    "Singletons": """
+        begin catalog change confirmed_identity ensure_exported entities_named give_up is_known loop_delay_s start states_move
+        states_probed stop store_to_accept stories survey tally why_no_states why_not_listed why_restart
+    """,
+    "Sys": "serve",
+    "TLS": "context use_for",
+    "Tasks": "serve",
+    "pools": "Orders",
+}
+
+
+def has_internal_constructor(name: str) -> bool:
+    return name in CONSTRUCTORS.split()
+
+
+def internal_members(name: str) -> list[str]:
+    return MEMBERS.get(name, "").split()
