@@ -428,7 +428,7 @@ class Keeper:
     def _has_taker(self, name: bytes) -> bool:
         """Whether another node that stays can run this shard, as far as this node knows."""
         directory = self.site.directory
-        spec = directory.wants.get(name)
+        spec = directory.wants.get(name) or directory.released_spec(name)
         if spec is None or spec.paused or all(len(one.data) > STATE_BYTES for one in self.parking.of(name)):
             return False
         others = (one for node, one in directory.members.items() if node != self.site.node.name)
