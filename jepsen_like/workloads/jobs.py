@@ -30,13 +30,26 @@ AT_LEAST_ONCE, AT_MOST_ONCE, SKIPS = "at least once", "at most once", "skips"
 STALE = "stale run"
 
 
+class Moment(NamedTuple):
+    """A reading of both clocks of a node."""
+
+    wall: float
+    monotonic: float
+
+
+def is_stale(time: float, idle_since: Moment, now: Moment) -> bool:
+    """Whether a time of the wall clock had passed when a job became idle. If that clock was set back, its times come again."""
+    by_present_clock = now.wall - (now.monotonic - idle_since.monotonic)
+    return time + SLACK_S < min(idle_since.wall, by_present_clock)
+
+
 class JobLedger(Ledger):
     """A ledger with three jobs. It does its periodic work in `run`, and adds no id twice."""
 
     def take_over(self, state: list[int] | None) -> None:
         super().take_over(state)
         self._background.cancel()
-        self._idle_since: dict[str, float] = dict.fromkeys((AT_MOST_ONCE, SKIPS), self.process.time())
+        self._idle_since: dict[str, Moment] = dict.fromkeys((AT_MOST_ONCE, SKIPS), self._now())
 
     async def run(self) -> None:
         await self._work()
@@ -60,12 +73,16 @@ class JobLedger(Ledger):
         await self._take_time(SKIPS, at, 0)
 
     async def _take_time(self, job: str, at: datetime, oldest_s: float) -> None:
-        """`at` may be up to `oldest_s` before the end of the last run, or the start of this owner. The clock may have been set back since."""
+        """`at` may be up to `oldest_s` before the end of the last run, or the start of this owner."""
         time = at.timestamp()
-        if time + oldest_s + SLACK_S < min(self._idle_since[job], self.process.time()):
+        if is_stale(time + oldest_s, self._idle_since[job], self._now()):
             self.context.note("world", STALE, str(self.name), {"job": job, "at": round(time)})
         await self.context.sleep(LONG_S if round(time) % LONG_EVERY == 0 else WORK_S)
-        self._idle_since[job] = self.process.time()
+        self._idle_since[job] = self._now()
+
+    def _now(self) -> Moment:
+        clock = self.node.runtime.clock
+        return Moment(clock.wall(), clock.monotonic())
 
     def _fired(self, job: str, at: datetime) -> None:
         self._tell(job)
