@@ -30,9 +30,10 @@ from quorate.core.values.exports import is_pool
 from quorate.registry.description import description_of
 
 from . import launchers
-from .client import ClientNode, LoopThread, SyncClient
+from .client import ClientNode, SyncClient
 from .configuration.client import client_options
 from .configuration.options import MAKES_NODE, NodeOptions, require_seconds
+from .loop_thread import LoopThread
 from .monitoring.health import Health
 from .node import Node, checked_options, warn_if_alone
 from .pools.orders import VARIABLE as RUNNER_VARIABLE

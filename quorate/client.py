@@ -38,8 +38,7 @@ from quorate.registry.entities.coverage import CONCURRENCY, PATIENCE_S
 from quorate.registry.groups.topic import GroupName
 
 from .configuration.config import STORE_VARIABLE
-from .loop_thread import LoopThread as LoopThread
-from .loop_thread import closed_on_error
+from .loop_thread import LoopThread, closed_on_error
 from .node import Node
 from .pools import PoolStatus
 from .presets import Preset

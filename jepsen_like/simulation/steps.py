@@ -10,8 +10,8 @@ from concurrent.futures import Future
 from contextlib import contextmanager
 from typing import Any, TypeVar
 
-from quorate.client import LoopThread
 from quorate.core.runtime.safe_logger import mark_of
+from quorate.loop_thread import LoopThread
 
 from .errors import SimulationError, described
 from .guard import entered

@@ -9,13 +9,14 @@ with quorate.Sandbox(Cart) as box:
 from datetime import UTC, datetime, timedelta
 from typing import Any, Self
 
-from quorate.client import LoopThread, SyncClient
+from quorate.client import SyncClient
 from quorate.core import ConfigError
 from quorate.core.runtime.safe_logger import ADVICE, NOTICE
 from quorate.jepsen_like.simulation.clock import EPOCH_S
 from quorate.jepsen_like.simulation.errors import Hang, SimulationError
 from quorate.jepsen_like.simulation.pair import CALLER, OWNER, Pair
 from quorate.jepsen_like.simulation.steps import Steps
+from quorate.loop_thread import LoopThread
 from quorate.node import Node
 
 from .unfinished import unfinished

@@ -8,9 +8,9 @@ import threading
 import pytest
 
 import quorate
-from quorate.client import LoopThread
 from quorate.core import Pid
 from quorate.jepsen_like import Simulation, simulate
+from quorate.loop_thread import LoopThread
 from quorate.registry.records.singleton_records import Owner
 from quorate.registry.routing.route_machine import Route
 from tests.modelled import either_state

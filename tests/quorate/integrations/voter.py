@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from quorate import Node
-from quorate.client import LoopThread
+from quorate.loop_thread import LoopThread
 from tests.core.links.support import free_port
 
 COOKIE = "a cookie for tests"
