@@ -144,10 +144,11 @@ def term_of(name: object) -> object:
     return name.key if isinstance(name, Name) else name
 
 
-def encode_record(codec: Codec, pid: Pid, metadata: object, attempt: int) -> bytes:
+def encode_record(codec: Codec, pid: Pid, metadata: object, attempt: int, origin: bytes = b"") -> bytes:
     """Encode a name record. Raises `EncodeError`, which names the part of `metadata` that cannot be stored, and `TooLarge`."""
+    fields = [pid, metadata, attempt, 1, origin] if origin else [pid, metadata, attempt, 1]
     try:
-        data = codec.encode([pid, metadata, attempt, 1], "name record", stored=True)
+        data = codec.encode(fields, "name record", stored=True)
         if len(data) <= VALUE_LIMIT_BYTES:
             return data
     except EncodeError:
@@ -155,6 +156,8 @@ def encode_record(codec: Codec, pid: Pid, metadata: object, attempt: int) -> byt
         raise
     except TooLarge:
         pass
+    if origin:  # it takes no room from the metadata
+        return encode_record(codec, pid, metadata, attempt)
     size_bytes = len(codec.encode(metadata, "metadata"))
     limit_bytes = VALUE_LIMIT_BYTES - len(codec.encode([pid, None, attempt, 1])) + 1
     raise TooLarge(

@@ -1,4 +1,4 @@
-"""How a strong name is taken from its owner: `register(..., replace=True)`.
+"""How a strong name is taken from its owner: `register(..., replace=True)`, and `quorate release`.
 
 1. The replacer's node puts a request into the store, under its own session. It lists names, each with the fence of its owner.
 2. The owner's node ends the claim, triggers `on_lost`, and deletes the name. If it does not respond, its session ends.
@@ -8,6 +8,10 @@ So the two nodes need no link, and a request gives no right to a name. Because o
 
 Until 3, all nodes leave the name to the newest request for a moment. If another process gets it anyway, the replacer
 begins again, unless a newer replacer has overtaken it. In a later session than its first, it leaves new owners alone.
+
+A *release* is such a request without a replacer, so the name goes to its first standby. A lock's name is deleted when its block has
+ended, or immediately if the release is *forced*. Even then, only the owner's node deletes it: no other node can know that the claim
+has ended. A node of 0.5.0 takes each release for a replacement, so it cannot be forced.
 """
 
 import asyncio
@@ -15,7 +19,7 @@ import itertools
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import Literal, Protocol
 
 from quorate.consensus import (
     Event,
@@ -27,6 +31,7 @@ from quorate.consensus import (
     SessionLost,
     Store,
     StoreStopped,
+    created_at,
 )
 from quorate.core import (
     BackgroundTasks,
@@ -52,11 +57,14 @@ from .removals import Removals
 BATCH = 120  # names in one request
 LOOK_S = 0.4  # between two checks that the replacers and their session are alive
 PRECEDENCE_S = 1.0  # for which a registration leaves a free name to a replacer
+RELEASE_S, LONGEST_RELEASE_S = 5.0, 60.0  # bounds of the default wait of a release
 TOO_OLD = "Its node runs Quorate 0.4.0, so it cannot be replaced. Upgrade that node, or stop the owner with `node.exit`"
 
 _REFUSED = (NoQuorum, Overloaded)
+_RELEASE, _FORCE = "release", "force"  # the fifth field of a request; a replacement has none
 
 Wanted = tuple[bytes, RegistrationRequest]
+Release = Literal["released", "gone", "held"]
 
 
 class _Names(Protocol):
@@ -66,7 +74,7 @@ class _Names(Protocol):
     last_session: int
 
     def living(self, item: KeyValue | None) -> Entry | None: ...
-    def surrender(self, key: bytes, fence: int, successor: Pid) -> None: ...
+    def surrender(self, key: bytes, fence: int, successor: Pid | None, force: bool) -> None: ...
     async def register(self, key: bytes, asked: RegistrationRequest, timeout_s: float | None) -> Claim: ...
     async def register_free(
         self, wanted: Sequence[Wanted], timeout_s: float | None
@@ -108,7 +116,7 @@ class Replacements:
         self._numbers = itertools.count()
         self._bids: dict[bytes, dict[_Bid, None]] = {}  # by name
         self._unsent: dict[tuple[int, float | None], _Request] = {}  # by the owners' session and time limit
-        self._requests: dict[bytes, _Request] = {}  # of this node, while they have bids
+        self._requests: dict[bytes, _Request] = {}  # of this node, while their callers wait
         self._stored: dict[bytes, list[bytes]] = {}  # the names in the requests of all nodes
         self._newest: dict[bytes, tuple[bytes, Pid, int]] = {}  # by name: request, replacer, owner's fence
         self._removals = Removals(store, kernel.clock, tasks)
@@ -223,12 +231,16 @@ class Replacements:
         if asked.metadata is not None:  # a mistake must not cost the owner its name
             encode_record(kernel.codec, asked.pid, asked.metadata, 2**63 - 1)
         if request is None or not 0 < len(request.bids) < BATCH:
-            request = _Request(REPLACEMENTS + b"%d/%d" % (session, next(self._numbers)), item.session)
-            self._unsent[item.session, timeout_s] = self._requests[request.key] = request
+            request = self._unsent[item.session, timeout_s] = self._new_request(session, item.session)
             self._tasks.start(self._send(request, session, timeout_s))
         bid = _Bid(key, item.create_revision, asked.pid, request, kernel.loop.create_future())
         request.bids[bid] = self._bids.setdefault(key, {})[bid] = None
         return bid
+
+    def _new_request(self, session: int, owners: int) -> _Request:
+        request = _Request(REPLACEMENTS + b"%d/%d" % (session, next(self._numbers)), owners)
+        self._requests[request.key] = request
+        return request
 
     async def _send(self, request: _Request, session: int, timeout_s: float | None) -> None:
         """Store a request with the bids of the last turn. Then wake those whose process or session ends."""
@@ -277,6 +289,55 @@ class Replacements:
         if (item := self._store.peek(request).value) is not None and not self._names.watchers.closed:
             self._removals.add(request, item.create_revision, item.session)
 
+    # The operator
+
+    async def release(
+        self, key: bytes, fence: int, session: int, *, force: bool, wait_s: float | None
+    ) -> Release:
+        """Ask for the end of the claim with this fence, and wait until its record is removed.
+
+        Returns "gone" if there was no such claim, and "held" if the record remains after `wait_s`. The claim may then have ended.
+        The default wait outlasts the session of an owner that does not respond. Raises the errors of `Store.txn`.
+        """
+        item, kernel = await self._store.get(key), self._kernel
+        if item is None or item.create_revision != fence:
+            return "gone"
+        if wait_s is None:
+            ttl_s = next((one.ttl_s for one in await self._store.sessions() if one.id == item.session), 0.0)
+            wait_s = min(max(2 * ttl_s, RELEASE_S), LONGEST_RELEASE_S)
+        rows = [[key, fence, kernel.pid.serial]]
+        value = pack([item.session, kernel.name, kernel.creation, rows, _FORCE if force else _RELEASE])
+        request = self._new_request(session, item.session)
+        try:
+            result = await self._store.txn([created_at(key, fence)], [Put(request.key, value, session)])
+            return await self._await_release(key, fence, session, wait_s) if result.succeeded else "gone"
+        except SessionLost as error:
+            raise NoQuorum(
+                f"{kernel.name} has lost its session, so nothing was released; try again"
+            ) from error
+        finally:
+            del self._requests[request.key]
+            self._remove(request.key)
+
+    async def _await_release(self, key: bytes, fence: int, session: int, wait_s: float) -> Release:
+        clock = self._kernel.clock
+        until = clock.monotonic() + wait_s
+        with suppress(*_REFUSED, StoreStopped), self._names.watchers.expect(key) as changed:
+            while True:
+                changed.clear()
+                if fence_of(await self._store.get(key)) != fence:
+                    return "released"
+                if self._store.session.id != session:  # the request ends with it
+                    break
+                if clock.monotonic() >= until:
+                    return "held"
+                with suppress(TimeoutError):
+                    async with timeout(clock, LOOK_S):
+                        await changed.wait()
+        raise OutcomeUnknown(
+            f"{self._kernel.name} has lost the store after it asked for the release, so the claim may have ended; try again"
+        )
+
     # All nodes
 
     def requests_changed(self, events: Sequence[Event]) -> None:
@@ -293,22 +354,26 @@ class Replacements:
             self._remove(request)  # it has arrived after its callers gave up
             return
         try:
-            owners, node, creation, rows, *_ = unpack(item.value)
+            owners, node, creation, rows, *more = unpack(item.value)
             bids = [(key, fence, Pid(node, creation, serial)) for key, fence, serial, *_ in rows]
         except (DecodeError, TypeError, ValueError) as error:
             self._kernel.limited_log.error(
                 "cannot decode the record %r, so it is ignored: %s", request, error
             )
             return
-        self._stored[request] = [key for key, _, _ in bids]
         concerns_us = owners == self._store.session.id and self._store.peek(request).value is not None
+        if more and more[0] in (_RELEASE, _FORCE):
+            for key, fence, _ in bids if concerns_us else ():
+                self._names.surrender(key, fence, None, force=more[0] == _FORCE)
+            return
+        self._stored[request] = [key for key, _, _ in bids]
         for key, fence, pid in bids:
             self._newest[key] = request, pid, fence
             for bid in self._bids.get(key, ()):
                 bid.stored = bid.stored or (bid.request.key == request and bid.pid == pid)
                 bid.newer = pid if bid.stored and bid.pid != pid else None
             if concerns_us:
-                self._names.surrender(key, fence, pid)
+                self._names.surrender(key, fence, pid, force=False)
 
     def replacer_of(self, key: bytes) -> Pid | None:
         return self._newest[key][1] if key in self._newest else None

@@ -14,6 +14,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from hashlib import blake2b
+from itertools import islice
 from math import ceil, inf
 from typing import Protocol
 
@@ -40,6 +41,7 @@ from quorate.registry.records.keys import TICKETS
 from quorate.registry.records.txn_groups import TxnGroups
 
 from .claim import Claim
+from .origins import Origins, dated
 from .registration import Doubt, Doubts, RegistrationRequest, encode_record, want_key_of
 from .removals import RETRY_S, Removals
 
@@ -79,6 +81,7 @@ class Standbys:
         tasks: BackgroundTasks,
         watchers: Watchers,
         attempts: Iterator[int],
+        origins: Origins,
         doubts: Doubts[RegistrationRequest],
         resolve_doubt: Callable[[KeyValue | None], None],
         replacer_of: Callable[[bytes], Pid | None],
@@ -87,6 +90,7 @@ class Standbys:
         self._store = store
         self._watchers = watchers
         self._attempts = attempts
+        self._origins = origins
         self._doubts = doubts
         self._resolve_doubt = resolve_doubt
         self._replacer_of = replacer_of
@@ -169,7 +173,9 @@ class Standbys:
 
     def _new_ticket(self, key: bytes, asked: RegistrationRequest) -> Put:
         session, attempt = self._store.session.id, next(self._attempts)
-        value = encode_record(self._kernel.codec, asked.pid, asked.metadata, attempt)
+        value = encode_record(
+            self._kernel.codec, asked.pid, asked.metadata, attempt, self._origins.of(asked.pid)
+        )
         if not session:
             raise SessionLost("this node has no session; nothing was registered")
         ticket = b"%s/%d/%d" % (_standby_of(key, asked.pid), session, attempt)
@@ -201,6 +207,11 @@ class Standbys:
         queue = self._queues.get(_queue_of(key)) if self._queues else None
         return next(iter(queue.values())) if queue else None
 
+    def waiting(self, key: bytes, limit: int) -> tuple[int, list[KeyValue]]:
+        """The number of tickets for a name, and the oldest of them in their order."""
+        queue = self._queues.get(_queue_of(key)) if self._queues else None
+        return (len(queue), list(islice(queue.values(), limit))) if queue else (0, [])
+
     def ahead_of(self, key: bytes, pid: Pid) -> KeyValue | None:
         """The ticket to which a registration has to yield."""
         return None if not self._queues or self._replacer_of(key) == pid else self.first(key)
@@ -209,12 +220,13 @@ class Standbys:
         """If the name is free, give it to its first standby. Raises `NoQuorum`."""
         if (ticket := self.first(key)) is None:
             return
+        record = dated(ticket.value, self._kernel.clock.wall())
         try:
             with suppress(SessionLost):
                 await self._servings.txn(
                     self._store.session.id,
                     [absent(key), absent(want_key_of(key)), present(ticket.key)],
-                    [Put(key, ticket.value, ticket.session), Delete(ticket.key)],
+                    [Put(key, record, ticket.session), Delete(ticket.key)],
                     timeout_s=timeout_s,
                 )
         except OutcomeUnknown as error:

@@ -54,6 +54,8 @@ from quorate.registry.records.keys import NAMES, REPLACEMENTS, TICKETS, decode_n
 from quorate.registry.records.txn_groups import TxnGroups
 
 from .claim import Claim, ClaimRegained, Held, report_lost
+from .lock_index import LockIndex
+from .origins import Origins, origin_in
 from .registration import (
     Doubt,
     Doubts,
@@ -68,7 +70,7 @@ from .removals import Removals
 from .turns import Line, Turns
 
 if TYPE_CHECKING:
-    from .replacements import Replacements
+    from .replacements import Release, Replacements
     from .standbys import Standbys
 
 log = logging.getLogger("quorate.registry")
@@ -117,6 +119,9 @@ class StrongNames:
         self._session_opened = asyncio.Event()
         self._removals = Removals(store, self._clock, tasks)
         self._backlog = Backlog(self._clock, SLICE)  # of claims that have ended
+        self._origins = Origins(node)
+        self.lock_holds = LockIndex(store, self._clock, NAMES)
+        self.lock_waits = LockIndex(store, self._clock, TICKETS)
         self._watch = store.watch(NAMES, self._seen)
         self._session_watch = store.session.subscribe(self._session_changed)
         self._replacements: Replacements | None = None
@@ -124,7 +129,7 @@ class StrongNames:
             REPLACEMENTS, lambda events: self._replacing().requests_changed(events)
         )
         self._standbys: Standbys | None = None
-        self._ticket_watch = store.watch(TICKETS, lambda events: self.standbys().seen(events))
+        self._ticket_watch = store.watch(TICKETS, self._tickets_seen)
         for item in sorted(store.peek_range(TICKETS).value, key=fence_of):
             self.standbys().seen([Event(item.key, item.create_revision, item, None)])
 
@@ -138,6 +143,7 @@ class StrongNames:
                 self._tasks,
                 self.watchers,
                 self._attempts,
+                self._origins,
                 self._doubts,
                 self._resolve_doubt,
                 lambda key: self._replacements.replacer_of(key) if self._replacements else None,
@@ -235,6 +241,11 @@ class StrongNames:
         """Like `register_free`, but other owners lose the names."""
         return await self._replacing().register_free(wanted, timeout_s)
 
+    async def release(self, key: bytes, fence: int, *, force: bool, wait_s: float | None) -> "Release":
+        """End the claim of a process on any node, for an operator."""
+        session = await self._session_id(None)
+        return await self._replacing().release(key, fence, session, force=force, wait_s=wait_s)
+
     async def _register_in_turn(
         self, key: bytes, asked: RegistrationRequest, timeout_s: float | None
     ) -> Claim:
@@ -276,7 +287,9 @@ class StrongNames:
                 lines.append(line)
                 with _UNENCODABLE:
                     attempt = next(self._attempts)
-                    value = encode_record(self._codec, asked.pid, asked.metadata, attempt)
+                    value = encode_record(
+                        self._codec, asked.pid, asked.metadata, attempt, self._origins.of(asked.pid)
+                    )
                     if (size_bytes := size_bytes + len(key) + len(value)) <= GROUP_BYTES:
                         doubt = Doubt(attempt, session, self._kept(asked))
                         group.append((index, Put(key, value, session), doubt))
@@ -316,7 +329,9 @@ class StrongNames:
         want = want_key_of(key)
         while True:
             attempt = next(self._attempts)
-            value = encode_record(self._codec, asked.pid, asked.metadata, attempt)
+            value = encode_record(
+                self._codec, asked.pid, asked.metadata, attempt, self._origins.of(asked.pid)
+            )
             session = self._store.session.id or await self._session_id(timeout_s)
             put, guards = Put(key, value, session), [absent(key), absent(want)]
             if self._standbys and (ticket := self._standbys.ahead_of(key, asked.pid)):
@@ -389,7 +404,7 @@ class StrongNames:
         held = self._held[key]
         held.wished(asked, self._abandon)
         claim = held.claim
-        value = encode_record(self._codec, claim.pid, asked.metadata, held.attempt)
+        value = self._record_of(held, asked.metadata)
         put = Put(key, value, claim.session_id)
         while (known := self._store.peek(key).value) is not None and known.create_revision == claim.fence:
             if known.value != value or held.in_doubt:
@@ -419,7 +434,7 @@ class StrongNames:
             if held is None or held.claim.pid != pid:
                 return False
             asked = self._kept(replace(held.asked, metadata=metadata))
-            put = Put(key, encode_record(self._codec, pid, metadata, held.attempt), held.claim.session_id)
+            put = Put(key, self._record_of(held, metadata), held.claim.session_id)
             try:
                 result = await self._store.txn(
                     [unchanged(key, version), created_at(key, held.claim.fence)], [put]
@@ -432,6 +447,12 @@ class StrongNames:
             if result.succeeded:
                 held.asked, held.in_doubt = asked, False
             return result.succeeded
+
+    def _record_of(self, held: Held, metadata: object) -> bytes:
+        """The record of a claim with this metadata. It keeps its origin, and so its age."""
+        item = self._store.peek(held.claim.key).value
+        origin = b"" if item is None else origin_in(item.value)
+        return encode_record(self._codec, held.claim.pid, metadata, held.attempt, origin)
 
     def _kept(self, asked: RegistrationRequest) -> RegistrationRequest:
         """With a copy of the metadata, if that will be needed again as it is now."""
@@ -504,7 +525,12 @@ class StrongNames:
 
     # Events from the store
 
+    def _tickets_seen(self, events: Sequence[Event]) -> None:
+        self.lock_waits.seen(events)
+        self.standbys().seen(events)
+
     def _seen(self, events: Sequence[Event]) -> None:
+        self.lock_holds.seen(events)
         for event in events:
             if self.refs and isinstance(term := decode_name(event.key[len(NAMES) :]), str):
                 self.refs.pop(term, None)
@@ -568,20 +594,23 @@ class StrongNames:
             self._to_regain[key] = held
             self._regain_soon()
 
-    def surrender(self, key: bytes, fence: int, successor: Pid) -> None:
-        """If this registration belongs to this node, end its claim, notify its process, and then remove it."""
+    def surrender(self, key: bytes, fence: int, successor: Pid | None, force: bool) -> None:
+        """If this registration belongs to this node, end its claim, notify its process, and then remove it.
+
+        An operator's release has no `successor`. Without `force`, a lock is removed only when its block has ended.
+        """
         if line := self._turns.take_free(key):
             with line:
-                self._surrender(key, fence, successor)
+                self._surrender(key, fence, successor, force)
         else:  # the call that has registered it may still wait for its reply
-            self._tasks.start(self._surrender_in_turn(key, fence, successor))
+            self._tasks.start(self._surrender_in_turn(key, fence, successor, force))
 
-    async def _surrender_in_turn(self, key: bytes, fence: int, successor: Pid) -> None:
+    async def _surrender_in_turn(self, key: bytes, fence: int, successor: Pid | None, force: bool) -> None:
         while True:
             with suppress(NoQuorum), await self._turns.take(key):
-                return self._surrender(key, fence, successor)
+                return self._surrender(key, fence, successor, force)
 
-    def _surrender(self, key: bytes, fence: int, successor: Pid) -> None:
+    def _surrender(self, key: bytes, fence: int, successor: Pid | None, force: bool) -> None:
         if (
             self._is_given_up(key, fence)
             or (held := self._held.get(key)) is None
@@ -589,15 +618,26 @@ class StrongNames:
         ):
             return
         claim, asked = held.claim, held.asked
-        claim.successor = successor
-        if claim.of_block:
+        if successor is None:
+            reason = ClaimLost(claim.name, fence)
+            self._log(claim).warning(
+                "an operator has ended the claim of %s to %r with fence %d%s [notice]",
+                claim.pid,
+                claim.name,
+                fence,
+                ", by force" if force else "",
+            )
+        else:
+            reason = ConflictLost(claim.name, fence, successor)
+            claim.successor = successor
+        if claim.of_block and not force:
             claim.end()
         else:
             self._give_up(key, claim)
             self._removals.hurry()
         if not self._kernel.has_ended(claim.pid) and not (held.unreturned is not None and held.unreturned()):
             asked = replace(asked, on_lost="exit") if asked.on_lost == "regain" else asked
-            report_lost(self._node, self._tasks, asked, ConflictLost(claim.name, fence, successor))
+            report_lost(self._node, self._tasks, asked, reason)
 
     # Registering lost names again
 
