@@ -33,7 +33,7 @@ from . import launchers
 from .client import ClientNode, SyncClient
 from .configuration.client import client_options
 from .configuration.options import MAKES_NODE, NodeOptions, require_seconds
-from .loop_thread import LoopThread
+from .loop_thread import Latch, LoopThread
 from .monitoring.health import Health
 from .node import Node, checked_options, warn_if_alone
 from .pools.orders import VARIABLE as RUNNER_VARIABLE
@@ -53,8 +53,8 @@ class NodeThread:
     def __init__(self, node: Node, drain_s: float | None) -> None:
         self.node = node
         self.failure: Exception | None = None
-        self.opened = threading.Event()  # also if that has failed
-        self.closed = threading.Event()
+        self.opened = Latch()  # also if that has failed
+        self.closed = Latch()
         self.started_at = node.runtime.clock.monotonic()
         self._drain_s = drain_s
         self._stop = asyncio.Event()
@@ -297,6 +297,10 @@ class BackgroundNode(SyncClient):
             )
 
     def _here(self) -> NodeThread:
+        thread = self._threads.get(os.getpid())
+        in_tests = self._isolated or (self._isolates and launchers.has_test_environment())
+        if thread is not None and not in_tests:
+            return thread  # without the lock, which a signal handler that raises could leave held
         with self._lock():
             if self._is_isolated() and not self._stopped:
                 self._require_tests()

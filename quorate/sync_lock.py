@@ -1,37 +1,28 @@
 """A lock for code outside of the node's event loop: in a thread, or on another loop."""
 
 import asyncio
-import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Protocol, cast
+from typing import Protocol, cast
 
 from quorate.consensus.node_session import NodeSession
 from quorate.core import Pid
+from quorate.core.runtime.commands import KILLED_S
 from quorate.registry import Claim, ClaimLost
+from quorate.registry.names.block_work import LOOK_S
 from quorate.registry.names.lock import Lock, lost_in_block, pop_block
+from quorate.registry.names.nesting import SYNC_BLOCKS, SyncBlock, unless_nested
 from quorate.registry.names.sentry import Sentry
 
+from .loop_thread import LoopThread
 from .node import Node
-
-LOOK_S = 0.1  # how often another loop looks at the lease, because the node's may be blocked
-
-
-class _Thread(Protocol):
-    """See `LoopThread`."""
-
-    def is_current(self) -> bool: ...
-    def forked(self) -> bool: ...
-    def submit(self, work: Coroutine[Any, Any, None]) -> object: ...
-    def run(self, work: Coroutine[Any, Any, None]) -> None: ...
-    async def await_(self, work: Coroutine[Any, Any, None]) -> None: ...
 
 
 class _Client(Protocol):
     """See `SyncClient`."""
 
-    def _running(self) -> tuple[Node, _Thread]: ...
-    def _if_running(self) -> tuple[Node, _Thread] | None: ...
+    def _running(self) -> tuple[Node, LoopThread]: ...
+    def _if_running(self) -> tuple[Node, LoopThread] | None: ...
 
 
 class SyncClaim:
@@ -40,12 +31,13 @@ class SyncClaim:
     name: object
     fence: int
 
-    def __init__(self, node: Node, thread: _Thread, lock: Lock, holder: object) -> None:
+    def __init__(self, node: Node, thread: LoopThread, lock: Lock, holder: object) -> None:
         self._session = cast(NodeSession, node.store.session)
         self._thread = thread
         self._lock = lock
         self._holder = holder
         self._claim: Claim | None = None
+        self._session_id = 0
         self._sentry: Sentry | None = None
         self._over = False
         self._successor: Callable[[], Pid | None] = lambda: None
@@ -55,16 +47,20 @@ class SyncClaim:
         claim = self._claim
         if claim is None or claim.ended or claim.leaving or self._over or self._thread.forked():
             return False
-        return self._session.peek() == claim.session_id
+        return self._leased()
 
     def check(self) -> None:
         """Raise `ClaimLost` unless the claim is valid."""
         if not self.valid():
             raise lost_in_block(self.name, self.fence, self._successor())
 
+    def _leased(self) -> bool:
+        return self._session.peek() == self._session_id
+
     async def _acquire(self, on_lost: Callable[[], object]) -> None:
         self._claim = claim = await self._lock._acquire(self._holder, on_lost)
         self.name, self.fence = claim.name, claim.fence
+        self._session_id = claim.session_id
         self._successor = lambda: claim.successor
         if self._over:
             await self._release(waits=False)
@@ -73,6 +69,13 @@ class SyncClaim:
         claim, self._claim = self._claim, None
         if claim is not None:
             await self._lock._release(self._holder, claim, waits=waits)
+
+    async def _outlive_block(self) -> None:
+        """The block's task may wait for the lock again. Its loop may close before its work has ended, so set a deadline."""
+        kernel = self._lock._kernel
+        self._lock._holders.discard((self._lock._key, self._holder))
+        self._holder = None
+        kernel.clock.call_later(kernel.config.exit_deadline_s + KILLED_S, self._drop)
 
     def _drop(self) -> None:
         """Release the lock without waiting, also if it is being acquired at this moment."""
@@ -87,7 +90,8 @@ class SyncLock:
     def __init__(self, client: _Client, find: Callable[[Node], Lock]) -> None:
         self._client = client
         self._find = find
-        self._blocks: dict[object, SyncClaim] = {}
+        self._blocks: dict[object, SyncClaim] = {}  # by their tasks
+        self._sync_blocks: dict[SyncBlock, SyncClaim] = {}
 
     def __enter__(self) -> SyncClaim:
         node, thread = self._client._running()
@@ -95,45 +99,68 @@ class SyncLock:
             raise RuntimeError(
                 "`with` would block the node's event loop, so nothing was locked: write `async with`"
             )
-        claim = SyncClaim(node, thread, self._find(node), threading.current_thread())
+        lock = self._find(node)
+        block = SyncBlock(node.kernel, lock._key)
+        # A second block on the same event loop would keep the first one from ending.
+        claim = SyncClaim(node, thread, lock, block if block.task is None else block.thread)
         try:
-            thread.run(claim._acquire(lambda: None))
+            thread.run(
+                unless_nested(node.kernel, lock._key, lock.name, claim._acquire(lambda: None), blocking=True)
+            )
+            block.begin()
+            self._sync_blocks[block] = claim
         except BaseException:
+            block.ended = True
             claim._drop()
             raise
-        self._blocks[claim._holder] = claim
         return claim
 
+    def _ending_block(self) -> SyncBlock:
+        """There are several only after a loss. A generator may end in another context than it has begun in."""
+        blocks = list(self._sync_blocks)
+        return next((one for one in reversed(SYNC_BLOCKS.get()) if one in blocks), blocks[0])
+
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
-        _, claim = pop_block(self._blocks, threading.current_thread())
-        lost = error is None and not claim.valid()
+        block = claim = None
         try:
+            block = self._ending_block()
+            claim = self._sync_blocks[block]
+            del self._sync_blocks[block]
+            lost = error is None and not claim.valid()
             with suppress(RuntimeError):
                 claim._thread.run(claim._release(waits=True))
-        finally:
+        finally:  # a signal handler may have raised in any of these calls
+            block = block or self._ending_block()
+            block.ended = True
+            claim = claim or self._sync_blocks.pop(block)
             claim._drop()
         if lost:
             raise lost_in_block(claim.name, claim.fence, claim._successor())
 
     async def __aenter__(self) -> SyncClaim:
         node, thread = self._client._if_running() or await asyncio.to_thread(self._client._running)
-        loop, claim = (
-            asyncio.get_running_loop(),
-            SyncClaim(node, thread, self._find(node), asyncio.current_task()),
-        )
+        loop, lock = asyncio.get_running_loop(), self._find(node)
+        claim = SyncClaim(node, thread, lock, asyncio.current_task())
 
         def on_lost() -> None:
             if claim._sentry is not None and not loop.is_closed():
                 loop.call_soon_threadsafe(claim._sentry.check)
 
         try:
-            await Sentry.unless_awaited(node.kernel, claim._lock._key, thread.await_(claim._acquire(on_lost)))
+            await unless_nested(node.kernel, lock._key, lock.name, thread.await_(claim._acquire(on_lost)))
             if claim._claim is None or not claim.valid():
                 raise ClaimLost(claim.name, claim.fence, claim._successor())
         except BaseException:
             claim._drop()
             raise
-        claim._sentry = Sentry(node.kernel, claim._claim, lambda: LOOK_S if claim.valid() else 0)
+        # This loop looks at the lease itself, because the node's may be blocked.
+        claim._sentry = Sentry(
+            node.kernel,
+            claim._claim,
+            lambda: LOOK_S if claim.valid() else 0,
+            claim._leased,
+            stop_all_tasks=lock._stop_all_tasks,
+        )
         self._blocks[claim._holder] = claim
         return claim
 
@@ -141,6 +168,11 @@ class SyncLock:
         _, claim = pop_block(self._blocks, asyncio._get_running_loop() and asyncio.current_task())
         assert claim._sentry is not None
         lost = claim._sentry.end(error)
+        if claim._sentry.has_work:
+            with suppress(RuntimeError):
+                claim._thread.submit(claim._outlive_block())
+            if not await claim._sentry.end_work(error, claim._drop):
+                return
         try:
             if claim._thread.is_current() or isinstance(error, Exception | None):
                 with suppress(RuntimeError):

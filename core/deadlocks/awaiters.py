@@ -11,6 +11,8 @@ from typing import Any
 
 from quorate.core.runtime.internals import expect
 
+BLOCKING_CALL = "quorate: a synchronous call"  # the name of a task for whose result a thread waits
+
 
 def check_internals() -> None:
     """Warn if the tasks of the running loop do not show what they wait for."""
@@ -20,19 +22,26 @@ def check_internals() -> None:
     expect(asyncio.Queue[None](), "_getters", otherwise=otherwise)
 
 
-def tasks_awaiting(future: "asyncio.Future[Any]", *, owning: bool = False) -> "Iterator[asyncio.Task[Any]]":
+def tasks_awaiting(future: "asyncio.Future[Any]", *, starter: object = None) -> "Iterator[asyncio.Task[Any]]":
     """Directly, or through other tasks, `gather`, `shield`, `wait_for`, `wait`, `as_completed` and the end of a `TaskGroup`.
 
-    With `owning`, a `TaskGroup` counts from its beginning, and `shield` does not count.
+    Given the task that has started it, this finds the tasks whose work it is. Then a `TaskGroup` counts from its beginning, a wait
+    for any counts too, and `shield` does not. `as_completed` has no link to its reader, so it counts as the `starter`'s.
     """
     seen, stack = {future}, [future]
     while stack:
-        for outer in _outers(stack.pop(), owning):
+        for outer in _outers(stack.pop(), starter):
             if asyncio.isfuture(outer) and not outer.done() and outer not in seen:
                 seen.add(outer)
                 stack.append(outer)
                 if isinstance(outer, asyncio.Task):
                     yield outer
+
+
+def blocks_a_thread(task: "asyncio.Task[Any]") -> bool:
+    """Whether synchronous code has started this task and waits for it, through Quorate or asgiref's `async_to_sync`."""
+    function: str = getattr(task.get_coro(), "__qualname__", "")
+    return task.get_name() == BLOCKING_CALL or function.startswith("AsyncToSync.")
 
 
 def is_abandoned(future: "asyncio.Future[Any]") -> bool:
@@ -44,12 +53,12 @@ def is_abandoned(future: "asyncio.Future[Any]") -> bool:
     )
 
 
-def _outers(future: "asyncio.Future[Any]", owning: bool = False) -> Iterator[object]:
+def _outers(future: "asyncio.Future[Any]", starter: object = None) -> Iterator[object]:
     for callback, _ in getattr(future, "_callbacks", None) or ():
-        yield from _woken_by(callback, future, owning)
+        yield from _woken_by(callback, future, starter)
 
 
-def _woken_by(callback: Any, future: object, owning: bool) -> Iterable[object]:
+def _woken_by(callback: Any, future: object, starter: object) -> Iterable[object]:
     """The futures that stay pending until `future` calls this callback."""
     owner: Any = getattr(callback, "__self__", None)
     if isinstance(owner, asyncio.Task):
@@ -60,17 +69,19 @@ def _woken_by(callback: Any, future: object, owning: bool) -> Iterable[object]:
     match function.__name__, _closure(function) if owner is None else getattr(owner, "__dict__", None):
         case "_release_waiter", _:  # `wait_for`, before Python 3.12
             return list(callback.args)
-        case "_on_task_done", {"_parent_task": parent} if owning:
+        case "_on_task_done", {"_parent_task": parent} if starter:
             return [parent]
-        case "_inner_done_callback", _ if owning:
+        case "_inner_done_callback", _ if starter:
             return []
         case "_on_task_done", {"_on_completed_fut": end}:
             return [end]
         case (("_done_callback" | "_inner_done_callback"), {"outer": outer}):  # `gather` and `shield`
             return [outer]
         case "_on_completion", {"waiter": waiter, "counter": pending, "return_when": when}:
-            return [waiter] if when != asyncio.FIRST_COMPLETED or pending == 1 else []
+            return [waiter] if starter or when != asyncio.FIRST_COMPLETED or pending == 1 else []
         case _, {"todo": pending, "done": queue} | {"_todo": pending, "_done": queue}:  # `as_completed`
+            if starter:
+                return [starter]
             return getattr(queue, "_getters", []) if len(pending) == 1 else []
         case _:
             return []

@@ -9,6 +9,7 @@ All signals reach a cell through its kernel, in the order in which they were sen
 of a sender, except for calls to idle servers (`call_inline`, `serve`).
 """
 
+import asyncio
 import math
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
@@ -100,6 +101,8 @@ class TaskFinder(Protocol):
 
 class DependentGroup(Protocol):
     """Everything that the code of one gated process has started. `servers/dependents.py` implements it."""
+
+    loop: asyncio.AbstractEventLoop
 
     def adopt(self, cell: "Cell") -> None: ...
 

@@ -41,7 +41,7 @@ from quorate.core.scheduling.cleanup import PROGRAM, RELEASE_S, Cleanup, Program
 from quorate.core.scheduling.system_exit import as_error
 from quorate.core.values.pid import KILLED, SHUTDOWN, MonitorRef
 
-from .offshoots import Hooks, Offshoots
+from .offshoots import WATCHERS, Hooks, Offshoots
 
 log = SafeLogger("quorate.process")
 
@@ -51,9 +51,6 @@ class _Mark:
 
 
 _MARK: ContextVar[_Mark | None] = ContextVar("quorate_mark", default=None)
-
-WATCHERS: ContextVar[tuple[Callable[..., Any], ...]] = ContextVar("quorate_watchers", default=())
-"""The factory creates a task by `watcher(constructor, steps, **options)`. A watcher keeps it installed by being in its `marks`."""
 
 
 class Dependents:
@@ -76,6 +73,7 @@ class Dependents:
         "_tasks",
         "_timer",
         "_until",
+        "loop",
         "not_before",
         "program",
         "used",
@@ -84,6 +82,7 @@ class Dependents:
     def __init__(self, owner: Cell, gate: Callable[[], bool], lasts_s: Callable[[], float]) -> None:
         self._owner: Cell | None = owner
         self._kernel = owner.kernel
+        self.loop = owner.kernel.loop
         self._gate = gate
         self._gate_now = gate  # the gate of tasks and processes created from now on
         self._lasts_s = lasts_s  # for how many more seconds no other process can act in place of this one
@@ -519,7 +518,7 @@ class TaskFactory:
         if kernel not in factory.kernels:
             factory.kernels[kernel] = mark = _Mark()
             factory.marks.add(mark)
-            Hooks.install(kernel.loop)
+            Hooks.install(kernel.loop, kernel)
         kernel.task_factory = factory
 
     def leave_if_unused(self) -> None:
@@ -548,7 +547,7 @@ class TaskFactory:
             return constructor(steps, **options)
         for watcher in watchers:
             constructor = partial(watcher, constructor)
-        if owner is None:
+        if owner is None or owner.loop is not self._loop:  # an owner's thread may run a loop of its own
             return constructor(steps, **options)
         return owner.start(steps, partial(constructor, **options), context is not None)
 
@@ -573,8 +572,6 @@ def release_loop(kernel: Kernel) -> None:
     factory, kernel.task_factory = installed or kernel.task_factory, None
     if factory is not None:
         factory.kernels.pop(kernel, None)
-        if not factory.kernels:
-            if installed is not None:
-                installed.leave_if_unused()
-            if (hooks := Hooks.of(kernel.loop)) is not None:
-                hooks.remove()
+        if not factory.kernels and installed is not None:
+            installed.leave_if_unused()
+    Hooks.leave(kernel.loop, kernel)

@@ -1,4 +1,4 @@
-"""The threads and commands that the code of a gated process has started. Cancelling a task reaches neither.
+"""The threads and commands that the code of a gated process or a lock's block has started. Cancelling a task reaches neither.
 
 A *thread* is a call of `loop.run_in_executor` with a pool of threads, as by `asyncio.to_thread` and asgiref's `sync_to_async`.
 It cannot be stopped, so it is waited for, and then reported. A *command* is a subprocess of the loop, or a `subprocess.Popen`
@@ -8,10 +8,10 @@ Work on a pool's runner outlasts its task too. An open *stream* is closed when t
 cancelled call or a closed stream is waited for, as a thread is.
 
 `Dependents` has the `Offshoots` of a whole process. A *part* has those of one job's run, or of one work of a pool. What is
-started in a part belongs to the process too, so a part that nobody ends needs no cleanup.
+started in a part belongs to the process too, so a part that nobody ends needs no cleanup. A lock's block is a `Watcher`, and needs no process.
 
-`Hooks` finds them. It is on the loop until the last node with gated processes closes. The hook in `Popen` stays while a loop or a
-thread needs it. Neither changes a call from code that belongs to no gated process.
+`Hooks` finds them. It is on the loop until the last node or block that has needed it ends. The hook in `Popen` stays while a loop or a
+thread needs it. Neither changes a call from code that belongs to no gated process or block.
 """
 
 import asyncio
@@ -27,6 +27,7 @@ from subprocess import Popen
 from typing import Any, Protocol, cast
 
 from quorate.core.processes.cell import DEPENDENTS
+from quorate.core.processes.config import ProcessConfig
 from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.commands import Commands, Reaper, marked
 from quorate.core.runtime.lifelines import suspend_proofs
@@ -47,6 +48,28 @@ class Owner(Protocol):
     def offshoots(self) -> "Offshoots": ...
 
     def end_part(self, part: "Offshoots", who: str, then: Callable[[], None]) -> None: ...
+
+
+class Watcher(Protocol):
+    """Is told what the code in its context starts. It keeps the task factory installed by being in its `marks`."""
+
+    def __call__(self, constructor: Callable[..., Any], steps: Any, **options: Any) -> Any:
+        """Create a task."""
+
+    def offshoots(self) -> "Offshoots | None": ...
+
+
+WATCHERS: ContextVar[tuple[Watcher, ...]] = ContextVar("quorate_watchers", default=())
+
+
+class Origin(Protocol):
+    """Where offshoots were started: a kernel, or a block on any loop."""
+
+    @property
+    def loop(self) -> asyncio.AbstractEventLoop: ...
+
+    @property
+    def config(self) -> ProcessConfig: ...
 
 
 class Offshoots:
@@ -93,7 +116,7 @@ class Offshoots:
             return [self._commands, self._of_threads]
 
     def stop(
-        self, kernel: Kernel, log: SubjectLogger, who: str, *, everything: bool = True, kill: bool = False
+        self, origin: Origin, log: SafeLogger, who: str, *, everything: bool = True, kill: bool = False
     ) -> None:
         """Send SIGTERM or SIGKILL to all commands, or only to those that threads have started.
 
@@ -111,13 +134,13 @@ class Offshoots:
             return
         if (kill and not commands.kills) if commands in self._ending else commands.unswept:
             commands.kills, self._ending[commands] = kill, None
-            Hooks.reaper_of(kernel.loop).end(commands, partial(self._ended, commands, log, who))
+            Hooks.reaper_of(origin.loop).end(commands, partial(self._ended, commands, log, who))
 
     def abandon(
-        self, kernel: Kernel, log: SubjectLogger, who: str, *, overdue: bool, everything: bool = True
+        self, origin: Origin, log: SafeLogger, who: str, *, overdue: bool, everything: bool = True
     ) -> None:
         """Kill the commands, and report and forget the threads. If not `overdue`, another process may act by now."""
-        deadline_s = kernel.config.exit_deadline_s
+        deadline_s = origin.config.exit_deadline_s
         if overdue and not all(one.kills for one in self._ending):
             log.warning(
                 "a command of %s has not ended within the exit deadline of %g s, so it was killed",
@@ -135,7 +158,7 @@ class Offshoots:
         calls = list(self.threads)
         for call in calls:
             call.abandoned = True
-        self.stop(kernel, log, who, everything=everything, kill=True)
+        self.stop(origin, log, who, everything=everything, kill=True)
         if queued := [call for call in calls if call.waits]:
             log.warning(
                 "%d queued calls in threads, such as %s, are dropped, because %s has stopped. Await them where you queue them, or "
@@ -178,7 +201,7 @@ class Offshoots:
         else:
             then()
 
-    def _ended(self, commands: Commands, log: SubjectLogger, who: str) -> None:
+    def _ended(self, commands: Commands, log: SafeLogger, who: str) -> None:
         del self._ending[commands]
         stopped, commands.stopped = commands.stopped, []
         for program, interrupted in dict.fromkeys(stopped):
@@ -208,10 +231,15 @@ async def end_part(part: Offshoots, who: str) -> None:
 
 
 def current_homes() -> list[Offshoots]:
-    """To which an offshoot of the code that runs on the loop belongs: its process, and then its part."""
+    """To which an offshoot of the code that runs on the loop belongs: its process, then its part, and then its blocks."""
     if (owner := cast("Owner | None", DEPENDENTS.get())) is None:
-        return []
-    return [owner.offshoots()] if (part := PART.get()) is None else [owner.offshoots(), part]
+        return _homes_in_blocks()
+    parts = [] if (part := PART.get()) is None else [part]
+    return [owner.offshoots(), *parts, *_homes_in_blocks()]
+
+
+def _homes_in_blocks() -> list[Offshoots]:
+    return [home for watcher in WATCHERS.get() if (home := watcher.offshoots()) is not None]
 
 
 class ThreadCall:
@@ -227,8 +255,11 @@ class ThreadCall:
         "_function",
         "_loop",
         "abandoned",
+        "future",
         "homes",
+        "of_process",
         "pid",
+        "watchers",
     )
 
     def __init__(
@@ -236,6 +267,9 @@ class ThreadCall:
     ) -> None:
         self._loop, self._function, self.homes, self.pid = loop, function, homes, os.getpid()
         self._begun = self._finished = self._cancelled = self.abandoned = False
+        self.future: asyncio.Future[Any] | None = None  # while it is pending
+        self.of_process = DEPENDENTS.get() is not None  # and not only of a block
+        self.watchers = WATCHERS.get()  # `run_in_executor` passes no context on
 
     def __call__(self, *args: Any) -> Any:
         self._begun = True
@@ -262,6 +296,7 @@ class ThreadCall:
     def follow(self, future: "asyncio.Future[Any]") -> None:
         for home in self.homes:
             home.threads[self] = None
+        self.future = future
         future.add_done_callback(self._done)
 
     @property
@@ -296,6 +331,8 @@ class ThreadCall:
 
     def _done(self, future: "asyncio.Future[Any]") -> None:
         self._cancelled = True
+        self.future = None
+        self.watchers = ()
         if self._finished or not self._begun:
             self.leave()
 
@@ -309,11 +346,19 @@ class _Thread(threading.local):
 
 
 _THREAD = _Thread()
+current_thread_call = _THREAD.own_call
 
 
 def current_work() -> object:
     """What stands for the job's run, the pool's work, the message or the process to which the running code belongs. None for other code."""
-    found = (PART.get(), CALL_CONTEXT.get(), _THREAD.own_call(), CURRENT_PID.get(), borrowing_work())
+    call = _THREAD.own_call()
+    found = (
+        PART.get(),
+        CALL_CONTEXT.get(),
+        call if call and call.of_process else None,
+        CURRENT_PID.get(),
+        borrowing_work(),
+    )
     return next((one for one in found if one is not None), None)
 
 
@@ -352,6 +397,7 @@ class Hooks:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._reaper: Reaper | None = None
+        self._users: set[object] = set()
         self._patches = patches = Patches()
         patches.share(_hook_popen)
         if hasattr(loop, "__dict__"):
@@ -380,19 +426,28 @@ class Hooks:
         return hooks._reaper
 
     @staticmethod
-    def install(loop: asyncio.AbstractEventLoop) -> None:
-        if Hooks.of(loop) is None:
-            Hooks(loop)
+    def install(loop: asyncio.AbstractEventLoop, user: object) -> None:
+        """Keep them on a loop until `user` leaves."""
+        hooks = Hooks.of(loop) or Hooks(loop)
+        hooks._users.add(user)
 
-    def remove(self) -> None:
-        self._patches.undo()
+    @staticmethod
+    def leave(loop: asyncio.AbstractEventLoop, user: object) -> None:
+        if (hooks := Hooks.of(loop)) is not None:
+            hooks._users.discard(user)
+            if not hooks._users:
+                hooks._patches.undo()
 
     def _run_in_executor(
         self, run: Callable[..., "asyncio.Future[Any]"], executor: Any, func: Callable[..., Any], *args: Any
     ) -> "asyncio.Future[Any]":
-        if DEPENDENTS.get() is None or not _is_threaded(executor, func):
+        owner = DEPENDENTS.get()
+        if (owner is None and not WATCHERS.get()) or not _is_threaded(executor, func):
             return run(executor, func, *args)
-        call = ThreadCall(self._loop, func, current_homes())
+        homes = current_homes() if owner is not None and owner.loop is self._loop else _homes_in_blocks()
+        if not homes:
+            return run(executor, func, *args)
+        call = ThreadCall(self._loop, func, homes)
         future = run(executor, call, *args)
         call.follow(future)
         return future
@@ -416,7 +471,7 @@ def _sets_of_command() -> list[Commands]:
             "the command was not started, because the owner or the work that has started this thread has stopped"
         )
     else:
-        homes = call.homes
+        homes = [*call.homes, *_homes_in_blocks()]  # the thread may run a loop of its own
     return [one for home in homes for one in home.sets(in_thread=call is not None)]
 
 

@@ -13,6 +13,7 @@ from quorate.core.processes.proxy import Proxy
 from quorate.registry.errors import ClaimLost, NotLocal
 
 from .claim import Claim
+from .nesting import held_already, unless_nested
 from .sentry import Sentry
 
 T = TypeVar("T")
@@ -62,6 +63,7 @@ class Lock:
     _holders: set[tuple[bytes, object]]  # of all locks of the node
     _register: Callable[..., Awaitable[Claim]]
     _unregister: Callable[..., Awaitable[bool]]
+    _stop_all_tasks: bool = False
     _blocks: dict[object, tuple[Claim, Sentry]] = field(default_factory=dict, init=False)
 
     async def __aenter__(self) -> Claim:
@@ -72,26 +74,33 @@ class Lock:
             )
         sentry: Sentry | None = None
         acquiring = self._acquire(task, lambda: sentry and kernel.loop.call_soon(sentry.check))
-        claim = await Sentry.unless_awaited(kernel, self._key, acquiring)
-        sentry = Sentry(kernel, claim, lambda: self._session.valid_for_s() if claim.valid() else 0)
+        claim = await unless_nested(kernel, self._key, self.name, acquiring)
+        sentry = Sentry(
+            kernel,
+            claim,
+            lambda: self._session.valid_for_s() if claim.valid() else 0,
+            lambda: self._session.id == claim.session_id,
+            stop_all_tasks=self._stop_all_tasks,
+        )
         self._blocks[task] = claim, sentry
         return claim
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         task, (claim, sentry) = pop_block(self._blocks, asyncio.current_task(self._kernel.loop))
         lost = sentry.end(error)
+        if sentry.has_work:
+            self._holders.discard((self._key, task))
+            if not await sentry.end_work(error, lambda: self._free(claim)):
+                return
         await self._release(task, claim, waits=isinstance(error, Exception | None))
         if lost:
             raise lost_in_block(claim.name, claim.fence, claim.successor) from error
 
     async def _acquire(self, holder: object, on_lost: Callable[[], object]) -> Claim:
-        """Take the lock for a task or a thread."""
+        """Take the lock for a task, a thread or a synchronous block."""
         kernel = self._kernel
         if (self._key, holder) in self._holders:
-            raise RuntimeError(
-                f"this task or thread holds the lock {self.name!r} already, and would wait for itself. "
-                "Take it once, and pass the claim on"
-            )
+            raise held_already(self.name)
         if not kernel.stopping:
             process = _Holder(kernel, self._refuse, on_lost)
             try:
@@ -112,10 +121,14 @@ class Lock:
                 with suppress(StoreError):
                     await self._unregister(claim, timeout_s=RELEASE_S)
         finally:
-            claim.leaving = True
-            if (process := self._kernel.find(claim.pid)) is not None:
-                process.mark_exiting("normal")
-                process.finish()
+            self._free(claim)
+
+    def _free(self, claim: Claim) -> None:
+        """Release the name in the background."""
+        claim.leaving = True
+        if (process := self._kernel.find(claim.pid)) is not None:
+            process.mark_exiting("normal")
+            process.finish()
 
     def _refuse(self, message: object) -> None:
         if type(message) is Request:
@@ -136,7 +149,7 @@ class Lock:
 
 
 def pop_block(blocks: dict[object, T], holder: object) -> tuple[object, T]:
-    """Take out the block that ends now. A generator may end in another task or thread than it has begun in."""
+    """Take out the block that ends now. A generator may end in another task than it has begun in."""
     if holder not in blocks:
         holder = next(iter(blocks))
     return holder, blocks.pop(holder)

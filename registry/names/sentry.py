@@ -6,51 +6,64 @@ loop first resumes the tasks that are ready. So a `Sentry` also puts a callback 
 If the task waits for a future, that callback comes right before the task's. If the task is ready in the turn in which it
 was suspended, as by `sleep(0)`, other callbacks may lie between the two. A pause in one of those is noticed at the next `await`.
 
-The cancellation needs some turns to reach the tasks of a `TaskGroup`, `gather` or `wait_for`. So on a node's loop, the task factory
-wraps the tasks that a block starts, and those that the block waits for are suspended until it arrives. Others, such as a pool's, go on.
+The task factory and the loop's hooks tell the sentry what the block starts. `block_work.py` stops that.
 """
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, TypeVar, cast
+from collections.abc import Callable
+from functools import partial
+from typing import Any, cast
 
 from quorate.core import Kernel
-from quorate.core.deadlocks.awaiters import tasks_awaiting
 from quorate.core.processes.cell import DEPENDENTS
-from quorate.core.runtime.ports import Timer
-from quorate.core.servers.dependents import WATCHERS, TaskFactory
+from quorate.core.servers.dependents import TaskFactory
+from quorate.core.servers.offshoots import WATCHERS, Hooks, Offshoots
 from quorate.registry.errors import ClaimLost
 
+from .block_work import AGAIN_S, BlockWork, timers_of
 from .claim import Claim
 
 log = logging.getLogger("quorate.registry")
 
-T = TypeVar("T")
-
-AGAIN_S = 1.0  # for cleaning up. Libraries may swallow a cancellation, as `wait_for` does before Python 3.12
+_INTERRUPTIONS = (asyncio.CancelledError, TimeoutError, KeyboardInterrupt)
 
 
 class Sentry:
-    """Watches the current task until `end`. `left_s` returns how long the lease is expected to last, or 0 if it has ended."""
+    """Watches the current task until `end`.
 
-    def __init__(self, kernel: Kernel, claim: Claim, left_s: Callable[[], float]) -> None:
+    `left_s` returns how long the claim is expected to last, or 0 if it has ended. `leased` says whether its session is still valid.
+    """
+
+    def __init__(
+        self,
+        kernel: Kernel,
+        claim: Claim,
+        left_s: Callable[[], float],
+        leased: Callable[[], bool],
+        *,
+        stop_all_tasks: bool,
+    ) -> None:
         task = asyncio.current_task()
         assert task is not None
-        loop = task.get_loop()
-        self._kernel, self._claim, self._task = kernel, claim, task
+        self.kernel = kernel
+        self.key = claim.key
+        self.task = task
+        self._loop = loop = task.get_loop()
+        self._claim = claim
         self._left_s = left_s
-        self._call_later: Callable[..., Timer] = (
-            kernel.clock.call_later if loop is kernel.loop else loop.call_later
-        )
+        self._leased = leased
+        self._stop_all_tasks = stop_all_tasks
+        self._call_later = timers_of(kernel, loop)
         self._earlier = task.cancelling()
         self._cancellations = 0
-        self._ended = self._warned = False
-        self._children: dict[asyncio.Task[Any], _ChildSteps] = {}
-        self._factory: TaskFactory | None = None
-        if loop is kernel.loop:
-            self._factory = TaskFactory.of(loop) or TaskFactory(loop, kernel.task_factory)
-            self._factory.marks.add(self)
+        self.ended = self._warned = False
+        self._work: BlockWork | None = None  # from the first thing that the block starts
+        self._watches = True  # until the work has ended too, or is left to itself
+        on_node = loop is kernel.loop
+        self._factory = TaskFactory.of(loop) or TaskFactory(loop, kernel.task_factory if on_node else None)
+        self._factory.marks.add(self)
+        Hooks.install(loop, kernel if on_node else self)
         self._timer = self._call_later(left_s(), self._ring)
         task.add_done_callback(self._warn)
         loop.call_soon(self._precede)
@@ -59,83 +72,101 @@ class Sentry:
     @property
     def claim(self) -> Claim | None:
         """That of the block, unless it has ended in order. What it has left running then no longer acts as the holder."""
-        return None if self._ended and not self._cancellations else self._claim
+        return None if self.ended and not self._cancellations else self._claim
 
     @staticmethod
     def _around() -> "tuple[Sentry, ...]":
         """Those of the open blocks in which the current task runs, or was started."""
-        return tuple(one for one in WATCHERS.get() if isinstance(one, Sentry) and not one._ended)
-
-    @staticmethod
-    async def unless_awaited(kernel: Kernel, key: bytes, acquiring: Awaitable[T]) -> T:
-        """Wait for a lock. Raises `RuntimeError` if the block that holds it has started this task, and waits for it."""
-        task, loop = asyncio.current_task(), asyncio.get_running_loop()
-        holders = [one for one in Sentry._around() if one._kernel is kernel and one._claim.key == key]
-        if task is None or not holders or (holder := holders[0])._task.get_loop() is not loop:
-            return await acquiring
-
-        earlier = task.cancelling()
-        timer: Timer
-        refused = False
-
-        def look() -> None:
-            nonlocal timer, refused
-            if not holder._ended and holder._task in tasks_awaiting(task):
-                refused = task.cancel()
-            else:
-                timer = holder._call_later(AGAIN_S, look)
-
-        timer = holder._call_later(0, look)
-        try:
-            return await acquiring
-        except asyncio.CancelledError:
-            if not refused or task.uncancel() > earlier:
-                raise
-            raise RuntimeError(
-                f"a block that waits for this task holds the lock {holder._claim.name!r} already. Take it once, and pass the claim on"
-            ) from None
-        finally:
-            timer.cancel()
+        return tuple(one for one in WATCHERS.get() if isinstance(one, Sentry) and not one.ended)
 
     def __call__(self, constructor: Callable[..., Any], steps: Any, **options: Any) -> Any:
         """Create a task that the block has started."""
-        here = asyncio._get_running_loop() is self._task.get_loop()
-        if self._ended or self._cancellations or not here or not asyncio.iscoroutine(steps):
+        if not asyncio.iscoroutine(steps) or (work := self._work_here()) is None:
             return constructor(steps, **options)
-        task = constructor(child := _ChildSteps(cast(Any, steps)), **options)
-        child.sentry, self._children[task] = self, child
-        task.add_done_callback(self._children.pop)
-        return task
+        return work.start(partial(constructor, **options), cast(Any, steps))
+
+    def offshoots(self) -> Offshoots | None:
+        """Where a thread or a command that is being started is added."""
+        work = self._work_here()
+        return None if work is None else work.offshoots()
+
+    def _work_here(self) -> BlockWork | None:
+        if not self._watches or asyncio._get_running_loop() is not self._loop:
+            return None
+        if self._work is None:
+            self._work = BlockWork(
+                self.kernel,
+                self.task,
+                self._claim.name,
+                self.check,
+                self._leased,
+                stop_all_tasks=self._stop_all_tasks,
+            )
+            if self._cancellations:
+                self._work.lose()
+        return self._work
 
     def check(self) -> None:
         """Cancel the task if the lease has ended. Call this while the task is suspended."""
-        if not self._ended and not self._cancellations and not self._left_s():
+        if not self.ended and not self._cancellations and not self._left_s():
             self._timer.cancel()
             self._ring()
 
     def end(self, error: BaseException | None) -> bool:
         """Returns whether the end of the lease is the block's outcome. Its own error comes first, and so does another's cancellation."""
-        self._ended = True
+        self.ended = True
         self._timer.cancel()
-        self._task.remove_done_callback(self._warn)
+        self.task.remove_done_callback(self._warn)
         WATCHERS.set(self._around())
-        if self._factory is not None:
-            self._factory.marks.discard(self)
-            self._factory.leave_if_unused()
-        for task, child in self._children.items():
-            child.sentry = None
-            if child.stopped:
-                task.cancel()
+        stops_work = self._work is not None and (isinstance(error, _INTERRUPTIONS) or not self._left_s())
+        if not stops_work or asyncio._get_running_loop() is not self._loop:
+            self._leave_loop()
         for _ in range(self._cancellations):
-            self._task.uncancel()
+            self.task.uncancel()
         if isinstance(error, asyncio.CancelledError):
-            return self._cancellations > 0 and self._task.cancelling() <= self._earlier
+            return self._cancellations > 0 and self.task.cancelling() <= self._earlier
         if isinstance(error, GeneratorExit) and self._cancellations and DEPENDENTS.get() is None:
             self._warn()
         if isinstance(error, BaseExceptionGroup):  # of tasks that have checked the claim
             loss = ClaimLost(self._claim.name, self._claim.fence)
             error = error.split(lambda one: one == loss)[1]
         return error is None and not self._left_s()
+
+    @property
+    def has_work(self) -> bool:
+        """After `end`: whether the block was interrupted after it had started something. Then call `end_work`."""
+        return self._work is not None
+
+    async def end_work(self, error: BaseException | None, release: Callable[[], None]) -> bool:
+        """Stop what the block has started. Returns True when that has ended, and the caller is to release the lock.
+
+        If the caller is cancelled, or is being closed and cannot wait, `release` is called at that time instead.
+        """
+        over: asyncio.Future[None] = self._loop.create_future()
+
+        def ended() -> None:
+            self._leave_loop()
+            over.set_result(None)
+
+        assert self._work is not None
+        self._work.end(ended)
+        waited = False
+        try:
+            if over.done() or not isinstance(error, GeneratorExit):
+                await asyncio.shield(over)
+                waited = True
+        finally:
+            if not waited:
+                over.add_done_callback(lambda _: release())
+        return waited
+
+    def _leave_loop(self) -> None:
+        self._watches = False
+        self._work = None
+        self._factory.marks.discard(self)
+        self._factory.leave_if_unused()
+        if self._loop is not self.kernel.loop:
+            Hooks.leave(self._loop, self)
 
     def _warn(self, _: object = None) -> None:
         if not self._warned:
@@ -147,22 +178,19 @@ class Sentry:
             )
 
     def _ring(self) -> None:
-        if not self._task.done():
+        if not self.task.done():
             left_s = self._left_s()
             self._timer = self._call_later(max(left_s, 0.001) if left_s else AGAIN_S, self._ring)
             if not left_s:
-                for task in [one for one in self._children if self._task in tasks_awaiting(one, owning=True)]:
-                    if self._cancellations:
-                        task.cancel()  # a `TaskGroup` passes on only the first one
-                    else:
-                        self._children[task].stopped = True
+                if self._work is not None:
+                    self._work.lose()
                 self._cancellations += 1
-                self._task.cancel()
+                self.task.cancel()
 
     def _precede(self, _: object = None) -> None:
         self.check()
-        task = self._task
-        if self._ended or self._cancellations or task.done() or not hasattr(task, "_fut_waiter"):
+        task = self.task
+        if self.ended or self._cancellations or task.done() or not hasattr(task, "_fut_waiter"):
             return
         awaited = getattr(task, "_fut_waiter", None)
         if awaited is None or awaited.done():  # its step is queued, so this comes between that and the next
@@ -174,38 +202,3 @@ class Sentry:
             if getattr(callback, "__self__", None) is task:
                 awaited.remove_done_callback(callback)
                 awaited.add_done_callback(callback, context=context)
-
-
-class _ChildSteps(Coroutine[Any, Any, Any]):
-    """The coroutine of a task that a block has started. To debuggers it looks like the wrapped coroutine."""
-
-    def __init__(self, steps: Coroutine[Any, Any, Any]) -> None:
-        self._steps = steps
-        self.sentry: Sentry | None = None
-        self.stopped = False  # it resumes only for a cancellation
-
-    def send(self, value: Any = None) -> Any:
-        return self.throw(None)
-
-    __next__ = send
-
-    def throw(self, error: Any, value: Any = None, trace: Any = None, /) -> Any:
-        if self.sentry is not None:
-            self.sentry.check()
-        if not self.stopped or (task := asyncio.current_task()) is None:
-            return self._steps.send(None) if error is None else self._steps.throw(value or error)
-        if isinstance(value or error, asyncio.CancelledError):
-            self.stopped = False
-            task.cancel()  # or a timeout that has just expired would take the error for its own
-        return next(task.get_loop().create_future().__await__())
-
-    def close(self) -> None:
-        self._steps.close()
-
-    def __await__(self) -> Any:
-        return self
-
-    __iter__ = __await__
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._steps, name)

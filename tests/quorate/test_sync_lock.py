@@ -1,11 +1,20 @@
 """Locks in threads, on other event loops, and in entities, with a real node."""
 
 import asyncio
+import subprocess
+import sys
+import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from contextvars import Context
+from itertools import count
 
 import pytest
+from asgiref.sync import async_to_sync, sync_to_async
 
 import quorate
+from quorate.loop import run_command
+from quorate.registry.names import nesting
 
 
 class Booker(quorate.Durable):
@@ -75,3 +84,134 @@ def test_a_block_on_another_loop_is_stopped_by_a_timeout_or_a_loss(cluster):
 
     with pytest.raises(quorate.ClaimLost):
         asyncio.run(view())
+
+
+@pytest.fixture
+def patient():
+    config = quorate.ProcessConfig(exit_deadline_s=60)
+    with quorate.start(
+        store="memory", preset="wan", cookie="only-for-this-test", processes=config
+    ) as started:
+        started.ready()
+        yield started
+
+
+@pytest.fixture(params=["node", "asyncio", "uvloop"])
+def place(request, patient):
+    """How to run a coroutine, and how it makes a lock."""
+    if request.param == "node":
+        return patient.run, patient.node.registry.lock
+    return asyncio.run if request.param == "asyncio" else run_command, patient.lock
+
+
+@pytest.mark.parametrize("join", [lambda work: work, asyncio.gather])
+def test_a_cancelled_block_keeps_its_lock_until_its_thread_has_ended(place, join):
+    run, lock = place
+
+    async def main():
+        loop, begun, done = asyncio.get_running_loop(), asyncio.Event(), threading.Event()
+
+        def bill():
+            loop.call_soon_threadsafe(begun.set)
+            done.wait()
+
+        async def block():
+            async with lock("x"):
+                await join(asyncio.to_thread(bill))
+
+        holder = asyncio.create_task(block())
+        await begun.wait()
+        try:
+            for _ in range(2):
+                holder.cancel()
+                with pytest.raises(quorate.NameTaken):
+                    await lock("x", wait_s=0.02).__aenter__()
+        finally:
+            done.set()
+        async with lock("x"):
+            assert holder.cancelled()
+
+    run(main())
+
+
+@pytest.mark.parametrize("error", [TimeoutError, KeyError])
+def test_a_timeout_ends_the_commands_of_a_block_but_not_those_of_a_shared_pool(place, error):
+    run, lock = place
+    commands = []
+
+    async def start():
+        commands.append(subprocess.Popen(["sleep", "600"]))  # noqa: ASYNC220 -- the loop must not reap it
+
+    async def main():
+        with suppress(error):
+            async with lock("x"):
+                await start()
+                pool = asyncio.create_task(start())
+                await asyncio.shield(pool)
+                raise error
+
+    try:
+        run(main())
+        assert [one.poll() is None for one in commands] == [error is KeyError, True]
+    finally:
+        for one in commands:
+            one.kill()
+            one.wait()
+
+
+def test_a_request_waits_for_a_block_that_another_has_opened_in_its_thread(patient):
+    lock = patient.lock("x")
+    Context().run(lock.__enter__)
+    with pytest.raises(quorate.NameTaken):
+        Context().run(patient.lock("x", wait_s=0).__enter__)
+    Context().run(lock.__exit__, None, None, None)
+
+
+def test_nesting_is_refused_between_synchronous_and_asynchronous_code(patient, monkeypatch):
+    monkeypatch.setattr(nesting, "PROBE_S", 0.001)
+
+    def helper():
+        with patient.lock("x"):
+            pass
+
+    async def async_helper():
+        async with patient.lock("x"):
+            pass
+
+    async def view():
+        loop = asyncio.get_running_loop()
+        async with patient.lock("x"):
+            background = asyncio.create_task(asyncio.to_thread(helper))
+            for inner in (helper, sync_to_async(helper), lambda: loop.run_in_executor(None, helper)):
+                with pytest.raises(RuntimeError, match="already"):
+                    await inner()
+        await background
+
+    asyncio.run(view())
+    for inner in (
+        async_to_sync(async_helper),
+        lambda: asyncio.run(async_helper()),
+        lambda: patient.run(async_helper()),
+    ):
+        with patient.lock("x"), pytest.raises(RuntimeError, match="already"):
+            inner()
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.filterwarnings(
+    "ignore::pytest.PytestUnraisableExceptionWarning"
+)  # a collection may be interrupted
+def test_an_interrupt_after_any_step_of_a_call_hangs_no_later_call(patient):
+    def interrupt(frame, event, argument):
+        if event == "c_return" and next(steps) == chosen:  # where Python runs signal handlers
+            raise KeyboardInterrupt
+
+    for chosen in count():
+        steps = count()
+        with suppress(KeyboardInterrupt):
+            sys.setprofile(interrupt)
+            patient.run(asyncio.sleep(0))
+            sys.setprofile(None)
+        assert patient.run(asyncio.sleep(0, "served")) == "served"
+        if next(steps) <= chosen:
+            break

@@ -3,6 +3,7 @@
 import asyncio
 from contextlib import AsyncExitStack, aclosing, suppress
 
+import anyio
 import pytest
 
 from quorate import (
@@ -178,7 +179,25 @@ async def in_wait_for(work):
     await asyncio.wait_for(work, 999)
 
 
-@pytest.mark.parametrize("join", [asyncio.gather, in_wait_for, in_group, in_slow_group])
+async def in_wait(work):
+    await asyncio.wait(map(asyncio.create_task, [work, forever()]), return_when=asyncio.FIRST_COMPLETED)
+
+
+async def between_waits(work):
+    await asyncio.wait(
+        map(asyncio.create_task, [work, asyncio.sleep(0)]), return_when=asyncio.FIRST_COMPLETED
+    )
+    await forever()
+
+
+async def in_as_completed(work):
+    for done in asyncio.as_completed([work, forever()]):
+        await done
+
+
+@pytest.mark.parametrize(
+    "join", [asyncio.gather, in_wait_for, in_group, in_slow_group, in_wait, between_waits, in_as_completed]
+)
 @pytest.mark.parametrize("times_out", [False, True])
 def test_the_tasks_of_a_block_only_clean_up_after_a_pause(join, times_out):
     async def scenario(names):
@@ -201,6 +220,63 @@ def test_the_tasks_of_a_block_only_clean_up_after_a_pause(join, times_out):
             async with names["c"].lock("x"), names["c"].lock("y"):
                 await join(child())
         assert steps == ["cleaned up"]
+
+    play(scenario)
+
+
+def test_the_tasks_of_anyio_take_no_step_after_a_pause():
+    async def scenario(names):
+        async def child():
+            await turns()
+            names.clock.skip(TIMING.session_ttl_s)
+            await asyncio.sleep(0)
+            pytest.fail("the task went on")
+
+        with pytest.raises(ClaimLost):
+            async with names["c"].lock("x"), anyio.create_task_group() as group:
+                group.start_soon(child)
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("stop_all_tasks", [False, True])
+def test_the_worker_of_a_shared_pool_survives_a_loss_unless_all_tasks_stop(stop_all_tasks, caplog):
+    async def scenario(names):
+        jobs = asyncio.Queue()
+
+        async def serve():
+            return await jobs.get()
+
+        with pytest.raises(ClaimLost):
+            async with names["c"].lock("x", stop_all_tasks=stop_all_tasks):
+                worker = await begun(names, serve())
+                jobs.put_nowait("job")
+                names.clock.skip(TIMING.session_ttl_s)
+                await jobs.join()
+        assert worker.cancelled() if stop_all_tasks else await worker == "job"
+        assert ("serve" in caplog.text) != stop_all_tasks
+
+    play(scenario)
+
+
+@pytest.mark.parametrize("again", [False, True])
+def test_a_cancelled_block_keeps_its_lock_until_a_stubborn_task_is_abandoned(again, caplog):
+    async def scenario(names):
+        async def stubborn():
+            while True:
+                with suppress(asyncio.CancelledError):
+                    await forever()
+
+        holder = await begun(names, hold(names["a"].lock("x"), lambda: in_wait(stubborn())))
+        waiter = await begun(names, hold(names["b"].lock("x")))
+        holder.cancel()
+        await names.clock.pass_time(1)
+        if again:
+            holder.cancel()
+        await names.clock.pass_time(3)
+        assert not waiter.done()
+        await names.clock.pass_time(1)
+        assert waiter.result() and holder.cancelled() and "abandoned" in caplog.text
 
     play(scenario)
 
