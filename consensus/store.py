@@ -251,6 +251,21 @@ class WatchesRenewals(Protocol):
         ...
 
 
+@runtime_checkable
+class ReadsRemotely(Protocol):
+    """A `Store` whose reads bypass this node's copy. In any other, `peek` is as new as the read that has just returned."""
+
+    async def get_all(
+        self, keys: Sequence[bytes], *, timeout_s: float | None = None
+    ) -> list[KeyValue | None]:
+        """`get` for several keys at one revision. Afterwards, this node's copy is at least as new as each key that was found."""
+        ...
+
+    async def ranges(self, prefixes: Sequence[bytes], *, timeout_s: float | None = None) -> list[KeyRange]:
+        """`range` for several prefixes at one revision."""
+        ...
+
+
 class Store(Protocol):
     """A replicated map with revisions. Call its methods on the loop of the node that owns it.
 

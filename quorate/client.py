@@ -355,6 +355,10 @@ class SyncClient:
         self._with_node(ref._on)
         return ref
 
+    def create(self, name: Name[One], state: object = None) -> bool:
+        """Create a singleton with its first state. Returns False if it exists. See `Singletons.create`."""
+        return self._with_node(lambda node: node.singletons.create(name, state))
+
     def entity(self, kind: type[One], key: object) -> SyncRef[One]:
         """Return a reference to an entity immediately. Its calls also raise the errors of `Node.entity`."""
 
@@ -376,7 +380,7 @@ class SyncClient:
         return SyncPool(self, pool)
 
     def whereis(self, name: Name[S]) -> SyncRef[S] | None:
-        """Find the process with a registered name. See `Registry.whereis`."""
+        """Find the process or the singleton with a name. This creates nothing. See `Registry.whereis`."""
         finder = self.node
         ref = self.run(finder.registry.whereis(name))
         if ref is None:

@@ -236,7 +236,7 @@ class Node(ProcessNode):
         return self.registry.groups
 
     def named(self, name: Name[G] | str) -> NameRef[G]:
-        """Return a reference that follows the owner of a registered name. See `Registry.named`."""
+        """Return a reference that follows the owner of a name. See `Registry.named`."""
         return self.registry.named(name)
 
     def namespace(self, name: str) -> "quorate.Namespace":
@@ -706,7 +706,14 @@ class Node(ProcessNode):
         listed = self.listed and not settings.hidden
         passes_on = listed and settings.topology.listens and settings.topology.allows is None
         ring = settings.links if passes_on else None
-        self._registry = Registry(self, store, listed=listed, contacts=settings.setup.contacts, ring=ring)
+        self._registry = Registry(
+            self,
+            store,
+            listed=listed,
+            contacts=settings.setup.contacts,
+            ring=ring,
+            singletons=lambda: None if self._singletons is None else self._singletons.access,
+        )
 
         def on_voters() -> "VoterStates":
             if self._on_voters is None:

@@ -37,6 +37,7 @@ from .names.claim import Claim, ClaimRegained
 from .names.name_ref import NameRef
 from .names.registration import Entry, Name
 from .names.registry import Page, Registered, Registry
+from .names.singleton_names import SingletonEntry
 from .objects.jobs import cron, every
 from .objects.only_one import only_one
 from .objects.singleton import Parked, Singleton, factory
@@ -132,6 +133,7 @@ __all__ = [
     "Retry",
     "Singleton",
     "SingletonConflict",
+    "SingletonEntry",
     "SingletonError",
     "SingletonOverloaded",
     "SingletonStatus",

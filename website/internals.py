@@ -9,7 +9,7 @@ CONSTRUCTORS = """
     BackgroundNode Cached Change Changes ChildCounts ChildInfo ChildSpec Claim ClaimRegained DrainReport Entities EntityInfo
     EntityResult Entry Events From GroupMember Groups HandlerRef Health JobStatus Jobs LaneStats LinkStats Lock Member MessageTimer
     MonitorRef NameRef Namespace NodeResults Own Page PoolRef PoolStatus Process Ref Registered Registry ReplyStream Results
-    Singletons Statistics StoredState Subscriber SyncClaim SyncClient SyncEntities SyncLock SyncPool SyncRef SyncStream Sys Task
+    SingletonEntry Singletons Statistics StoredState Subscriber SyncClaim SyncClient SyncEntities SyncLock SyncPool SyncRef SyncStream Sys Task
     Tasks Vitals jepsen_like.Clients pools.RunnerStatus registry.SingletonStatus
 """
 
@@ -34,7 +34,7 @@ MEMBERS = {
     "QuorateError": "with_outcome",
     "Registry": "close groups in_namespace lost_count row_count",
     "Singletons": """
-        begin catalog change confirmed_identity ensure_exported entities_named give_up is_known loop_delay_s start states_move
+        access begin catalog change confirmed_identity ensure_exported entities_named give_up is_known loop_delay_s start states_move
         states_probed stop store_to_accept stories survey tally why_no_states why_not_listed why_restart
     """,
     "Sys": "serve",

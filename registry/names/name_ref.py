@@ -4,12 +4,14 @@ A message goes to the node that has the owner according to this node's copy. Tha
 has a valid claim to the name. Otherwise it refuses a call, and the caller asks who the owner is now; and it passes a cast on.
 So an outdated copy costs time, but never reaches a former owner.
 
+A message to the name of a singleton goes to its proxy on this node, which follows it.
+
 Nothing is kept for a name, except the casts that wait for its owner.
 """
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from contextvars import Context, copy_context
 from dataclasses import dataclass
@@ -53,11 +55,14 @@ from quorate.registry.records.keys import NAMES, decode_name
 
 from .available import AvailableNames
 from .registration import Entry, Scope
+from .singleton_names import SingletonEntry, SingletonNames
 from .strong import StrongNames
 
 S_co = TypeVar("S_co", bound=GenServer, covariant=True)
 Names = StrongNames | AvailableNames
 Address = tuple[Scope, bytes]  # of a name
+Owner = Pid | Ref[Any]  # a registered process, or a singleton
+Finder = Callable[[bytes, float | None], Awaitable[Entry | SingletonEntry | None]]
 
 DELIVER, COMPARE_AND_SET = "names.deliver", "names.compare_and_set"  # the calls between nodes
 PLAIN = ""  # the method of a message for `handle_info`
@@ -85,8 +90,9 @@ class NameRef(Ref[S_co]):
         @property
         def pid(self):
             """The owner as far as this node knows. If it knows none, a pid that no process has."""
-            scope, key = self.address
-            owner = self._router.scopes[scope].peek_owner(key)
+            owner = self._router.peek_owner(self.address)
+            if isinstance(owner, Ref):
+                return owner.pid
             return owner or Pid(self._kernel.name, self._kernel.creation, _NO_SERIAL)
 
         async def call(self, method, /, *args, **kwargs):
@@ -129,10 +135,13 @@ class NameRef(Ref[S_co]):
         self._router.cast(self.address, Request(PLAIN, (message,), {}, None))
 
     async def monitor(self, process: Process) -> MonitorRef:
-        """Let `process` monitor the present owner. If there is none, it gets a `Down` with "noproc". Raises `NoQuorum`."""
+        """Let `process` monitor the present owner. If there is none, it gets a `Down` with "noproc". Raises `NoQuorum`.
+
+        For a singleton, this monitors its proxy, which outlasts moves and crashes.
+        """
         scope, key = self.address
-        entry = await self._router.scopes[scope].lookup(key)
-        return process.monitor(self.pid if entry is None else entry.pid)
+        entry = await self._router.finders[scope](key, None)
+        return process.monitor(entry.pid if isinstance(entry, Entry) else self.pid)
 
     def within(self, timeout_s: float | None) -> "NameRef[S_co]":
         """See `Ref.within`."""
@@ -166,9 +175,20 @@ Held = deque[_HeldCast | asyncio.Event]
 class NameRouter:
     """Carries calls and casts by name to the owner, and serves those of other nodes. Each node has one."""
 
-    def __init__(self, node: ProcessNode, scopes: Mapping[Scope, Names], tasks: BackgroundTasks) -> None:
+    def __init__(
+        self,
+        node: ProcessNode,
+        scopes: Mapping[Scope, Names],
+        singletons: SingletonNames,
+        tasks: BackgroundTasks,
+    ) -> None:
         self.kernel = node.kernel
         self.scopes = scopes
+        self.finders: Mapping[Scope, Finder] = {
+            "strong": singletons.find,
+            "available": scopes["available"].lookup,
+        }
+        self._singletons = singletons
         self._clock = node.runtime.clock
         self._tasks = tasks
         self._held: dict[Address, Held] = {}
@@ -199,13 +219,26 @@ class NameRouter:
                     self._none_held.clear()
                     await self._none_held.wait()
 
-    async def wait_for(self, address: Address) -> Entry:
+    def peek_owner(self, address: Address) -> Owner | None:
+        """The owner according to this node's copy."""
+        return self.scopes[address[0]].peek_owner(address[1]) or self._peek_singleton(address)
+
+    def _peek_singleton(self, address: Address) -> Ref[Any] | None:
+        return self._singletons.peek_ref(address[1]) if address[0] == "strong" else None
+
+    async def wait_for(self, address: Address) -> Owner:
         """Wait until a name has an owner, also through a time without a majority. Raises `StoreStopped`."""
-        names, key = self.scopes[address[0]], address[1]
-        while not names.watchers.closed:
-            with names.watchers.expect(key) as changed, suppress(NoQuorum):
-                if (entry := await names.lookup(key)) is not None:
-                    return entry
+        scope, key = address
+        watchers = self._singletons.watchers if scope == "strong" else self.scopes[scope].watchers
+        while not watchers.closed:
+            with watchers.expect(key) as changed, suppress(NoQuorum):
+                if scope == "strong":
+                    self._singletons.follow()
+                entry = await self.finders[scope](key, None)
+                if type(entry) is Entry:
+                    return entry.pid
+                if entry is not None and (singleton := self._singletons.peek_ref(key)) is not None:
+                    return singleton
                 await changed.wait()
         raise StoreStopped(f"{self.kernel.name} has stopped; nothing happened")
 
@@ -226,12 +259,16 @@ class NameRouter:
         refusal: QuorateError | None = None
         while True:
             if owner is None:
+                found = None
                 with suppress(TimeoutError, StoreError):
                     async with timeout(self._clock, _left(timeout_s, self._clock.monotonic() - began)):
-                        owner = await self._next_owner(address, tried)
+                        found = await self._next_owner(address, tried)
                 left_s = _left(timeout_s, self._clock.monotonic() - began)
-                if owner is None or (left_s is not None and left_s <= 0):
+                if found is None or (left_s is not None and left_s <= 0):
                     raise self._no_owner(address, timeout_s, refusal)
+                if isinstance(found, Ref):
+                    return await self._call_singleton(address, found, request, left_s)
+                owner = found
             overload, way = self.kernel.overload, (owner.node, "", request.method)
             passage = await overload.admit(owner, way, left_s, owner) if overload.watching else None
             try:
@@ -243,6 +280,19 @@ class NameRouter:
                     lost.append(owner)
                 raise _unknown(address, request.method, error) from error
             owner, tried = None, owner
+
+    async def _call_singleton(
+        self, address: Address, ref: Ref[Any], request: Request, timeout_s: float | None
+    ) -> Any:
+        sent = self._singletons.access().addressed(ref, request)
+        try:
+            return await self.kernel.ask(ref.pid, sent.method, sent.args, sent.kwargs, timeout_s, sent.trace)
+        except NotConnected:
+            raise
+        except (NodeDown, CalleeExited, CallTimeout) as error:
+            if error.outcome == "no":
+                raise NoProcess(str(error)) from error
+            raise _unknown(address, request.method, error) from error
 
     def _ask(
         self, address: Address, owner: Pid, request: Request, timeout_s: float | None, passage: Passage | None
@@ -263,7 +313,7 @@ class NameRouter:
             node_itself(owner.node), DELIVER, fields, kwargs, timeout_s, request.trace, passage
         )
 
-    async def _next_owner(self, address: Address, tried: Pid | None) -> Pid:
+    async def _next_owner(self, address: Address, tried: Pid | None) -> Owner:
         """The owner, after the casts that wait for it. If that is still `tried`, this first waits a moment for another, or a link."""
         if (held := self._held.get(address)) is not None:
             held.append(turn := asyncio.Event())
@@ -275,8 +325,8 @@ class NameRouter:
             with news as changed, suppress(TimeoutError):
                 async with timeout(self._clock, RETRY_S):
                     await changed.wait()
-        known = None if names.watchers.closed else names.peek_owner(address[1])
-        return known or (await self.wait_for(address)).pid
+        known = None if names.watchers.closed else self.peek_owner(address)
+        return known or await self.wait_for(address)
 
     def _no_owner(
         self, address: Address, timeout_s: float | None, refusal: QuorateError | None
@@ -314,7 +364,9 @@ class NameRouter:
     def cast(self, address: Address, request: Request) -> None:
         """Raises `Busy`, `EncodeError`, `TooLarge`."""
         owner = None if address in self._held else self.scopes[address[0]].peek_owner(address[1])
-        if owner is None or not self._send(address, owner, request, 0):
+        if owner is None and address not in self._held and (singleton := self._peek_singleton(address)):
+            self._send_to_singleton(singleton, request)
+        elif owner is None or not self._send(address, owner, request, 0):
             self._hold(address, request, 0)
 
     def _pass_on(self, address: Address, request: Request, hops: int) -> None:
@@ -342,6 +394,13 @@ class NameRouter:
             self.kernel.request(pid, request)
         return True
 
+    def _send_to_singleton(self, ref: Ref[Any], request: Request) -> None:
+        access = self._singletons.access()
+        if request.method == PLAIN:
+            access.send(ref, request.args[0])
+        else:
+            self.kernel.request(ref.pid, access.addressed(ref, request))
+
     def _hold(self, address: Address, request: Request, hops: int) -> None:
         if self._held_count >= HELD_LIMIT or self._held_bytes >= HELD_LIMIT_BYTES:
             raise Busy(
@@ -363,11 +422,11 @@ class NameRouter:
         """Send the casts in order when there is an owner. Drop those that have waited as long as a call would."""
         try:
             while held:
-                owner = self.scopes[address[0]].peek_owner(address[1])
+                owner = self.peek_owner(address)
                 if owner is None and isinstance(first := held[0], _HeldCast):
                     with suppress(TimeoutError, StoreError):
                         async with timeout(self._clock, first.deadline - self._clock.monotonic()):
-                            owner = (await self.wait_for(address)).pid
+                            owner = await self.wait_for(address)
                 progress = self._send_some(address, held, owner)
                 if held:
                     await sleep(self._clock, 0 if progress else RETRY_S)
@@ -381,7 +440,7 @@ class NameRouter:
             if not self._held:
                 self._none_held.set()
 
-    def _send_some(self, address: Address, held: Held, owner: Pid | None) -> bool:
+    def _send_some(self, address: Address, held: Held, owner: Owner | None) -> bool:
         """Send or drop a slice of the casts. Returns False if none has left the queue."""
         for count in range(min(SLICE, len(held))):
             first = held[0]
@@ -395,14 +454,17 @@ class NameRouter:
             held.popleft()
         return True
 
-    def _send_late(self, address: Address, cast: _HeldCast, owner: Pid | None) -> bool:
+    def _send_late(self, address: Address, cast: _HeldCast, owner: Owner | None) -> bool:
         """Send or drop a cast. Returns False if it has to wait."""
         request = cast.request
         try:
-            if owner is not None and owner.node != self.kernel.name and cast.encoded:
+            may_leave = owner is not None and (isinstance(owner, Ref) or owner.node != self.kernel.name)
+            if may_leave and cast.encoded:
                 args, kwargs = self.kernel.codec.decode(cast.encoded)
                 request = Request(request.method, tuple(args), kwargs, None, (), request.trace)
-            if owner is None or not cast.context.run(self._send, address, owner, request, cast.hops):
+            if isinstance(owner, Ref):
+                cast.context.run(self._send_to_singleton, owner, request)
+            elif owner is None or not cast.context.run(self._send, address, owner, request, cast.hops):
                 if self._clock.monotonic() < cast.deadline:
                     return False
                 self._dropped(address, "no owner was found in time")

@@ -1,10 +1,11 @@
-"""The names of processes in the whole cluster.
+"""The names of processes and singletons in the whole cluster.
 
     claim = await registry.register("billing/ledger", ref)      # NameTaken, NoQuorum
     ref = await registry.whereis("billing/ledger")              # linearizable
     ref = registry.peek("billing/ledger").value                 # from this node's copy, without waiting
 
 This module checks the arguments, and passes each operation to the scope of its name: `strong.py` or `available.py`.
+`singleton_names.py` adds the singletons to what is read of the strong scope.
 """
 
 import asyncio
@@ -16,7 +17,18 @@ from copy import copy
 from dataclasses import dataclass
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Self, TypedDict, TypeVar, Unpack, overload
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Generic,
+    Literal,
+    NamedTuple,
+    Self,
+    TypedDict,
+    TypeVar,
+    Unpack,
+    overload,
+)
 
 import quorate
 from quorate.consensus import Cached, Store
@@ -34,8 +46,9 @@ from quorate.core import (
     timeout,
 )
 from quorate.core.runtime.signatures import signature
+from quorate.registry.description import NO_SINGLETON, description_of
 from quorate.registry.errors import NameTaken
-from quorate.registry.groups.changes import Changes
+from quorate.registry.groups.changes import Changes, Snapshot
 from quorate.registry.groups.groups import Groups
 from quorate.registry.groups.replicator import Replicator
 from quorate.registry.local import local_cell
@@ -56,10 +69,17 @@ from .registration import (
     scope_of,
     term_of,
 )
+from .singleton_names import SingletonAccess, SingletonEntry, SingletonNames
 from .strong import StrongNames
 
 if TYPE_CHECKING:
+    import typing_extensions
+
     from .bulk import Prepared
+
+    E = typing_extensions.TypeVar("E", default=Entry)
+else:
+    E = TypeVar("E")
 
 S = TypeVar("S", bound=GenServer)
 Merge = Callable[[Ref[Any], Ref[Any]], Awaitable[object]]
@@ -73,10 +93,10 @@ _cached = partial(tuple.__new__, Cached)  # twice as fast as the constructor of 
 
 
 @dataclass(frozen=True, slots=True)
-class Page:
+class Page(Generic[E]):
     """Some names, in the order of their bytes. Pass `after` to get the next page; if it is None, there is none."""
 
-    entries: list[Entry]
+    entries: list[E]
     after: bytes | None
 
 
@@ -122,6 +142,7 @@ class Registry:
         listed: bool = True,
         contacts: Sequence[str] = (),
         ring: LinkConfig | None = None,
+        singletons: Callable[[], SingletonAccess | None] = lambda: None,
     ) -> None:
         # Needs the loop of an open node. For `listed`, `contacts` and `ring`, see `Replicator`.
         self._node = node
@@ -134,7 +155,8 @@ class Registry:
         self._strong = StrongNames(node, store, tasks)
         self._available = AvailableNames(node, self._replicator, tasks)
         self._scopes: Mapping[Scope, Names] = {"strong": self._strong, "available": self._available}
-        self._router = NameRouter(node, self._scopes, tasks)
+        self._singletons = SingletonNames(store, node.kernel.codec, self._strong, singletons)
+        self._router = NameRouter(node, self._scopes, self._singletons, tasks)
         self.groups = Groups(node, self._replicator, tasks)
         self._starting: dict[Address, asyncio.Event] = {}  # by `whereis_or_start`
         self._undoing = Backlog(node.runtime.clock, SLICE)  # what cancelled calls have won
@@ -330,19 +352,47 @@ class Registry:
         For a `Name`, the default is to start its class without arguments. Concurrent callers on one node start one process.
         If it does not get the name, because another node was faster or the registration failed, it exits with the reason
         "normal". The options and errors are those of `register`.
+
+        If the class is a singleton that a node exports, the default is to let the cluster place it, as `Node.singleton` does.
         """
         _refuse_replace("whereis_or_start", options)
+        singleton = None
         if start is None:
             if not isinstance(name, Name):
                 raise ConfigError(f"{name!r} is not a typed Name, so pass a function that starts its process")
             start = partial(self._node.start, name.kind)
-        address = scope, _ = self._address(name, options.get("scope"))
+            singleton = None if description_of(name.kind) is NO_SINGLETON else name
+        address = scope, key = self._address(name, options.get("scope"))
         while (owner := await self.whereis(name, scope=scope, timeout_s=options.get("timeout_s"))) is None:
+            if singleton is not None and (owner := await self._place(singleton, options)) is not None:
+                return owner
             if address not in self._starting:
-                owner = self.peek(name, scope=scope).value  # another caller may have finished meanwhile
-                return owner or await self._start(name, address, start, options)
+                pid = self._scopes[scope].peek_owner(key)  # another caller may have finished meanwhile
+                return Ref(self._kernel, pid) if pid else await self._start(name, address, start, options)
             await self._starting[address].wait()
         return owner
+
+    async def _place(self, name: Name[Any], options: Options) -> Ref[Any] | None:
+        """Have the cluster run a singleton. If it can only be a registered process, warn and return None."""
+        access = self._singletons.access()
+        if name.scope != "strong":
+            why = "its name is not strong"
+        elif given := sorted(options.keys() - {"scope", "timeout_s"}):
+            why = f"a singleton takes no {given[0]}"
+        elif not access.is_exported(name.kind):
+            why = "no node exports that class"
+        else:
+            try:
+                full = Name(name.kind, qualified(self._namespace, name.key))
+                return await access.start(full, options.get("timeout_s"))
+            except NameTaken as taken:
+                return Ref(self._kernel, taken.owner)
+        self._kernel.limited_log.warning(
+            "whereis_or_start runs %s as a plain process, without placement or handoff, because %s [advice]",
+            name.kind.__name__,
+            why,
+        )
+        return None
 
     async def _start(
         self, name: object, address: Address, start: Callable[[], Awaitable[Ref[Any]]], options: Options
@@ -399,6 +449,8 @@ class Registry:
         Any node may call this; the owner's node carries it out. Raises `NoQuorum` and `NotConnected` (nothing was changed),
         `OutcomeUnknown`, `EncodeError`, `TooLarge`.
         """
+        if isinstance(entry, SingletonEntry):
+            raise ConfigError(f"{entry.name!r} is a singleton, which has no metadata; nothing was changed")
         address = self._address(entry.name, entry.scope)
         done = await self._router.compare_and_set(address, entry.pid, entry.version, metadata)
         if entry.scope == "available" and entry.pid.node != self._node.name:
@@ -429,23 +481,58 @@ class Registry:
     async def whereis(
         self, name: object, *, scope: Scope | None = None, timeout_s: float | None = None
     ) -> Ref[Any] | None:
-        """Return the process that has the name, or None. Never returns a process known to be dead.
+        """Return the process or the singleton that has the name, or None. Never returns a process known to be dead.
+
+        A singleton is found from its creation until its removal, also while it moves or is paused. Its reference follows it.
 
         For a strong name this is linearizable, and raises `NoQuorum`. If this node knows no owner of an available name, it asks
         the nodes that it can reach, and waits up to half a second for them. On a node that has just started, it may wait for a
         sign of life of the owner, as `register` does, but no longer than `timeout_s`.
         """
-        entry = await self.lookup(name, scope=scope, timeout_s=timeout_s)
-        return None if entry is None else Ref(self._kernel, entry.pid)
-
-    async def lookup(
-        self, name: object, *, scope: Scope | None = None, timeout_s: float | None = None
-    ) -> Entry | None:
-        """Like `whereis`, but with the fence and the metadata."""
-        scope, key = self._address(name, scope)
+        scope, key = scope_of(name, scope), key_of(name, self._namespace)
         if self._undoing.size:
             await self._undone()
-        return self._unqualified(await self._scopes[scope].lookup(key, timeout_s))
+        entry = await self._router.finders[scope](key, timeout_s)
+        if type(entry) is Entry:
+            return Ref(self._kernel, entry.pid)
+        return None if entry is None else self._singletons.peek_ref(key)
+
+    @overload
+    async def lookup(
+        self,
+        name: object,
+        *,
+        scope: Scope | None = None,
+        timeout_s: float | None = None,
+        singletons: Literal[False] = False,
+    ) -> Entry | None: ...
+    @overload
+    async def lookup(
+        self, name: object, *, scope: Scope | None = None, timeout_s: float | None = None, singletons: bool
+    ) -> Entry | SingletonEntry | None: ...
+    async def lookup(
+        self,
+        name: object,
+        *,
+        scope: Scope | None = None,
+        timeout_s: float | None = None,
+        singletons: bool = False,
+    ) -> Entry | SingletonEntry | None:
+        """Like `whereis`, but with the fence and the metadata.
+
+        A singleton has no `Entry`. With `singletons`, the result is then a `SingletonEntry`. Without, it is None, and the log warns.
+        """
+        scope, key = scope_of(name, scope), key_of(name, self._namespace)
+        if self._undoing.size:
+            await self._undone()
+        entry = await self._router.finders[scope](key, timeout_s)
+        if type(entry) is SingletonEntry and not singletons:
+            self._kernel.limited_log.warning(
+                "%r is a singleton, so lookup() returns None. Use whereis(), or pass singletons=True [advice]",
+                entry.name,
+            )
+            return None
+        return self._unqualified(entry) if self._namespace else entry
 
     @overload
     def peek(self, name: Name[S]) -> Cached[Ref[S] | None]: ...
@@ -460,13 +547,15 @@ class Registry:
         known = strong.refs.get(text)
         if known is not None and not self._kernel.has_ended(known.pid):
             return _cached((known, strong.age_s()))
-        scope, key = self._address(name, scope)
+        scope, key = scope_of(name, scope), key_of(name, self._namespace)
         names = self._scopes[scope]
         owner = names.peek_owner(key)
         ref: Ref[Any] | None = None if owner is None else Ref(self._kernel, owner)
         if text is not None and ref is not None:
             strong.refs[text] = ref
-        return Cached(ref, names.age_s())
+        elif ref is None and scope == "strong":
+            ref = self._singletons.peek_ref(key)
+        return _cached((ref, names.age_s()))
 
     @overload
     async def wait_for(self, name: Name[S], *, timeout_s: float | None = None) -> Ref[S]: ...
@@ -477,14 +566,15 @@ class Registry:
     async def wait_for(
         self, name: object, *, scope: Scope | None = None, timeout_s: float | None = None
     ) -> Ref[Any]:
-        """Wait until the name has an owner, also through a time without a majority.
+        """Wait until a process or a singleton has the name, also through a time without a majority.
 
         Raises `TimeoutError` after `timeout_s` seconds (default: never), and `StoreStopped` if the node closes.
         """
         address = self._address(name, scope)
         try:
             async with timeout(self._kernel.clock, timeout_s):
-                return Ref(self._kernel, (await self._router.wait_for(address)).pid)
+                owner = await self._router.wait_for(address)
+                return owner if isinstance(owner, Ref) else Ref(self._kernel, owner)
         except TimeoutError:
             raise TimeoutError(
                 f"no owner of the name {term_of(name)!r} was found within {timeout_s:g} s"
@@ -502,18 +592,37 @@ class Registry:
         or does not reply during the call, it raises an `OutcomeUnknown`. Only `@idempotent` methods are called again then.
 
         A cast is delivered at most once. It waits for an owner as long as a call does by default, and is then dropped and logged.
+
+        The owner may be a singleton, which this never creates. For `once` and `after_save`, use the reference from `whereis`.
         """
-        if isinstance(name, Name) and hasattr(name.kind, "take_over"):
-            raise ConfigError(
-                f"{name.kind.__name__} is a singleton: get its reference with `await node.singleton(name)`"
-            )
         return self._router.ref(self._address(name, scope))
 
+    @overload
     async def names(
-        self, prefix: str = "", *, scope: Scope = "strong", timeout_s: float | None = None
-    ) -> list[Entry]:
-        """All text names that begin with `prefix`; for "", all names of any type. A list of strong names is linearizable and sorted."""
-        names = self._scopes[scope_of(None, scope)]
+        self,
+        prefix: str = "",
+        *,
+        scope: Scope = "strong",
+        timeout_s: float | None = None,
+        singletons: Literal[False] = False,
+    ) -> list[Entry]: ...
+    @overload
+    async def names(
+        self, prefix: str = "", *, scope: Scope = "strong", timeout_s: float | None = None, singletons: bool
+    ) -> list[Entry | SingletonEntry]: ...
+    async def names(
+        self,
+        prefix: str = "",
+        *,
+        scope: Scope = "strong",
+        timeout_s: float | None = None,
+        singletons: bool = False,
+    ) -> list[Any]:
+        """All text names that begin with `prefix`; for "", all names of any type. A list of strong names is linearizable and sorted.
+
+        With `singletons`, it also has a `SingletonEntry` for each singleton.
+        """
+        names = self._table(scope, singletons=singletons)
         items, _ = await names.snapshot(self._prefix(prefix), timeout_s)
         entries: list[Entry] = []
         async for some in slices(items, SLICE):
@@ -525,6 +634,7 @@ class Registry:
         names = self._scopes[scope_of(None, scope)]
         return Cached(self._entries(names, names.peek_all(self._prefix(prefix))), names.age_s())
 
+    @overload
     async def page(
         self,
         prefix: str = "",
@@ -533,26 +643,69 @@ class Registry:
         limit: int = 100,
         scope: Scope = "strong",
         timeout_s: float | None = None,
-    ) -> Page:
+        singletons: Literal[False] = False,
+    ) -> Page[Entry]: ...
+    @overload
+    async def page(
+        self,
+        prefix: str = "",
+        *,
+        after: bytes | None = None,
+        limit: int = 100,
+        scope: Scope = "strong",
+        timeout_s: float | None = None,
+        singletons: bool,
+    ) -> Page[Entry | SingletonEntry]: ...
+    async def page(
+        self,
+        prefix: str = "",
+        *,
+        after: bytes | None = None,
+        limit: int = 100,
+        scope: Scope = "strong",
+        timeout_s: float | None = None,
+        singletons: bool = False,
+    ) -> Page[Any]:
         """Like `names`, but at most `limit` (up to 1,000) names: the first ones, or those after an earlier page.
 
         A name that exists during the whole listing is on exactly one page. A page may be short although there is another.
         """
         if not 1 <= limit <= PAGE_LIMIT:
             raise ConfigError(f"limit must be from 1 to {PAGE_LIMIT}, not {limit}")
-        names = self._scopes[scope_of(None, scope)]
-        items = await names.page(self._prefix(prefix), after or b"", limit + 1, timeout_s)
-        return Page(self._entries(names, items[:limit]), items[limit - 1].key if len(items) > limit else None)
+        names = self._table(scope, singletons=singletons)
+        asked = self._prefix(prefix), after or b"", limit + 1, timeout_s
+        found: Sequence[tuple[bytes, object]]
+        if isinstance(names, SingletonNames):
+            found = await names.page(*asked)
+        else:
+            found = [(item.key, item) for item in await names.page(*asked)]
+        entries = self._entries(names, [item for _, item in found[:limit]])
+        return Page(entries, found[limit - 1][0] if len(found) > limit else None)
 
-    def watch(self, prefix: str = "", *, scope: Scope = "strong") -> Changes[Entry]:
+    @overload
+    def watch(
+        self, prefix: str = "", *, scope: Scope = "strong", singletons: Literal[False] = False
+    ) -> Changes[Entry]: ...
+    @overload
+    def watch(
+        self, prefix: str = "", *, scope: Scope = "strong", singletons: bool
+    ) -> Changes[Entry | SingletonEntry]: ...
+    def watch(self, prefix: str = "", *, scope: Scope = "strong", singletons: bool = False) -> Changes[Any]:
         """The names that begin with `prefix`, and then each registration, change of metadata and removal. See `Changes`.
 
         For each name, the `before` of a change is the `now` of the one before it. If the reader is over 10,000 changes behind,
         or the node was cut off, several changes of a name may be reported as one. Entering may raise `NoQuorum`.
+
+        With `singletons`, it also reports the creation and the removal of each singleton, but no move.
         """
-        names = self._scopes[scope_of(None, scope)]
+        names = self._table(scope, singletons=singletons)
         head = self._prefix(prefix)
-        snapshot = partial(names.snapshot, head)
+
+        async def snapshot() -> Snapshot:
+            if singletons:
+                self._singletons.follow()
+            return await names.snapshot(head)
+
         return Changes(names.watchers, head, snapshot, lambda item: self._unqualified(names.entry(item)))
 
     def claims(self) -> list[Claim]:
@@ -574,6 +727,7 @@ class Registry:
         """Stop the registry. Its claims end now; strong names disappear with the session, the others with the links."""
         await self._router.close()
         self._strong.close()
+        self._singletons.close()
         self._available.close()
         self.groups.close()
         await self._replicator.far.finish()
@@ -593,11 +747,18 @@ class Registry:
     def _prefix(self, prefix: str) -> bytes:
         return NAMES + encode_prefix(prefix, self._namespace)
 
-    def _entries(self, names: Names, items: Iterable[Any]) -> list[Entry]:
+    def _table(self, scope: Scope, *, singletons: bool) -> Names | SingletonNames:
+        """What a list or a watch reads."""
+        scope = scope_of(None, scope)
+        if singletons and scope != "strong":
+            raise ConfigError('the names of singletons are strong, so singletons=True needs scope="strong"')
+        return self._singletons if singletons else self._scopes[scope]
+
+    def _entries(self, names: Names | SingletonNames, items: Iterable[Any]) -> list[Any]:
         """Decode the records or rows of a scope, without those of dead owners."""
         return [entry for item in items if (entry := self._unqualified(names.living(item)))]
 
-    def _unqualified(self, entry: Entry | None) -> Entry | None:
+    def _unqualified(self, entry: Entry | SingletonEntry | None) -> Entry | SingletonEntry | None:
         """With the name that it has in this namespace."""
         if entry is None or not self._namespace:
             return entry

@@ -60,6 +60,8 @@ JOINING_S = 3.0  # until a node that has just opened has a record
 LOOK_S = 0.05  # how often to look whether a removed singleton has stopped, or a node has joined
 STOPPING_S = 70.0  # for a removed singleton: its jobs may take 30 s, and then the message in progress
 
+PutState = Callable[[bytes, SingletonSpec], Put]  # given the encoded name of a new singleton, and its spec
+
 
 def left_by(name: bytes) -> list[Op]:
     """Delete the records of a singleton that has no owner."""
@@ -88,31 +90,52 @@ class Wants:
         `kind` is its class, or the name under which that is exported. `settings` are fields of its spec; the others stay as they
         are. Raises `SingletonConflict` and `NameTaken`.
         """
+        want, _ = await self.create(key, term, kind, settings, timeout_s)
+        return want
+
+    async def create(
+        self,
+        key: bytes,
+        term: object,
+        kind: type | str,
+        settings: Mapping[str, Any],
+        timeout_s: float | None,
+        put_state: PutState | None = None,
+    ) -> tuple[SingletonSpec, bool]:
+        """`add`, which also returns whether this call has created the singleton. Only then is its state written."""
         want = self._new_spec(term, kind, settings)
         if (partition := want.partition(key)) is not None:
             entity_key(partition, key)  # raises `TooLarge`
             if partition not in self._directory.wants:
                 await self._add_partition(partition, timeout_s)
         item = await self._create(
-            key, replace(want, kind=self._renames.kind_to_record(key, want.kind)), timeout_s
+            key, replace(want, kind=self._renames.kind_to_record(key, want.kind)), put_state, timeout_s
         )
         if item is None:
             if not self._directory.is_exported(want.kind):
                 log_about(self._node, term, kind=want.kind).warning(
                     "no node exports %s, so the singleton %r waits until one does", want.kind, term
                 )
-            return want
+            return want, True
         known = decode_spec(self._codec, item)
         if not self.names(known.kind, kind):
             await self._adopt(key, known, kind, timeout_s)
         if known.retired:  # a new life takes the remains of its outbox over, so it stays with their owner
+            if put_state is not None:
+                raise SingletonConflict(
+                    f"the singleton {term!r} has retired, and can get no first state until its outbox is settled; nothing was changed"
+                )
             new = replace(want, kind=known.kind, partitioned=known.partitioned)
             put = Put(item.key, encode_spec(self._codec, new))
-            await self._store.txn([unchanged(item.key, item.mod_revision)], [put], timeout_s=timeout_s)
-            return await self.add(key, term, kind, settings, timeout_s)
+            result = await self._store.txn(
+                [unchanged(item.key, item.mod_revision)], [put], timeout_s=timeout_s
+            )
+            if result.succeeded:
+                return await self.add(key, term, kind, settings, timeout_s), True
+            return await self.create(key, term, kind, settings, timeout_s)
         if replace(known, **settings) != known:
             await self._change(term, lambda want: replace(want, **settings), timeout_s)
-        return known
+        return known, False
 
     async def _adopt(
         self, key: bytes, known: SingletonSpec, kind: type | str, timeout_s: float | None
@@ -140,9 +163,15 @@ class Wants:
         want = SingletonSpec(name, term, **settings)
         return replace(want, partitioned=bool(getattr(known, "partitioned", False)) and not want.is_placed)
 
-    async def _create(self, key: bytes, want: SingletonSpec, timeout_s: float | None) -> KeyValue | None:
+    async def _create(
+        self, key: bytes, want: SingletonSpec, put_state: PutState | None, timeout_s: float | None
+    ) -> KeyValue | None:
         """Write the record of a new singleton. If there is a singleton of that name, return its record instead."""
         term, put = want.key, Put(WANTS + key, encode_spec(self._codec, want))
+        records = left_by(key)
+        if put_state is not None:
+            state = put_state(key, want)
+            records = [state, *(one for one in records if one.key != state.key)]
         else_ = [Get(WANTS + key), Get(NAMES + key), Get(OWNERS + key)]
         until = self._clock.monotonic() + (STOPPING_S if timeout_s is None else timeout_s)
         free: Compare = absent(NAMES + key)
@@ -150,7 +179,7 @@ class Wants:
         while True:
             result = await self._store.txn(
                 [absent(WANTS + key), absent(OWNERS + key), free],
-                [first, put, *left_by(key)],
+                [first, put, *records],
                 else_,
                 timeout_s=timeout_s,
             )

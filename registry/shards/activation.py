@@ -65,7 +65,7 @@ from quorate.registry.transactions.way import is_repeated
 
 from .interruptions import is_interruption
 from .lease import GuardedRecord, Lease
-from .ledger import fence_in
+from .ledger import CREATOR, fence_in
 from .lifecycle import DELETED, MAY_HANDLE, MAY_SAVE, NEXT, Event, Stage
 from .message import URGENT, Message
 from .pacer import Countdown
@@ -766,7 +766,7 @@ class Activation:
             return False
         # A copy of the store to etcd gives the records new revisions, but leaves the fences in them.
         fence = fence_in(saved) if self.key else decode_checkpoint(self.shard.site.codec, saved).fence
-        return min(saved.mod_revision, fence) > min(since)
+        return fence == CREATOR or min(saved.mod_revision, fence) > min(since)
 
     def had_states_before_checkpoint(self) -> bool:
         store, name = self.shard.site.store, self.shard.lease.name

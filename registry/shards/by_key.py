@@ -29,7 +29,7 @@ from quorate.registry.records.state_events import Drop, Step
 
 from .activation import Activation, Handed
 from .lease import GuardedRecord, Write
-from .ledger import FENCE_BYTES, Left, decide_without_base, fence_bytes, fence_in
+from .ledger import CREATOR, FENCE_BYTES, Left, decide_without_base, fence_bytes, fence_in
 from .merges import Merges
 from .reconciliation import Merge, Restart
 from .shard import SAVED, Holder, Shard
@@ -173,6 +173,8 @@ class StatesByKey:
         def change() -> Write | None:
             if based_on not in (None, record.revision):
                 return None
+            if 0 < retires < record.revision and record.last and fence_in(record.last) == CREATOR:
+                return None  # a removal is being repeated, and the name has been created again since
             also: Sequence[Put] = ()
             if merges is not None:
                 fence, may_lack = self._lease.fence, self._holder.may_lack()

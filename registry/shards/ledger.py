@@ -30,6 +30,7 @@ from .lease import revision_of
 from .reconciliation import NOT_KNOWN, Common, Leftover, Merge, NoBase, Restart, decide
 
 FENCE_BYTES = 8
+CREATOR = 0  # the fence in the record of the state with which a singleton was created
 _STATE, _REVISION, _RETIRED = b"\0", b"\1", b"\2"
 
 

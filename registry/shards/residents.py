@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from quorate.consensus import Compare, Delete, Op, Put, StoreError, created_at, unchanged
+from quorate.consensus.store import ReadsRemotely
 from quorate.core import DecodeError, NoProcess, Timer, TooLarge, backoff_s, sleep
 from quorate.core.goals import reachable
 from quorate.registry.errors import ClaimLost, DoesNotStart, StaleFence, StateUnavailable
@@ -135,7 +136,8 @@ class Residents(Keys):
 
     async def _refuse_unknown(self, key: bytes, last: Message) -> None:
         """Messages have arrived for a name that is unknown here. Refuse them, unless this node's copy was only behind."""
-        await self._site.store.get(WANTS + key)
+        store = self._site.store
+        await (store.get_all([WANTS + key]) if isinstance(store, ReadsRemotely) else store.get(WANTS + key))
         if self._spec(key) is None:
             self._refuse_removed(key, last)
 

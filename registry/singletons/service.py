@@ -46,7 +46,7 @@ from quorate.registry.records.members import (
     Member,
     Where,
 )
-from quorate.registry.records.singleton_records import SingletonSpec
+from quorate.registry.records.singleton_records import SingletonSpec, decode_spec
 from quorate.registry.records.statuses import DrainReport, SingletonStatus, status_of
 from quorate.registry.shards.site import HostConfig
 from quorate.registry.states.homes import Opener
@@ -54,7 +54,9 @@ from quorate.registry.states.port import StateStore
 from quorate.registry.states.sweeper import Hidden
 from quorate.registry.survey import Survey
 
+from .access import Access
 from .drain import drain, give_up
+from .first_state import FirstState
 from .member_record import MemberRecord
 from .parts import Parts
 
@@ -124,6 +126,7 @@ class Singletons:
         self._declares = declares  # whether its exports start loops, jobs and the managers of pools
         self._node, self._store, self._directory, self._wants = node, store, parts.directory, parts.wants
         self._host, self._router = parts.host, parts.router
+        self.access = Access(parts.router, self._add)  # for the registry
         self.tally = parts.directory.tally  # for monitoring
         self.survey = Survey(parts.host, parts.controller, parts.router.demand)
         self.catalog = parts.catalog  # for the operations on entities
@@ -164,6 +167,22 @@ class Singletons:
         """
         return await self._get(name, {} if pin is None else {"pin": pin}, timeout_s)
 
+    async def create(self, name: Name[S], state: object = None, *, timeout_s: float | None = None) -> bool:
+        """Create a singleton, whose `take_over` gets `state`. Returns False, and changes nothing, if it exists.
+
+        The name and the state are stored together, so of concurrent callers, one gets True. The state is the first checkpoint.
+        This returns before the singleton runs; `Registry.whereis` finds it from now on. After `OutcomeUnknown`, call again:
+        False may then mean that the first call has created it.
+
+        Raises as `get` does, and `EncodeError`, `TooLarge` (about 1 MiB). A state raises `ConfigError` if the class is a `Durable`,
+        or has no `take_over`.
+        """
+        kind, key = self._checked(name)
+        put_state = None if state is None else FirstState(self._host.site, kind, state).put
+        self._record.changed()  # its class may have been exported just now
+        _, created = await self._wants.create(key, name.key, kind, {}, timeout_s, put_state)
+        return created
+
     async def ensure(
         self,
         name: Name[S],
@@ -197,7 +216,14 @@ class Singletons:
         reasons = [(one.node, one.why_not(kind, where)) for one in self.members() if kind in one.exports]
         return "; ".join(f"{node} {why or 'takes no singletons now'}" for node, why in reasons[:3]) or None
 
-    async def _get(self, name: Name[S], settings: dict[str, Any], timeout_s: float | None) -> Ref[S]:
+    async def _add(self, name: Name[S], timeout_s: float | None) -> Ref[S]:
+        """`get` for a caller that has just found no singleton, although the directory may still have a removed one."""
+        kind, key = self._checked(name)
+        self._record.changed()
+        return self.access.ref(key, await self._wants.add(key, name.key, kind, {}, timeout_s))
+
+    def _checked(self, name: Name[S]) -> tuple[type[Singleton[Any]], bytes]:
+        """The class and the encoded name of a singleton."""
         if not isinstance(name, Name):
             raise NotASingleton(f"{name!r:.200} is not a Name(kind, key)")
         if name.scope != "strong":
@@ -206,6 +232,10 @@ class Singletons:
             )
         kind, key = check_singleton(name.kind, self._node.exports), encode_name(name.key)
         self._node.exports.infer(kind)
+        return kind, key
+
+    async def _get(self, name: Name[S], settings: dict[str, Any], timeout_s: float | None) -> Ref[S]:
+        kind, key = self._checked(name)
         known = self._directory.spec(key) if self._directory.current else None
         if (
             known is None
@@ -220,8 +250,7 @@ class Singletons:
             self._found += 1
             if self._found % FOUND_AT_ONCE == 0:
                 await asyncio.sleep(0)
-        partition = known.partition(key)
-        return self._router.ref(key) if partition is None else self._router.entity(partition, key)
+        return self.access.ref(key, known)
 
     def entity(self, kind: type[S], key: object) -> Ref[S]:
         """Return a reference to the entity of a class with that key. See `Node.entity`."""
@@ -377,8 +406,14 @@ class Singletons:
         return None if want is None else self._status(key, want)
 
     def ref_of(self, name: object) -> Ref[Any]:
-        """A reference to a singleton of any class. Unlike `get`, it starts none."""
-        return self._router.ref(encode_name(term_of(name)))
+        """A reference to a singleton of any class. Unlike `get`, it starts none.
+
+        This relies on this node's copy, which may lack a new singleton. `Registry.whereis` asks the store.
+        """
+        key = encode_name(term_of(name))
+        if (item := self._store.peek(WANTS + key).value) is None:
+            return self._router.ref(key)
+        return self.access.ref(key, decode_spec(self._node.kernel.codec, item))
 
     def pid_of(self, name: object) -> Pid | None:
         """The process of a singleton, or None if it does not run on this node."""

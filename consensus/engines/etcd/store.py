@@ -8,7 +8,7 @@ sessions of dead ones (`sessions.py`). Transactions are carried out once (`trans
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager, nullcontext
+from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from typing import Final
 from zlib import crc32
@@ -18,6 +18,7 @@ from aetcd import rpc
 from quorate.consensus.capabilities import Capabilities
 from quorate.consensus.errors import (
     NoQuorum,
+    OutcomeUnknown,
     Overloaded,
     SessionLost,
     StoreError,
@@ -50,7 +51,7 @@ from quorate.core import BackgroundTasks, Clock, Entropy, Timer, timeout
 from quorate.core.runtime.hurry import Hurry
 
 from .address import KEYS, RECORDS, EtcdAddress
-from .connection import Connection
+from .connection import Compacted, Connection
 from .groups import Groups
 from .mirror import Mirror
 from .sessions import Sessions, infos_of, session_of
@@ -175,6 +176,35 @@ class EtcdStore:
         deadline = self._deadline(timeout_s)
         async with self._turn(deadline):
             return await self._mirror.range(KEYS + prefix, deadline)
+
+    async def get_all(
+        self, keys: Sequence[bytes], *, timeout_s: float | None = None
+    ) -> list[KeyValue | None]:
+        self._check_running()
+        reads = [rpc.RequestOp(request_range=rpc.RangeRequest(key=self._prefix + KEYS + key)) for key in keys]
+        request, deadline = rpc.TxnRequest(success=reads), self._deadline(timeout_s)
+        async with self._turn(deadline):
+            reply = await self._connection.read(lambda channel: rpc.KVStub(channel).Txn, request, deadline)
+        found = [one.response_range.kvs for one in reply.responses]
+        items = [self._mirror.read(raw[0])[1] if raw else None for raw in found]
+        try:
+            for item in filter(None, items):
+                await self._mirror.reached(item.mod_revision, deadline)
+        except OutcomeUnknown:
+            raise NoQuorum("this node's copy does not follow etcd; nothing was changed") from None
+        return items
+
+    async def ranges(self, prefixes: Sequence[bytes], *, timeout_s: float | None = None) -> list[KeyRange]:
+        self._check_running()
+        deadline = self._deadline(timeout_s)
+        async with self._turn(deadline):
+            while True:
+                first = await self._mirror.range(KEYS + prefixes[0], deadline)
+                with suppress(Compacted):
+                    rest = [
+                        await self._mirror.range(KEYS + one, deadline, first.revision) for one in prefixes[1:]
+                    ]
+                    return [first, *rest]
 
     async def page(
         self, prefix: bytes, after: bytes, limit: int, *, timeout_s: float | None = None

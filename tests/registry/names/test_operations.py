@@ -387,8 +387,6 @@ async def test_the_scopes_are_apart_and_their_arguments_are_checked(sim: Simulat
         await node.registry.register(Name(Box, "y", "available"), strong, scope="strong")
     with pytest.raises(ConfigError, match="must be strong"):
         await node.singleton(Name(Clerk, "y", "available"))
-    with pytest.raises(ConfigError, match="is a singleton"):
-        node.named(Name(Clerk, "y"))
 
 
 @pytest.mark.long

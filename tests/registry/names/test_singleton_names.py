@@ -1,0 +1,189 @@
+"""Singletons are created with a state, and found by their names."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from unittest.mock import patch
+
+import pytest
+
+from quorate import (
+    ConfigError,
+    Durable,
+    EncodeError,
+    Entry,
+    Name,
+    NameTaken,
+    Node,
+    NoProcess,
+    Singleton,
+    SingletonConflict,
+    SingletonEntry,
+    TooLarge,
+)
+from quorate.consensus import Delete
+from quorate.jepsen_like import Simulation
+from quorate.registry.records.keys import WANTS
+from quorate.registry.shards.by_key import StatesByKey
+from tests.registry.groups.support import Box, simulated
+
+
+@dataclass
+class Lot:
+    title: str
+
+
+class Room(Singleton[Lot]):
+    state_version = 2
+
+    def take_over(self, state: Lot | None) -> None:
+        self.lot = state or Lot("")
+
+    def hand_over(self) -> Lot:
+        return self.lot
+
+    def upgrade(self, old: object) -> Lot:
+        return Lot("upgraded")
+
+    def add(self, text: str = "") -> str:
+        self.lot.title += text
+        return self.lot.title
+
+    async def letters(self) -> AsyncIterator[str]:
+        for letter in self.lot.title:
+            yield letter
+
+    def handle_info(self, message: object) -> None:
+        self.add(str(message))
+
+
+class SharedRoom(Room):
+    partitioned = True
+
+
+class Saved(Durable[Lot]):
+    pass
+
+
+class Stateless(Singleton[None]):
+    pass
+
+
+ROOMS = [Room, SharedRoom]
+both_kinds = pytest.mark.parametrize("kind", ROOMS)
+
+
+async def create_find_and_remove(nodes: list[Node], kind: type[Room]) -> None:
+    name = Name(kind, "room")
+    for _ in range(2):
+        assert [await node.registry.whereis(name) for node in nodes] == [None] * len(nodes)
+        created = await asyncio.gather(*(node.singletons.create(name, Lot(node.name)) for node in nodes))
+        (winner,) = (node.name for node, won in zip(nodes, created, strict=True) if won)
+        for node in nodes:
+            room = await node.registry.whereis(name)
+            assert room is not None and await room.within(60).call(Room.add) == winner
+            assert room == node.registry.peek(name).value == node.singletons.ref_of("room")
+        await nodes[0].singletons.remove(name)
+
+
+async def list_and_watch(node: Node, kind: type[Room]) -> None:
+    space = node.namespace(kind.__name__)
+    registry, name = space.registry, space.full_name(Name(kind, "b"))
+    for key in "ac":
+        await registry.register(key, await node.start(Box))
+    await node.singletons.create(name)
+    a, b, c = await registry.names(singletons=True)
+    assert isinstance(b, SingletonEntry) and (b.name, b.kind) == ("b", node.exports.known_as(kind))
+    assert await registry.names() == (await registry.page()).entries == [a, c]
+    assert await registry.lookup("b", singletons=True) == b
+    first = await registry.page(limit=2, singletons=True)
+    rest = await registry.page(after=first.after, singletons=True)
+    assert (first.entries, rest.entries, rest.after) == ([a, b], [c], None)
+    assert (await node.registry.page(singletons=True)).entries == await node.registry.names(singletons=True)
+    async with registry.watch("b", singletons=True) as changes, registry.watch("b") as plain:
+        await node.singletons.pause(name)
+        assert await registry.whereis("b") is not None
+        await node.singletons.remove(name)
+        await registry.register("b", await node.start(Box))
+        entry = (await anext(plain)).now
+        seen = [await anext(changes) for _ in range(3)]
+    assert isinstance(entry, Entry)
+    assert [(one.before, one.now) for one in seen] == [(None, b), (b, None), (None, entry)]
+
+
+@both_kinds
+@pytest.mark.parametrize("store", ["raft", "sql"])
+def test_one_creator_wins_and_every_look_up_agrees(store: str, kind: type[Room]) -> None:
+    @simulated(exports=ROOMS, store=store)
+    async def run(sim: Simulation) -> None:
+        await create_find_and_remove([sim.node(name) for name in sim.names], kind)
+        await list_and_watch(sim.node("n1"), kind)
+
+    run()
+
+
+@both_kinds
+@simulated(exports=ROOMS)
+async def test_messages_wait_for_a_singleton_and_follow_it(sim: Simulation, kind: type[Room]) -> None:
+    node, name = sim.node("n1"), Name(kind, ("room", 1))
+    ref = node.named(name)
+    with pytest.raises(NoProcess):
+        await ref.within(0.1).call(Room.add)
+    ref.cast(Room.add, "b")
+    ref.send("c")
+    calling, waiting = sim.start("n1", ref.call(Room.add)), sim.start("n1", node.registry.wait_for(name))
+    await sim.run_for(0.1)
+    await sim.node("n2").singletons.create(name, Lot("a"))
+    assert await calling == "abc"
+    for short in sim.names:
+        await node.singletons.move(name, sim.full(short))
+        ref.cast(Room.add, "d")
+        assert await node.registry.whereis(name) == await waiting
+        await sim.run_for(0.2)
+    assert [letter async for letter in ref.stream(Room.letters)] == list("abcddd")
+
+
+@simulated(nodes=1, exports=ROOMS)
+async def test_whereis_or_start_places_an_exported_singleton(
+    sim: Simulation, caplog: pytest.LogCaptureFixture
+) -> None:
+    node = sim.node("n1")
+    room = await node.namespace("n").registry.whereis_or_start(Name(SharedRoom, "room"))
+    assert await room.call(Room.add) == "" and node.singletons.status_of("n::room") is not None
+    assert await node.registry.lookup("n::room") is None and "lookup() returns None" in caplog.text
+    await node.registry.whereis_or_start(Name(Stateless, "plain"))
+    assert await node.registry.lookup("plain") is not None and "no node exports that class" in caplog.text
+
+
+@simulated(nodes=1, exports=[*ROOMS, Stateless])
+async def test_a_refused_creation_leaves_nothing(sim: Simulation) -> None:
+    node = sim.node("n1")
+    for kind, state, error, text in [
+        (Saved, Lot(""), ConfigError, "Saved.open"),
+        (Stateless, 1, ConfigError, "take_over"),
+        (Room, object(), EncodeError, "cannot be stored"),
+        (SharedRoom, Lot("x" * 2**20), TooLarge, "over the limit"),
+    ]:
+        with pytest.raises(error, match=text):
+            await node.singletons.create(Name(kind, "room"), state)
+    assert await node.singletons.create(Name(Room, "room"))
+    with pytest.raises(SingletonConflict):
+        await node.singletons.create(Name(Stateless, "room"))
+    await node.registry.register("box", await node.start(Box))
+    with pytest.raises(NameTaken):
+        await node.singletons.create(Name(Room, "box"), Lot(""))
+
+
+@simulated(nodes=1, exports=ROOMS)
+async def test_a_repeated_removal_spares_the_next_first_state(sim: Simulation) -> None:
+    node, name, delete = sim.node("n1"), Name(SharedRoom, "room"), StatesByKey.delete
+
+    async def overtaken(states: StatesByKey, key: bytes, fence: int) -> None:
+        await node.store.txn([], [Delete(WANTS + key)])  # an earlier attempt, which was in doubt
+        await node.singletons.create(name, Lot("new"))
+        await delete(states, key, fence)
+
+    await node.singletons.create(name, Lot("old"))
+    with patch.object(StatesByKey, "delete", overtaken):
+        await node.singletons.remove(name)
+    assert await node.named(name).call(Room.add) == "new"
