@@ -6,7 +6,7 @@ from typing import Any
 from quorate.core import Pid
 from quorate.core.logs import log_fields
 from quorate.core.scheduling.call_context import CURRENT_PID
-from quorate.core.servers.dependents import WATCHERS
+from quorate.core.servers.offshoots import WATCHERS
 from quorate.jepsen_like.simulation import Simulation
 from quorate.jepsen_like.simulation.program import Program
 from quorate.jepsen_like.simulation.threads import CURRENT

@@ -269,7 +269,14 @@ class Registry:
                 call.cancel()  # an attempt may be in doubt
                 raise
 
-    def lock(self, name: object, *, wait_s: float | None = None, metadata: object = None) -> "quorate.Lock":
+    def lock(
+        self,
+        name: object,
+        *,
+        wait_s: float | None = None,
+        metadata: object = None,
+        stop_all_tasks: bool = False,
+    ) -> "quorate.Lock":
         """`async with registry.lock(name) as claim:` holds a strong name for the length of the block.
 
         It waits as a standby of `register` does, by default without a limit, and raises the same errors. If the task holds the
@@ -278,6 +285,9 @@ class Registry:
         If the claim is lost, the block is cancelled at its `await`, and again each second until it ends. `ClaimLost` is then
         raised, unless the block has an error of its own, or was also cancelled by the caller. Code between two `await`s, threads
         and requests that were sent go on, so pass `claim.fence` to what the lock protects.
+
+        After a loss, a cancellation or a timeout, the tasks that the block awaits are cancelled, and its threads and commands end
+        before the release, within `exit_deadline_s`. Other tasks that it has started go on, unless `stop_all_tasks` is set.
 
         A replacement or the node's stop ends the claim immediately, but frees the name only when the block has ended. A stop
         waits `exit_deadline_s` for that, and then warns.
@@ -290,7 +300,16 @@ class Registry:
         if scope != "strong":
             raise ConfigError(f"a lock needs a strong name, and {term_of(name)!r} is an available one")
         register = partial(self.register, name, wait=True, wait_s=wait_s, metadata=metadata)
-        return Lock(term_of(name), key, self._kernel, self._session, self._holders, register, self.unregister)
+        return Lock(
+            term_of(name),
+            key,
+            self._kernel,
+            self._session,
+            self._holders,
+            register,
+            self.unregister,
+            stop_all_tasks,
+        )
 
     async def _undone(self) -> None:
         """Wait until the calls that are cancelled by now have given up their claims."""

@@ -1,8 +1,10 @@
 """Singletons are created with a state, and found by their names."""
 
 import asyncio
+import shutil
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
+from pathlib import Path
 from unittest.mock import patch
 
 import pytest
@@ -20,17 +22,19 @@ from quorate import (
     SingletonConflict,
     SingletonEntry,
     TooLarge,
+    connect,
 )
 from quorate.consensus import Delete
 from quorate.jepsen_like import Simulation
 from quorate.registry.records.keys import WANTS
 from quorate.registry.shards.by_key import StatesByKey
+from tests.consensus.engines.etcd.members import Members
 from tests.registry.groups.support import Box, simulated
 
 
 @dataclass
 class Lot:
-    title: str
+    title: str = ""
 
 
 class Room(Singleton[Lot]):
@@ -69,6 +73,7 @@ class Stateless(Singleton[None]):
     pass
 
 
+COOKIE = "a cookie for tests"
 ROOMS = [Room, SharedRoom]
 both_kinds = pytest.mark.parametrize("kind", ROOMS)
 
@@ -187,3 +192,40 @@ async def test_a_repeated_removal_spares_the_next_first_state(sim: Simulation) -
     with patch.object(StatesByKey, "delete", overtaken):
         await node.singletons.remove(name)
     assert await node.named(name).call(Room.add) == "new"
+
+
+@pytest.mark.long
+@pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
+def test_look_ups_agree_on_etcd(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with (
+            Members(tmp_path, 1) as etcd,
+            Node("a@127.0.0.1", cookie=COOKIE, store=etcd.address, exports=ROOMS) as a,
+            Node("b@127.0.0.1", cookie=COOKIE, store=etcd.address) as b,
+        ):
+            await asyncio.gather(a.ready(), b.ready())
+            for kind in ROOMS:
+                await create_find_and_remove([b, a], kind)
+                await list_and_watch(b, kind)
+
+    asyncio.run(main())
+
+
+@pytest.mark.long
+def test_a_synchronous_client_creates_and_finds(tmp_path: Path) -> None:
+    store, name = f"sqlite:///{tmp_path}/store.db", Name(Room, "room")
+
+    def use() -> None:
+        with connect(store=store) as cluster:
+            assert cluster.whereis(name) is None
+            assert [cluster.create(name, Lot(title)) for title in "ab"] == [True, False]
+            room = cluster.whereis(name)
+            assert room is not None and room.within(60).call(Room.add) == "a"
+            assert cluster.named(name).call(Room.add) == "a"
+
+    async def main() -> None:
+        async with Node("a@127.0.0.1", store=store, exports=ROOMS) as node:
+            await node.ready()
+            await asyncio.to_thread(use)
+
+    asyncio.run(main())
