@@ -26,7 +26,7 @@ def tasks_awaiting(future: "asyncio.Future[Any]", *, starter: object = None) -> 
     """Directly, or through other tasks, `gather`, `shield`, `wait_for`, `wait`, `as_completed` and the end of a `TaskGroup`.
 
     Given the task that has started it, this finds the tasks whose work it is. Then a `TaskGroup` counts from its beginning, a wait
-    for any counts too, and `shield` does not. `as_completed` has no link to its reader, so it counts as the `starter`'s.
+    for any counts too, and `shield` does not. `as_completed` and a wait that has just ended lead to no task, so they count as the `starter`'s.
     """
     seen, stack = {future}, [future]
     while stack:
@@ -73,6 +73,10 @@ def _woken_by(callback: Any, future: object, starter: object) -> Iterable[object
             return [parent]
         case "_inner_done_callback", _ if starter:
             return []
+        case ("_on_completion", {"waiter": outer}) | ("_done_callback", {"outer": outer}) if (
+            starter and outer.done()
+        ):
+            return [starter]
         case "_on_task_done", {"_on_completed_fut": end}:
             return [end]
         case (("_done_callback" | "_inner_done_callback"), {"outer": outer}):  # `gather` and `shield`

@@ -91,6 +91,10 @@ class BlockWork:
             child.offshoots = Offshoots(self._advance)
         return child.offshoots
 
+    def note_waits(self) -> None:
+        """Call this before a cancellation reaches the block, and removes the traces of its wait."""
+        self._joined()
+
     def lose(self) -> None:
         """Call this before each cancellation of the block."""
         if self._lost:

@@ -187,7 +187,13 @@ class Sentry:
                 self._cancellations += 1
                 self.task.cancel()
 
-    def _precede(self, _: object = None) -> None:
+    def _precede(self, woken_by: "asyncio.Future[Any] | None" = None) -> None:
+        if (
+            self._work is not None
+            and self.task.cancelling() > self._earlier
+            and (woken_by is None or woken_by.cancelled())
+        ):
+            self._work.note_waits()
         self.check()
         task = self.task
         if self.ended or self._cancellations or task.done() or not hasattr(task, "_fut_waiter"):

@@ -259,6 +259,26 @@ def test_the_worker_of_a_shared_pool_survives_a_loss_unless_all_tasks_stop(stop_
     play(scenario)
 
 
+@pytest.mark.parametrize("join", [asyncio.wait, lambda tasks: asyncio.gather(*tasks)])
+def test_a_cancelled_block_ends_tasks_that_it_has_begun_to_await_later(join):
+    async def scenario(names):
+        async def slow():
+            try:
+                await forever()
+            finally:
+                await turns()
+
+        with pytest.raises(TimeoutError):
+            async with asyncio.timeout(None) as limit, names["a"].lock("x"):
+                tasks = [asyncio.create_task(one) for one in (forever(), slow())]
+                await turns()
+                limit.reschedule(0)
+                await join(tasks)
+        assert all(one.cancelled() for one in tasks)
+
+    play(scenario)
+
+
 @pytest.mark.parametrize("again", [False, True])
 def test_a_cancelled_block_keeps_its_lock_until_a_stubborn_task_is_abandoned(again, caplog):
     async def scenario(names):
