@@ -39,7 +39,7 @@ ON_USE = """
     core.processes.tasks.multicall core.processes.tasks.task_stream monitoring.troubles monitoring.vitals operations.footprint
     operations.inspection operations.typed_names registry.names.bulk registry.names.listing registry.namespace
     registry.names.replacements registry.placement.forecast registry.states.acceptance registry.states.address watchdog.keeper
-    registry.names.survey registry.names.standbys registry.names.lock registry.names.sentry
+    operations.names registry.names.survey registry.names.standbys registry.names.lock registry.names.sentry
     registry.durable.way_back registry.entities.imports registry.entities.lines
 """
 

@@ -7,7 +7,7 @@
 
 The values are read when they are scraped, so they cost nothing in between. Each has the node's name in the label `node`.
 For a web server with several workers, and for prometheus_client's multiprocess mode, see `quorate.shared_metrics`.
-The work of a scrape on the event loop grows with the number of links and runners, but not with that of names or singletons.
+The work of a scrape on the event loop grows with the number of links, runners and locks, but not with that of other names or singletons.
 """
 
 import asyncio
@@ -27,6 +27,7 @@ from prometheus_client.registry import Collector
 
 from quorate.consensus import RaftStore
 from quorate.registry.entities.literals import text_of_name
+from quorate.registry.names.survey import NameSurvey
 from quorate.registry.records.job_records import RESULTS
 from quorate.registry.records.keys import decode_name
 from quorate.registry.records.state_events import Drop
@@ -67,6 +68,8 @@ GAUGES = {
     "singletons_paused": "The number of paused singletons.",
     "outboxes_failing": "The number of objects on the node that have a failing or refused message in their outbox.",
     "states_parked": "The number of states of singletons and partitions that are parked on the node.",
+    "lock_longest_hold_seconds": "For how long the oldest lock in the cluster has been held; 0 if none is held.",
+    "lock_longest_wait_seconds": "For how long the oldest waiter for a lock in the cluster has waited; 0 if none waits.",
     "troubles": "The number of things that keep failing in the cluster, up to 50.",
     "trouble": "1 for each thing that keeps failing in the cluster, with the type of its last error, and its cure.",
     "jobs": "The number of periodic jobs in the cluster.",
@@ -247,6 +250,7 @@ def _samples(node: Node) -> Iterator[_Sample]:
     except RuntimeError:  # the node is not open yet
         return
     vitals, status, kernel, tally = node.vitals(), store.status(), node.kernel, singletons.tally
+    names = NameSurvey(node.registry)
     values = {
         "draining": singletons.draining,
         "isolated": singletons.isolated,
@@ -268,6 +272,8 @@ def _samples(node: Node) -> Iterator[_Sample]:
         "singletons_paused": len(tally.paused),
         "outboxes_failing": len(singletons.catalog.site.post.failing),
         "states_parked": singletons.survey.keeper.count(),
+        "lock_longest_hold_seconds": names.longest_hold_s(),
+        "lock_longest_wait_seconds": names.longest_wait_s(),
         "ownership_changes": tally.ownerships_ended,
         "store_has_leader": status.leader is not None,
         "store_is_leader": status.leader == node.name,

@@ -2,16 +2,22 @@
 
 import asyncio
 import itertools
+import time
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import aclosing
 from functools import partial
 
 import quorate
 from benchmarks.harness import Figure, Round, Row, Target
 from benchmarks.peers import erlang, etcd
 from benchmarks.site import Site, Voters, Worker, spread
-from benchmarks.worker import Host, rate
+from benchmarks.worker import LIMIT_S, Host, longest_turn_ms, rate
+from quorate.dashboard.overview import Overview
+from quorate.dashboard.peers import Peers
+from quorate.dashboard.query import Query
 
 KNOWN = "known"
+SEARCHED = 100_000  # names
 PEEKS = 1000  # in one turn of the loop
 
 Workload = Callable[[Host, int, float], Awaitable[float]]
@@ -75,6 +81,41 @@ async def _ours(site: Site, work: Workload, clients: int) -> Round:
     return on_nodes(site, nodes, work, clients)
 
 
+async def fill(host: Host, count: int) -> None:
+    server = await host.node.start(Idle)
+    wanted = ((f"room/{number:06}", server) for number in range(count))
+    await host.node.registry.register_many(wanted, timeout_s=LIMIT_S)
+
+
+async def forget_turns(host: Host) -> None:
+    await host.node.registry.whereis(KNOWN)  # until this node has all names
+    assert host.meter is not None
+    host.meter.skip()
+    host.meter.longest_s = 0.0
+
+
+async def search_ms(host: Host, count: int) -> float:
+    node, name, began = host.node, f"room/{count - 1:06}", time.perf_counter()
+    peers = Peers(node.runtime.clock, node.admin_client, LIMIT_S)
+    async with aclosing(Overview(peers, [node.name])) as overview:
+        data = (await overview.read(Query("names", filter=name)))["data"]
+    assert [row["name"] for row in data["rows"]] == [name] and data["counts"]["process"] == count
+    return 1000 * (time.perf_counter() - began)
+
+
+async def _search(site: Site) -> Round:
+    nodes, count = await Voters(site).start(), site.size.of(SEARCHED)
+    await nodes[0].run(fill, count)
+
+    async def one_round() -> list[float]:
+        await asyncio.gather(*(node.run(forget_turns) for node in nodes))
+        took_ms = await nodes[-1].run(search_ms, count)
+        turns_ms = await asyncio.gather(*(node.run(longest_turn_ms) for node in nodes))
+        return [max(turn_ms or 0.0 for turn_ms in turns_ms), took_ms]
+
+    return one_round
+
+
 def rows() -> list[Row]:
     return [
         Row(
@@ -113,5 +154,19 @@ def rows() -> list[Row]:
             "`registry.peek` on a follower, and `global:whereis_name`.",
             partial(_ours, work=peek, clients=1),
             {"Erlang `global`": erlang.workload("peeks", nodes=3)},
+        ),
+        Row(
+            "name-search",
+            [
+                Figure(
+                    f"Search among {SEARCHED:,} names: longest turn of a loop",
+                    "ms",
+                    Target(most=20, absolute=True),
+                ),
+                Figure(f"Search among {SEARCHED:,} names: time to the answer", "ms"),
+            ],
+            "Three voters. One of them serves the operator's view of the names, with a filter that one name matches. "
+            "The turn is the longest of any node during that search.",
+            _search,
         ),
     ]

@@ -13,10 +13,11 @@ from .backup import backup, recover, restore
 from .certs import certs_app
 from .dashboard import top, ui
 from .entities import entities
-from .failures import FAILED, CommandFailed
+from .failures import CommandFailed
 from .jepsen import jepsen_app
 from .jobs import jobs_app
 from .members import members_app
+from .names import release, whereis
 from .node_options import NodeOptions
 from .once import once
 from .options import ACCESS, Access, At, Json, WithCleanedVariables, with_options
@@ -70,6 +71,8 @@ for command in (
     entities,
     outbox,
     trace,
+    whereis,
+    release,
     ensure,
     move,
     unpin,
@@ -226,37 +229,6 @@ def names(
         for entry in found
     ]
     output.print_rows(("name", "node", "owner", "fence"), rows, numbers=("fence",))
-
-
-@app.command()
-@with_options
-def whereis(
-    name: Annotated[str, typer.Argument(help="A registered name or a singleton, as it is listed.")],
-    at: At = None,
-    access: Access = ACCESS,
-    json: Json = False,
-) -> None:
-    """Show which process has a name. Exit code 1 if there is none."""
-    found = connect.ask(at, "whereis", name, access=access)
-    if found is None:
-        raise CommandFailed(f"no process has the name {name!r}")
-    entry = _expect(dict, found, "whereis")
-    if "owner" in entry:  # a singleton, possibly without an owner yet
-        kept = ("name", "fence", "kind", "assigned", "pin", "paused", "failed")
-        entry = {
-            "node": entry["owner"],
-            **{key: entry.get(key) for key in kept},
-            "listed": output.listed(entry),
-        }
-    if json:
-        output.print_json(entry)
-    else:
-        shown = {"node": "", "pid": "", "fence": ""} | entry | {"name": output.listed(entry)}
-        shown["node"] = shown["node"] or output.why_nowhere(entry)
-        columns = ("name", "node", "pid", "fence") if shown["pid"] else ("name", "node", "fence")
-        output.print_rows(columns, [[shown[key] for key in columns]], numbers=("fence",))
-    if not entry["node"]:
-        raise typer.Exit(FAILED)
 
 
 @app.command()

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
-from quorate.core import AdminClient, ConfigError, RemoteError, sleep
+from quorate.core import AdminClient, ConfigError, LinkError, RemoteError, sleep
 from quorate.core.authentication.cookie import COOKIE_VARIABLE, Cookie
 from quorate.core.runtime.real import real_runtime
 from quorate.core.values.saved_text import setting
@@ -118,8 +118,16 @@ async def _backup_parts(node: str | None, access: Access) -> list[bytes]:
 
 
 async def _ask_for_process(node: str | None, which: str, state: bool, access: Access) -> dict[str, Any]:
-    for _ in range(_HOPS):
-        match await _ask(node, "process", [which, state], access, 10.0):
+    for hop in range(_HOPS):
+        try:
+            answer = await _ask(node, "process", [which, state], access, 10.0)
+        except LinkError as error:
+            if not (hop and str(node).startswith("client-")):
+                raise
+            raise LinkError(
+                f"{which} is on {node}, a client that cannot be asked from here. `quorate whereis` shows its host and process id"
+            ) from error
+        match answer:
             case {"elsewhere": str(node)}:
                 pass
             case dict(found):

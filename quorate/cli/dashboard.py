@@ -140,7 +140,7 @@ def top(
     filter: Annotated[
         str,
         typer.Option(
-            help="List singletons or jobs with this in their name or node, or in this state; or keys that begin with it."
+            help="List singletons or jobs with this in their name or node, or in this state; names that contain it, or are of this kind; or keys that begin with it."
         ),
     ] = "",
     order: Annotated[

@@ -7,6 +7,7 @@ from functools import cached_property
 from typing import Any
 
 from quorate.cluster_store import REPLICATED
+from quorate.operations.ages import age_text
 from quorate.operations.engines import IN_DATABASE
 from quorate.registry.records.troubles import JOB, OWNER, START
 
@@ -16,6 +17,7 @@ from .peers import TOO_OLD
 
 RECENT_S = 3600.0  # for which a lost node is mentioned, unless it is a voter
 STALLED_S = 3.0  # without a commit, while writes wait
+LOCK_WAIT_S = 60.0  # from which on a wait for a lock is pointed out
 LISTED = 3  # nodes in a sentence
 
 OK, WARNING, CRITICAL = "ok", "warning", "critical"
@@ -190,6 +192,7 @@ class Cluster:
                 "text": f"No node that answers has a quorum. {self.short(self.source['node'])} says: {why}",
             }
         parts = [self._majority(), self._singletons(), *self._jobs(), *self._pools(), *self._failing()]
+        parts += self._locks()
         parts += self._of_nodes(utc_offset_s)
         of_nodes = [(node, self.row(node)) for node in self.nodes]
         of_view = [(row["name"] or row["class"], row) for row in rows]
@@ -287,6 +290,13 @@ class Cluster:
         words = {"failing": "the runners of {} do not boot", "unknown": "no answer from the manager of {}"}
         troubles = [text.format(self.listed(census[state])) for state, text in words.items() if census[state]]
         yield ", ".join([*facts, *troubles]), not troubles
+
+    def _locks(self) -> Iterable[tuple[str, bool]]:
+        """A long wait is only mentioned, because a program may wait for a lock as a standby."""
+        pulses = (self.source, *self.pulses.values())
+        wait_s = max(one.get("lock_wait_s", 0.0) for one in pulses if one["session"])
+        if wait_s >= LOCK_WAIT_S:
+            yield f"a caller has waited {age_text(wait_s)} for a lock", True
 
     def _failing(self) -> Iterable[tuple[str, bool]]:
         """The troubles that the counts of singletons and jobs do not show."""

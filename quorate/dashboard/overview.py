@@ -27,6 +27,7 @@ from .parked import ParkedStates
 from .peers import FRESH_S, Peer, Peers
 from .pools import read_pools
 from .query import Query
+from .registered import read_names
 from .stories import Stories
 from .troubles import read_troubles
 
@@ -338,6 +339,11 @@ class Overview:
                 phase, row["process"], row["mailbox"], saved_at = running
                 row["phase"] = phase if row["phase"] == "running" else row["phase"]
                 row["checkpoint_age_s"] = None if saved_at is None else int(answer.value["clock"] - saved_at)
+
+    async def _view_names(self, cluster: Cluster, query: Query) -> Document:
+        able = [pulse for pulse in cluster.pulses.values() if "lock_wait_s" in pulse and pulse["session"]]
+        node = best_informed(able)["node"] if able else self._observer or cluster.source["node"]
+        return await read_names(self._peer(node), query, self._names, states=self._states)
 
     async def _view_nodes(self, cluster: Cluster, query: Query) -> Document:
         shown = _shown_nodes(cluster, query)

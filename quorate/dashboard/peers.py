@@ -24,7 +24,7 @@ AT_ONCE = 2  # requests to one node, because some look at all singletons or proc
 WAITING_LIMIT = 32  # ... and so many may wait for their turn; further ones are not made
 URGENT = ("pulse", "cluster")  # these never wait
 # These wait for other nodes, so each has its own turns, and more time.
-SLOW = ("jobs", "entity_counts", "entity_keys", "entity", "pools", "troubles", "story")
+SLOW = ("jobs", "names", "entity_counts", "entity_keys", "entity", "pools", "troubles", "story")
 SLOW_REQUEST_S = 60.0
 TOO_OLD = "the node is still starting, or runs an older version of Quorate"
 

@@ -17,8 +17,9 @@ VIEWS = {
     "store": "Store",
     "drain": "Before you drain",
     "pools": "Pools",
+    "names": "Names",
 }
-KEYS = {view: str(number % 10) for number, view in enumerate(VIEWS, 1)}
+KEYS = dict(zip(VIEWS, "1234567890r", strict=True))  # r for the registry
 ORDERS = {
     "singletons": ("changed", "name", "state"),
     "jobs": ("state", "next", "name"),

@@ -9,6 +9,8 @@ from rich.measure import Measurement
 from rich.table import Table
 from rich.text import Text
 
+from quorate.operations.ages import age_text
+
 from .cluster import PLAIN, counted, placed, time_of
 from .overview import Document
 from .query import Query
@@ -85,7 +87,7 @@ class Drawing:
             ("since", lambda row: self._time(row["since"])),
             (">restarts", lambda row: row["restarts"]),
             (">mailbox", _figure("mailbox")),
-            (">saved", lambda row: _age(row["checkpoint_age_s"])),
+            (">saved", lambda row: age_text(row["checkpoint_age_s"])),
             cursor=self._cursor,
         )
         matching = f" that match {self._query.filter!r}" * bool(self._query.filter)
@@ -267,6 +269,64 @@ class Drawing:
                 + [f"{one['omitted']:,} more values or rows are left out"] * bool(one["omitted"]),
             }
         )
+
+    def _names(self, data: Row) -> Iterable[RenderableType]:
+        if data["problem"]:
+            yield text(f"The names cannot be read now: {data['problem']}", "yellow")
+        if data["open"]:
+            yield from self._name(data["open"])
+        elif data["is_free"]:
+            yield Text("No process has this name now.")
+        elif data["counts"] is not None and not self._query.open:
+            yield self._table(
+                data["rows"],
+                ("*name", lambda row: row["name"]),
+                ("kind", lambda row: row["kind"]),
+                (
+                    "*host",
+                    lambda row: (
+                        self._host(row["holder"]) if row["holder"] else counted(row["count"], "member")
+                    ),
+                ),
+                (">process id", lambda row: row["holder"] and row["holder"]["process_id"]),
+                (">fence", lambda row: row["fence"] or None),
+                (">age", lambda row: row["holder"] and age_text(row["holder"]["age_s"])),
+                (">waiters", lambda row: row["count"] if row["fence"] else None),
+                (">waited", _figure("waited_s", age_text)),
+                cursor=self._cursor,
+            )
+            yield text(_range(data) + f" that match {self._query.filter!r}" * bool(self._query.filter), "dim")
+        elif not data["problem"]:
+            yield Text("Looking...", "dim")
+
+    def _name(self, one: Row) -> Iterable[RenderableType]:
+        holder = one["holder"] or {}
+        facts = {
+            one["kind"]: one["name"],
+            "host": holder.get("hostname"),
+            "process id": holder.get("process_id"),
+            "pid": holder.get("pid"),
+            "fence": one["fence"],
+            "age": age_text(holder.get("age_s")),
+            "metadata": one["has_metadata"] and (one["metadata"] or "hidden"),
+            "to end it": one["command"],
+        }
+        yield _facts({name: [str(value)] for name, value in facts.items() if value})
+        if one["others"]:
+            columns: list[Column] = [
+                ("*waiter" if holder else "*member", lambda row: row["pid"]),
+                ("*host", self._host),
+                (">process id", lambda row: row["process_id"]),
+            ]
+            if holder:
+                columns.append((">waited", lambda row: age_text(row["age_s"])))
+            yield text("")
+            yield self._table(one["others"], *columns)
+        if more := one["count"] - len(one["others"]):
+            yield text(f"and {more:,} more", "dim")
+
+    def _host(self, party: Row) -> object:
+        return party["hostname"] or self._node(party["node"])
 
     def _nodes(self, data: Row) -> Iterable[RenderableType]:
         yield self._table(
@@ -505,15 +565,6 @@ def _range(data: Row) -> str:
 def _seconds(seconds: float | None) -> str | None:
     return (
         None if seconds is None else f"{seconds:.1f}s" if abs(seconds) >= 1 else f"{round(seconds * 1000)}ms"
-    )
-
-
-def _age(seconds: int | None) -> str | None:
-    if seconds is None:
-        return None
-    units = (("d", 86400), ("h", 3600), ("m", 60))
-    return next(
-        (f"{seconds // length}{unit}" for unit, length in units if seconds >= 2 * length), f"{seconds}s"
     )
 
 

@@ -22,7 +22,7 @@ from .terminal import Drawing, status, text
 T = TypeVar("T")
 
 INTERVAL_S = 1.0  # between updates; drawing costs more in a terminal than on the page
-FRAME_LINES = 8  # that are not rows of a table
+FRAME_LINES = 9  # that are not rows of a table; the tabs may take two
 _KEY = re.compile(r"\x1b[\[O][0-9;]*[A-Za-z~]|.", re.DOTALL)
 _NAMES = {"\x1b[A": "k", "\x1bOA": "k", "\x1b[B": "j", "\x1bOB": "j", "\x1b[5~": "<", "\x1b[6~": ">"}
 _ENTER, _ESCAPE, _ERASE = ("\r", "\n"), "\x1b", ("\x7f", "\b")
@@ -30,6 +30,7 @@ _HELP = {
     "singletons": "j k rows  enter open  < > pages  / filter  s order",
     "jobs": "j k rows  enter open  < > pages  / filter  s order",
     "entities": "j k rows  enter open  < first  > next page  / search",
+    "names": "j k rows  enter open  < > pages  / filter",
     "nodes": "< > pages",
     "processes": "j k rows  enter open  n node  s order",
     "ring": "n node that leaves",
@@ -76,11 +77,15 @@ class Screen:
             self._show(offset=offset if offset < data["total"] else query.offset)
         elif key in ("<", ">") and "next" in data:
             self._show(after=(data["next"] or query.after) if key == ">" else "")
-        elif key in _ENTER and query.view in (*ORDERS, "entities", "pools") and self.cursor < len(rows):
+        elif (
+            key in _ENTER
+            and query.view in (*ORDERS, "entities", "pools", "names")
+            and self.cursor < len(rows)
+        ):
             self._show(open=str(rows[self.cursor]["id"]), node=data.get("node", ""))
         elif key == _ESCAPE:
             self._show(open="")
-        elif key == "/" and query.view in ("singletons", "jobs", "entities"):
+        elif key == "/" and query.view in ("singletons", "jobs", "entities", "names"):
             self.typing = True
         elif key == "s" and query.view in ORDERS:
             self._show(order=_after(query.order, ORDERS[query.view]), offset=0)
@@ -105,8 +110,7 @@ class Screen:
     def room(self, height: int) -> int:
         """How many rows fit into a terminal with so many lines."""
         classes = self._data().get("classes") or ()
-        frame = FRAME_LINES + self._shows_pools()  # with their tab, the tabs may take two lines
-        return max(1, min(200, height - frame - (len(classes) + 2) * bool(classes)))
+        return max(1, min(200, height - FRAME_LINES - (len(classes) + 2) * bool(classes)))
 
     def _shows_pools(self) -> bool:
         return self.query.view == "pools" or bool(self.document and self.document["pools"])

@@ -79,7 +79,8 @@ _CURES: dict[str, dict[str, str]] = {  # by the beginning of the brief error
     },
     HANG: {
         "": "The object handles no other message meanwhile. Give what the method awaits a timeout, or do long work in a job or "
-        "a pool. If it waits for a save, `quorate health` says why."
+        "a pool. If it waits for a save, `quorate health` says why. To restart a singleton, `quorate pause` it, and "
+        "resume it once it has stopped."
     },
     START: {
         "StateUnavailable": "The state store does not answer. `quorate health` says why.",

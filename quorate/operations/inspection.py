@@ -163,12 +163,10 @@ async def name_of_process(node: ProcessNode, registry: Registry, singletons: Sin
 
 def owner_of(node: ProcessNode, registry: Registry, singletons: Singletons, name: object) -> Pid | str | None:
     """Return the process with a name in the cluster, or the node of a singleton. The result may be out of date."""
-    ref = registry.peek(name).value
-    if ref is not None:
-        return ref.pid
     singleton = singletons.status_of(name)
     if singleton is None:
-        return None
+        ref = registry.peek(name).value
+        return None if ref is None else ref.pid
     pid = singletons.pid_of(name)
     if pid is None and singleton.owner in (None, node.name):
         raise NoProcess(f"the singleton {name!r} is not running now")

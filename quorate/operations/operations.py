@@ -17,7 +17,7 @@ from quorate.registry.records.keys import WANTS, encode_name
 
 from .entities import EntityOperations
 from .outbox import OutboxOperations
-from .reports import Reporting, Reports
+from .reports import Reporting, Reports, name_operations
 from .stories import StoryOperations
 
 if TYPE_CHECKING:
@@ -59,6 +59,7 @@ class Operations:
         node.admin.add("troubles", self._troubles)
         node.admin.add("names", self._names)
         node.admin.add("whereis", self._whereis)
+        node.admin.add("release", self._release)
         node.admin.add("singletons", self._singletons)
         node.admin.add("ensure", self._ensure)
         node.admin.add("move", self._move)
@@ -197,19 +198,12 @@ class Operations:
         """Asks the store, because this node's copy may lack the name that would make a command ambiguous."""
         return await self._parts.store.get(WANTS + encode_name(name)) is not None
 
-    async def _is_name(self, name: object) -> bool:
-        return await self._parts.registry.lookup(name) is not None or await self._is_singleton(name)
-
     async def _whereis(self, typed: Any) -> object:
-        from . import inspection
-        from .typed_names import name_meant
+        return await name_operations(self._node, self._parts).whereis(typed)
 
-        name = await name_meant(typed, self._is_name)
-        entry = await self._parts.registry.lookup(name)
-        if entry is not None:
-            return inspection.registered(entry)
-        found = self._parts.singletons.status_of(name)
-        return inspection.singleton(found) if found is not None else None
+    async def _release(self, args: Any) -> object:
+        typed, fence, force = args
+        return await name_operations(self._node, self._parts).release(typed, int(fence), bool(force))
 
     async def _processes(self, limit: Any) -> object:
         from . import inspection

@@ -34,6 +34,8 @@ from .searches import EntitySearch, search_jobs
 if TYPE_CHECKING:
     from quorate.monitoring.vitals import Vitals
 
+    from .names import NameOperations
+
 log = logging.getLogger("quorate.node")
 
 ROWS_LIMIT = 200  # in one page
@@ -62,6 +64,12 @@ class Reporting(Protocol):
     async def pools(self) -> list[PoolStatus]: ...
 
 
+def name_operations(node: ProcessNode, parts: Reporting) -> "NameOperations":
+    from .names import NameOperations
+
+    return NameOperations(node, parts.store, parts.registry, parts.singletons)
+
+
 class Reports:
     """Adds the operations whose names begin with "page." to an open node."""
 
@@ -88,6 +96,8 @@ class Reports:
             "processes": processes.top,
             "process": processes.one,
             "jobs": self._some_jobs,
+            "names": self._some_names,
+            "name": lambda *args: name_operations(node, parts).one(*args),
             "pools": self._pools,
             "entity_counts": entities.counts,
             "entity_keys": entities.keys,
@@ -112,6 +122,8 @@ class Reports:
 
     def _pulse(self, with_vitals: bool) -> dict[str, Any]:
         """What only this node knows about itself."""
+        from quorate.registry.names.survey import NameSurvey
+
         store, now, links = self._parts.store, self._node.runtime.clock.monotonic(), self._links.stats()
         status, left_s = store.status(), max(0.0, store.session.valid_for_s())
         if with_vitals and now >= self._vitals_at + VITALS_S:
@@ -136,6 +148,7 @@ class Reports:
             "pools": count_pools(self._survey.directory.members.values()),
             "explains": True,  # releases before 0.4.0 have neither outboxes, troubles nor stories
             "state_events": self._survey.keeper.site.reports.events.count,
+            "lock_wait_s": NameSurvey(self._parts.registry).longest_wait_s(),  # 0.5.0 has no view of names
             "runner": is_runner(self._survey.directory.members.get(self._node.name)),
             "vitals": self._vitals if with_vitals else {},
             "hears": self._hears(links),
@@ -184,6 +197,10 @@ class Reports:
         self, text: str, order: str, offset: int, limit: int, names: bool, open: bytes
     ) -> object:
         return await search_jobs(self._jobs, text, order, max(0, offset), min(limit, ROWS_LIMIT), names, open)
+
+    async def _some_names(self, text: str, offset: int, limit: int, names: bool) -> object:
+        operations = name_operations(self._node, self._parts)
+        return await operations.search(text, max(0, offset), min(limit, ROWS_LIMIT), names)
 
     async def _pools(self, open: bytes) -> object:
         """All pools. The runners are listed only for the one whose name is `open`."""

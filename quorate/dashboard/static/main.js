@@ -10,7 +10,8 @@ import { VIEWS } from "./views.js";
 
 const THEME = "quorate-theme";
 const TYPING_MS = 150;
-const KEYS = "views · / filter · j k rows · Enter opens · Esc closes · s order · p pause";
+const VIEW_KEYS = "1234567890r"; // r for the registry
+const KEYS = "views · r names · / filter · j k rows · Enter opens · Esc closes · s order · p pause";
 
 const $ = (selector) => document.querySelector(selector);
 const page = { place: { view: "now" }, settings: null, doc: null };
@@ -123,7 +124,7 @@ function nextOrder() {
 }
 
 const SHORTCUTS = {
-  ...Object.fromEntries(Object.keys(VIEWS).map((view, index) => [(index + 1) % 10, () => (location.hash = href({ view }))])),
+  ...Object.fromEntries(Object.keys(VIEWS).map((view, index) => [VIEW_KEYS[index], () => (location.hash = href({ view }))])),
   "/": () => $("input[name=filter]")?.focus(),
   j: () => focusRow(1),
   k: () => focusRow(-1),

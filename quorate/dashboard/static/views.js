@@ -5,6 +5,7 @@ import { h } from "./dom.js";
 import { entities, matchingEntities } from "./entities.js";
 import { age, bytes, counted, number, percent, placed, seconds, time } from "./format.js";
 import { jobs } from "./jobs.js";
+import { names } from "./names.js";
 import {
   ROWS, action, badge, card, colourOf, facts, figure, heading, href, levelOf, link, measured, nodeBadge, nodeChoice, nodeName, note,
   orders, pager, panel, search, short, table,
@@ -25,6 +26,7 @@ export const VIEWS = {
   store: { title: "Store", question: "Can it write, and is there room?", draw: store },
   drain: { title: "Before you drain", question: "What would happen without this node?", draw: drain },
   pools: { title: "Pools", question: "Are there enough runners, and do they boot?", draw: pools },
+  names: { title: "Names", question: "Who holds it, and who waits?", draw: names },
 };
 
 function now(page, { census, nodes, events, troubles: failures, jobs: ofJobs, pools: ofPools, entities: classes }) {

@@ -32,6 +32,7 @@ from tests.jepsen_like.report.test_browser import BROWSER
 from tests.quorate.node_in_thread import free_port
 
 from .test_parked import Views
+from .test_registered import Room
 from .test_troubles import Order, Stock
 
 SCREENSHOTS = os.environ.get("SCREENSHOTS")
@@ -469,6 +470,45 @@ def test_who_hears_whom_fits_with_eight_nodes_that_have_long_names(tmp_path: Pat
             await expect(page.locator("td.host")).to_have_text([socket.gethostname()] * 8)
             await expect(page.locator("td.host + td")).to_have_text([str(os.getpid())] * 8)
             await one.fits("eight-nodes")
+
+    asyncio.run(main())
+
+
+def test_a_name_is_found_and_a_lock_shows_its_holder_and_its_waiter(tmp_path: Path) -> None:
+    async def hold(node: Node) -> None:
+        async with node.registry.lock("settlement", metadata="<b>May</b>"):
+            await asyncio.Event().wait()
+
+    async def main() -> None:
+        async with AsyncExitStack() as stack, async_playwright() as playwright:
+            url, timing = f"sqlite://{tmp_path}/quorate.db", Timing(session_ttl_s=60.0, request_s=30.0)
+            node = await stack.enter_async_context(
+                Node("a@127.0.0.1", store=url, timing=timing, topology="none")
+            )
+            await node.ready()
+            room = await node.start(Room)
+            await node.registry.register_many((f"room/{number}", room) for number in range(100))
+            for _ in range(2):
+                stack.callback(asyncio.create_task(hold(node)).cancel)
+            command = await asyncio.create_subprocess_exec(
+                *(sys.executable, "-m", "quorate", "ui", "--store", url, "--port", "0", "--show-states"),
+                stdout=asyncio.subprocess.PIPE,
+            )
+            stack.push_async_callback(command.communicate)
+            stack.callback(command.kill)
+            browser = await playwright.chromium.launch(executable_path=BROWSER)
+            page = await browser.new_page(viewport=VIEWPORT)
+            await page.goto(await next_link(command))
+            one = Tab(page)
+            await one.says("1 node on sqlite")
+            await one.view("names")
+            await page.click("td.name a:text('settlement')")
+            await expect(page.locator("aside dl")).to_contain_text(f"Process id{os.getpid()}")
+            await expect(page.locator("aside td.host")).to_have_text([socket.gethostname()])
+            await expect(page.locator("aside")).to_contain_text("<b>May</b>")
+            await one.fits("lock")
+            await one.search("m/77")
+            await expect(page.locator("td.name")).to_have_text(["room/77"])
 
     asyncio.run(main())
 
