@@ -187,6 +187,9 @@ def top(
             if view in ("store", "processes"):
                 await sleep(runtime.clock, SAMPLE_S)
                 document = await _first(overview, query)
+            while view == "names" and not (document["data"]["counts"] or document["data"]["problem"]):
+                await sleep(runtime.clock, SAMPLE_S)  # the search is still under way
+                document = await _first(overview, query)
             if json:
                 output.print_json(document)
             else:

@@ -58,7 +58,9 @@ def release(
     json: Json = False,
 ) -> None:
     """End the claim to a stuck name or lock, so that its next waiter gets it. Exit code 1 unless the name was freed."""
-    entry = _look_up(name, at, access)
+    entry = _look_up(
+        name, at, access, ", so nothing was released. Available names and groups cannot be released"
+    )
     if "owner" in entry:
         raise CommandFailed(
             f"{name} is a singleton, so nothing was released. To restart it, use `quorate pause`, wait until "
@@ -89,10 +91,10 @@ def release(
         output.say("its block may still run, until you stop that process")
 
 
-def _look_up(name: str, at: At, access: Access) -> Found:
+def _look_up(name: str, at: At, access: Access, remark: str = "") -> Found:
     found = connect.ask(at, "whereis", name, access=access)
     if found is None:
-        raise CommandFailed(f"no process has the name {name!r}")
+        raise CommandFailed(f"no process has the name {name!r}{remark}")
     if not isinstance(found, dict):
         raise ConfigError(
             "the node runs another version than this command: its reply to 'whereis' has another format"

@@ -174,6 +174,23 @@ async def a_singleton_moves_back_and_forth(cluster: Cluster, patch: pytest.Monke
     await cluster.type_next_block()
 
 
+async def a_lock_or_a_name_is_stuck(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
+    held = asyncio.Event()
+
+    async def hang() -> None:
+        with pytest.raises(quorate.ClaimLost):
+            async with cluster.nodes["b"].registry.lock("settlement"):
+                held.set()
+                await asyncio.Event().wait()
+
+    async def wait() -> None:
+        await held.wait()
+        async with cluster.nodes["c"].registry.lock("settlement"):
+            pass
+
+    await asyncio.gather(hang(), wait(), cluster.type_next_block())
+
+
 async def calls_are_slow(cluster: Cluster, patch: pytest.MonkeyPatch) -> None:
     ledger = await cluster.ledger_on_a()
     for _ in range(41):
