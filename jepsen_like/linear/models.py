@@ -12,7 +12,7 @@ not do. Order and time are left to the search.
     kv            f get, put, append; per key; values are strings; a key that was never put reads as "" or null
     mutex         f acquire, release (by any process)
     fenced-mutex  the same; `ok` of acquire carries {"fence": n}, higher than any before; release may carry one
-    registry      per name: f register, unregister, whereis, expire; see `registry.py`
+    registry      per name: f register, unregister, release, whereis, expire; see `registry.py`
 
 Rules (`Rules`): under "jepsen" a `fail` did not happen, and nothing follows from a register's read of null (Jepsen writes
 a read without a reply like that). Under "porcupine" a failed cas has seen another value, a failed acquire has found the

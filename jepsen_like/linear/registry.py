@@ -4,6 +4,8 @@
                 owner (a read); any other fail did not happen
     unregister  {"owner", "fence"}, where fence null means any; ok: it was released ({"released": false}: it did not
                 belong to this owner); without a reply it may still happen later
+    release     {"owner", "fence"}, by an operator; ok "released": that claim is over now, by this call or otherwise;
+                ok "gone": it was over before
     whereis     ok null or {"owner", "fence"}
     expire      no key, {"holder": "n1#3"[, "fences_below": n]}: from its invocation on, the names of the holder's owners
                 (with fences below n) may be released, each on its own, any number of times; `ok`: this has happened, and
@@ -37,7 +39,7 @@ from .models import (
     value_of,
 )
 
-FUNCTIONS = frozenset({"register", "unregister", "whereis", "expire"})
+FUNCTIONS = frozenset({"register", "unregister", "release", "whereis", "expire"})
 
 
 def registry() -> Model:
@@ -53,6 +55,8 @@ def _effect(pair: Pair, rules: Rules) -> Effect | None:
             return _register(pair)
         case "unregister":
             return _unregister(pair)
+        case "release":
+            return _release(pair)
         case "whereis":
             if pair.outcome != "ok" or pair.completed is None:
                 return None
@@ -103,7 +107,7 @@ def _unreturned(pairs: list[Pair]) -> list[tuple[Op, Effect]]:
     returned: set[tuple[str | None, int]] = set()
     for pair in pairs:
         op = pair.invoked
-        match op.value if op.f == "unregister" else value_of(pair):
+        match op.value if op.f in ("unregister", "release") else value_of(pair):
             case {"fence": int(fence)} if op.f == "register" and pair.outcome == "ok":
                 returned.add((op.key, fence))
             case {"owner": str(owner), "fence": int(fence)}:
@@ -155,6 +159,21 @@ def _unregister(pair: Pair) -> Effect | None:
         losable=True,
         leaves=freed_after(fence),
     )
+
+
+def _release(pair: Pair) -> Effect | None:
+    owner, fence = _claim(pair.invoked)
+    if pair.outcome == "fail":
+        return None
+    was_gone = value_of(pair) == "gone"
+
+    def step(tenure: Tenure) -> State:
+        if isinstance(seen := tenure.seen(owner, fence), Refusal):
+            return tenure
+        return Refusal.NOW if was_gone else seen.freed()
+
+    text = f"release of {owner} with fence {fence}" + " found it gone" * was_gone
+    return Effect(text, step, text, eager=was_gone, reads=was_gone, frees=not was_gone)
 
 
 def _owned(owner: str, fence: int | None, verb: str) -> Effect:

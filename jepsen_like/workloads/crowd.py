@@ -35,7 +35,7 @@ class CrowdWorkload(RegistryWorkload):
 
     name = "crowd"
     doc = "the registry workload among thousands of names, keys and singletons"
-    exports = (Idler,)
+    exports = (*RegistryWorkload.exports, Idler)
     simulated_only = True
 
     async def begin(self, context: RunContext) -> None:

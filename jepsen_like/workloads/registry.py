@@ -1,12 +1,14 @@
 """The registry workload: clients on all nodes register, unregister and look up a few names, and end their owners.
 
 Further clients replace owners, wait for names, take a lock, break it by a replacement, and cancel all these calls.
+Others release names and the lock as an operator does, and create, find and remove singletons (`rooms.py`).
 
 What must hold:
 
 - The history is linearizable as a registry. A name has one owner, and each owner's fence is higher than all before. A
-  name becomes free only when it is unregistered, its owner dies or was told that it is replaced, or its node may have lost
+  name becomes free only when it is unregistered or released, its owner dies or was told that it is replaced, or its node may have lost
   its session.
+- The history of the singletons is linearizable, with the first state that each has got.
 - No two owners hold a name at the same time, as observed on their own nodes. A lock is held for as long as its block runs.
 - A block that has lost its lock does not go on past an `await`, and ends with `ClaimLost`.
 - A call that was cancelled, or has waited in vain, leaves no name behind, although its process lives on.
@@ -24,12 +26,14 @@ from quorate.core import Pid, Process, timeout
 from quorate.jepsen_like.checkers import check_claims, check_liveness
 from quorate.jepsen_like.checkers.handovers import check_handovers
 from quorate.jepsen_like.linear import check_linearizable
+from quorate.jepsen_like.linear.singletons import singletons
 from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.simulation import SimEvent, Stream
 from quorate.jepsen_like.verdict import Verdict
 from quorate.node import Node
 from quorate.registry import Claim, ClaimLost, Entry, NameTaken, NotLocal, Registry
 from quorate.registry.names.registration import key_of
+from quorate.registry.names.survey import NameSurvey
 
 from .base import (
     CLIENTS_PER_NODE,
@@ -49,11 +53,13 @@ from .base import (
     probe,
 )
 from .context import Outcome, RunContext
+from .rooms import ROOMS, act_on_room, draw_room_operation
 
 NAMES = 4
 SETTLE_S = 30.0
 CONTESTED = 2  # further names. Replacers would take the others from a failing node before its session ends
 HANDOVERS = 0.5  # operations on those and on the lock, for each plain one
+ON_ROOMS, RELEASES = 0.4, 0.1  # likewise
 STEP_S = 0.1  # between two steps of a lock's block
 
 
@@ -91,6 +97,12 @@ def _draw_handover(stream: Stream) -> tuple[str, str, dict[str, Any] | None]:
             return "lock", "lock", {"wait_s": wait_s, "steps": steps, "cancel_s": 8.0, **perhaps}
 
 
+def _draw_release(stream: Stream) -> tuple[str, str, dict[str, Any]]:
+    """`after_s` passes between the operator's look at the owner and the release, so the name may have another by then."""
+    name = stream.choice(("lock", f"contested/{stream.below(CONTESTED)}"))
+    return "release", name, {"after_s": stream.choice((0.0, 0.0, 1.0)), "force": stream.below(3) == 0}
+
+
 @dataclass(slots=True)
 class Seat:
     """One start of a node, and the holder of its session. `epoch` counts the sessions that it has lost."""
@@ -120,6 +132,7 @@ class RegistryWorkload(Workload):
 
     name = "registry"
     doc = "names and locks that change hands, while owners and nodes die"
+    exports: tuple[Any, ...] = tuple(ROOMS.values())
     leaves = "planned keys"
     excuses_losses = True
 
@@ -144,9 +157,11 @@ class RegistryWorkload(Workload):
         plain = planned(
             stream, nodes, time_s, rate, lambda stream: (stream.choice(kinds), stream.choice(names), None)
         )
+        others = (HANDOVERS, _draw_handover), (ON_ROOMS, draw_room_operation), (RELEASES, _draw_release)
         slow = [  # on clients of their own, so that their waits delay no plain operation
-            replace(op, client=op.client + CLIENTS_PER_NODE * len(nodes))
-            for op in planned(stream, nodes, time_s, rate * HANDOVERS, _draw_handover)
+            replace(op, client=op.client + group * CLIENTS_PER_NODE * len(nodes))
+            for group, (share, draw) in enumerate(others, 1)
+            for op in planned(stream, nodes, time_s, rate * share, draw)
         ]
         return tuple(sorted([*plain, *slow], key=lambda op: op.at_s))
 
@@ -165,6 +180,10 @@ class RegistryWorkload(Workload):
                 )
             case "unregister":
                 return await self._unregister(context, seat, process, op.key)
+            case "release":
+                return await self._release(context, seat, process, op)
+            case "create" | "find" | "remove":
+                return await act_on_room(context, seat.node, process, op)
             case "exit":
                 return self._exit(context, seat, op.key)
             case _:
@@ -250,6 +269,23 @@ class RegistryWorkload(Workload):
 
         value = {"owner": seat.labels[claim.pid], "fence": claim.fence}
         return await context.operation(process, "unregister", key, value, action)
+
+    async def _release(self, context: RunContext, seat: Seat, process: int, op: PlannedOp) -> bool:
+        """Free a name that this node knows, as `quorate release` does."""
+        seen = next((one for one in seat.node.registry.peek_names(op.key).value if one.name == op.key), None)
+        if seen is None:
+            raise Skipped
+        await context.sleep(op.value["after_s"])
+
+        async def action() -> Outcome:
+            survey = NameSurvey(seat.node.registry)
+            result = await survey.release(op.key, seen.fence, force=op.value["force"], wait_s=None)
+            return "info" if result == "held" else "ok", result
+
+        if op.key.endswith("lock"):  # the claims of a lock are checked, but are not in the model
+            return await context.operation(process, "unlock", op.key, {"fence": seen.fence}, action)
+        value = {"owner": await context.ask(self._label, str(seen.pid)), "fence": seen.fence}
+        return await context.operation(process, "release", op.key, value, action)
 
     def _exit(self, context: RunContext, seat: Seat, key: str) -> bool:
         """End the owner. From now on its name may become free at any time."""
@@ -482,7 +518,13 @@ class RegistryWorkload(Workload):
         ]
         if (handovers := check_handovers(context.history)).outcome != "unknown":  # a history may have none
             verdicts.insert(2, handovers)
-        return verdicts, list(linear.windows)
+        windows, model = list(linear.windows), singletons()
+        if any(op.f in model.functions and op.type == "ok" for op in context.history):
+            others = {op.f for op in context.history} - model.functions
+            rooms = check_linearizable(context.history, model, ignore=others)
+            verdicts.insert(1, replace(rooms.verdict, checker="singletons"))
+            windows += rooms.windows
+        return verdicts, windows
 
 
 def _view_of(entries: Iterable[Entry]) -> View:

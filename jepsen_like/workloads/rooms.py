@@ -7,8 +7,8 @@ from quorate.jepsen_like.simulation import Stream
 from quorate.node import Node
 from quorate.registry import Name, Singleton, SingletonConflict, SingletonError
 
-from .base import PlannedOp
-from .context import Outcome
+from .base import PlannedOp, Skipped
+from .context import Outcome, RunContext
 
 PATIENCE_S = 3.0  # for a singleton to reply, or to stop
 
@@ -27,17 +27,27 @@ class PartitionedRoom(Room):
     partitioned = True
 
 
+ROOMS = {"room/alone": Room, "room/partitioned": PartitionedRoom}
+
+
 def draw_room_operation(stream: Stream) -> tuple[str, str, Any]:
     f = stream.choice(("create", "create", "find", "find", "find", "remove"))
     state = f"lot {stream.below(10**9)}" if f == "create" else None
-    return f, stream.choice(("room/alone", "room/partitioned")), state
+    return f, stream.choice(list(ROOMS)), state
 
 
-async def act_on_room(node: Node, op: PlannedOp) -> Outcome:
-    name = Name(PartitionedRoom if op.key.endswith("partitioned") else Room, op.key)
-    if op.f == "create":
-        return await _create(node, name, op.value)
-    return await (_find if op.f == "find" else _remove)(node, name)
+async def act_on_room(context: RunContext, node: Node, process: int, op: PlannedOp) -> bool:
+    """See `Workload.act`."""
+    if op.key not in ROOMS:
+        raise Skipped  # it has the prefix of an attached cluster, where a singleton would outlast the run
+    name = Name(ROOMS[op.key], op.key)
+
+    async def action() -> Outcome:
+        if op.f == "create":
+            return await _create(node, name, op.value)
+        return await (_find if op.f == "find" else _remove)(node, name)
+
+    return await context.operation(process, op.f, op.key, op.value, action)
 
 
 async def _create(node: Node, name: Name[Room], state: str) -> Outcome:
