@@ -2,7 +2,9 @@
 
 import asyncio
 import contextlib
+import os
 import shutil
+import socket
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -292,10 +294,13 @@ def test_a_command_line_client_is_told_where_a_name_is(tmp_path: Path) -> None:
             )
             await (await one.singleton(quorate.Name(Counter, "counter"))).call(Counter.incr)
             async with AdminClient(real_runtime(), a, b"a cookie for tests") as client:
-                found = await client.request("whereis", "jobs/daily")
+                found: Any = await client.request("whereis", "jobs/daily")
                 metadata = {"zone": ["eu", 1], "of": repr(ref.pid)}
                 where = {"pid": str(ref.pid), "node": a, "fence": claim.fence, "metadata": metadata}
-                assert found == {"name": "jobs/daily", "listed": "jobs/daily", **where}
+                origin = {"hostname": socket.gethostname(), "process_id": os.getpid(), "lock": False}
+                queue = {"waiting": 0, "waiters": []}
+                assert found.pop("age_s") >= 0
+                assert found == {"name": "jobs/daily", "listed": "jobs/daily", **where, **origin, **queue}
                 listed: Any = await client.request("names", ["", b""])
                 assert [(entry["name"], entry["kind"]) for entry in listed["names"]] == [
                     ("counter", one.exports.name_of(Counter)),
