@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 
 from quorate.core import Kernel
 from quorate.core.deadlocks.awaiters import blocks_a_thread, tasks_awaiting
+from quorate.core.runtime.ports import Timer
 from quorate.core.servers.offshoots import WATCHERS, ThreadCall, current_thread_call
 
 from .block_work import timers_of
@@ -92,7 +93,7 @@ class _NestedWait:
             return holder.task in tasks
         if isinstance(holder, SyncBlock):
             return self._in_its_thread or any(map(blocks_a_thread, tasks))
-        future = self._call and self._call.future
+        future = None if self._call is None else self._call.future
         return future is not None and holder.task in tasks_awaiting(future)
 
     async def run(self, acquiring: Coroutine[Any, Any, T]) -> T:
@@ -104,6 +105,7 @@ class _NestedWait:
         call_later = timers_of(self._holder.kernel, task.get_loop())
         earlier = task.cancelling()
         refused = False
+        timer: Timer
 
         def probe(number: int) -> None:
             nonlocal timer, refused
