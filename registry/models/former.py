@@ -17,6 +17,7 @@ from weakref import ref
 
 from .guard import Guard
 from .records import ATOMS
+from .remembered import REMEMBERED
 from .rows import Rows
 from .snapshot import Snapshot
 from .table import Table
@@ -46,6 +47,7 @@ class _Replaced:
             return self.table()
         # The library's references are this object, the argument, the guard, and two in `fields`.
         own = 2 + (self.guard is not None) + 2 * (self.fields is not None)
+        own += REMEMBERED.references[id(self.instance)]
         return self.instance if sys.getrefcount(self.instance) > own else None
 
     def was_assigned_to(self) -> bool:

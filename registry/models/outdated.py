@@ -6,6 +6,7 @@ the state again.
 
 from collections.abc import Container, Iterable
 
+from .remembered import REMEMBERED
 from .snapshot import Snapshot, ids_in
 from .unstorable import Unstorable
 
@@ -41,5 +42,5 @@ class Outdated(dict[Snapshot, str]):
     def trim(self, also_in: Container[int]) -> None:
         """See `Snapshot.is_held`."""
         for snapshot in list(self):
-            if not snapshot.is_held(also_in) and snapshot.is_intact():
+            if not snapshot.is_held(also_in, discount=REMEMBERED.references) and snapshot.is_intact():
                 del self[snapshot]

@@ -9,9 +9,20 @@ from weakref import ref
 
 from .copies import detached
 from .rows import encode_key
+from .sharing import members_of
 from .table import Table, Use
 
 _MISSING = object()
+
+
+def _is_equal(row: Any, copied: Any) -> bool:
+    """The `==` of a record may leave fields out, or compare identities."""
+    now, then = members_of(row), members_of(copied)
+    if type(row) is not type(copied):
+        return False
+    if now is None or then is None or isinstance(row, set):
+        return row is copied or bool(row == copied)
+    return list(now) == list(then) and all(map(_is_equal, now.values(), then.values()))
 
 
 class RowLog:
@@ -33,29 +44,16 @@ class RowLog:
     def original(self, table: Table[Any, Any]) -> Table[Any, Any]:
         """A shallow copy of the table as it was assigned."""
         original: Table[Any, Any] = Table(table._quorate_rows).copy()
-        self._undo(original)
+        for key, row in list(self._before.values()):
+            if row is _MISSING:
+                original.pop(key, None)
+            elif not _is_equal(original.get(key, _MISSING), row):
+                original[key] = row
         return original
 
     def end(self) -> None:
         if (table := self.table()) is not None:
             table._quorate_remove_observer(self)
-
-    def restore(self) -> None:
-        """Ends the log. A table that has stayed in the state keeps its changes."""
-        if (table := self.table()) is not None:
-            table._quorate_remove_observer(self)
-            rows = table._quorate_rows
-            if not rows.is_connected():
-                watcher, rows.watcher = rows.watcher, None
-                self._undo(Table(rows))
-                rows.watcher = watcher
-
-    def _undo(self, table: Table[Any, Any]) -> None:
-        for key, row in list(self._before.values()):
-            if row is _MISSING:
-                table.pop(key, None)
-            else:
-                table[key] = row
 
 
 def log_of(value: object) -> RowLog | None:

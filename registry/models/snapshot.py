@@ -193,11 +193,13 @@ class Snapshot:
         also_value: int = 0,
         apart_from: "Snapshot | None" = None,
         beside: "Collection[Snapshot]" = (),
+        discount: Counter[int] | None = None,
     ) -> bool:
         """Whether the program refers to a part of the value, and so can still change it.
 
         The library's only references must be this snapshot, one for each object whose id is `also_in`, and `also_value` to the value.
         The objects of the snapshot `apart_from` do not count. The snapshots `beside` count as parts of this one.
+        `discount` has further references of the library, by id.
         """
         whole = self._joined(beside) if beside else self
         objects = whole.objects()
@@ -209,6 +211,8 @@ class Snapshot:
         ignored = () if apart_from is None else ids_in([apart_from])
         for index, key in enumerate(list(map(id, objects))):
             own = inner.get(key, 2) + (1 + also_value) * (key == id(self.value)) + (key in also_in)
+            if discount:
+                own += discount[key]
             if key not in ignored and sys.getrefcount(objects[index]) > own + 1:  # and the argument
                 return True
         for record in chain(whole.records, whole.slotted):

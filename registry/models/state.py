@@ -12,7 +12,6 @@ the changes back, and `end` after each transaction.
 """
 
 import sys
-from asyncio import Task
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from copy import copy
@@ -34,6 +33,7 @@ from .objections import Objections
 from .originals import Originals, Row
 from .outdated import Outdated
 from .records import assign, given_in, reset, set_given
+from .remembered import REMEMBERED
 from .round_trip import RoundTrip
 from .rows import Rows
 from .schema import Schema
@@ -42,7 +42,7 @@ from .snapshot import Snapshot, ids_in
 from .stored_table import StoredTable
 from .table import Table
 from .table_field import Assignments, TableField, TableFields
-from .templates import Template, Templates, has_changes_of_another, is_in_use, mark_watched
+from .templates import Admission, Template, is_in_use, mark_watched
 from .unknown import Census, UnknownFields, census, only_name
 from .unstorable import Unstorable
 from .validator import unreadable
@@ -51,15 +51,18 @@ LARGE = 2000  # `Snapshot.members`, from which a field should be a `Table`: some
 LARGE_BYTES = 128 * 1024
 MANY_ROWS, ROWS_AT_ONCE = 500, 50  # a commit of more rows than the first takes them in slices of the second
 STATE = "self.state"
-NOT_RESTORED = (
+KEPT_TEMPLATE = (
     "has assigned an instance to self.state, and keeps it or a part of it, which therefore keeps the changes. "
     "If it comes from a template, assign copy.deepcopy(template) [notice]"
 )
-RESTORED = (
-    "has changed a value that came into self.state from a variable or constant. The state has a copy, and the original "
-    "gets its values back. If a task uses the original later, give it a copy [notice]"
+CHANGED_TEMPLATE = (
+    "has changed a value that came into self.state from a variable or constant. That value keeps the changes, and so does "
+    "a later copy of it. If it is a template, assign copy.deepcopy(template) [notice]"
 )
-CHANGED_TEMPLATE = "the assigned instance has the changes of another object. Assign copy.deepcopy(template)"
+FORMER_VALUES = (
+    "has assigned a value to self.state that an earlier message had assigned and changed. The state starts without those changes. "
+    "To include them, assign a deep copy here. If it is a template, assign copy.deepcopy(template) everywhere [notice]"
+)
 _OWN_UNSET = row_part(UNSET, b"")
 
 
@@ -139,10 +142,9 @@ class ModelState:
         self._outdated = Outdated()
         self._tables = TableFields(schema.shape, self._lock, self._outdated, warn)
         self.former = Former(warn, writes)
-        self._templates = Templates()
+        self._templates: list[Template] = []  # of the open transaction
         # The templates that were copied immediately. They are in `_outdated` until the transaction ends.
         self._copied: tuple[Snapshot, ...] = ()
-        self._lent: dict[Task[Any], list[Template]] = {}  # by the task whose block has assigned them
         self._others: list[str] = []  # stored names that are no fields, but that validation may read
         self._consumed: list[str] = []  # those that a validator has removed
         self._is_assigned = False  # the open transaction has assigned the instance
@@ -222,21 +224,28 @@ class ModelState:
 
     def _admit(self, new: object, *, is_temporary: bool) -> object:
         """The assigned instance, or a copy if it is known to be a template."""
-        if has_changes_of_another(new, self):
-            raise Unstorable(CHANGED_TEMPLATE).at(STATE)
-        self._wrap_large_dicts(new)
+        if id(new) not in REMEMBERED:
+            self._wrap_large_dicts(new)
         live = self._saved_ids()
-        own = self._templates.unshared(new, live)
+        admission = Admission(self, self._templates, live)
+        try:
+            own = admission.unshared(new)
+        except Unstorable as error:
+            raise error.at(STATE) from None
+        if admission.omits_changes:
+            self._warn(FORMER_VALUES)
         if own is new:
             self._templates.append(Template(new, live, MANY_ROWS))
             if is_temporary:
                 self._templates[-1].release()
             return own
         self._templates.append(Template(own, live, MANY_ROWS))
-        self._templates[-1].release()
+        self._templates[-1].abandon()
         if not is_in_use(new):
             before = set(self._outdated)
-            self._outdated.add([(Guard([new]).snapshot, STATE)], self._snapshots())
+            whole = Guard([new]).snapshot
+            in_use = set(map(id, filter(is_in_use, whole.objects())))
+            self._outdated.add([(whole.without(in_use), STATE)], self._snapshots())
             self._copied += tuple(one for one in self._outdated if one not in before)
         return own
 
@@ -415,11 +424,10 @@ class ModelState:
             for one in self._tables.values():
                 one.source.pinned.clear()
 
-    def end(self, task: object = None, holder: Holder | None = None) -> None:
-        """Make the state independent, as a load would: of what was assigned as a whole, and each place of the others.
-
-        `task` is None unless the transaction was a block.
-        """
+    def end(self, holder: Holder | None = None) -> None:
+        """Make the state independent, as a load would: of what was assigned as a whole, and each place of the others."""
+        if REMEMBERED:
+            REMEMBERED.trim()
         if self._marks:
             self.committed()
         if self.former:
@@ -431,11 +439,16 @@ class ModelState:
             return
         copies: list[tuple[object, object]] = []
         with self._lock:
-            templates, self._templates = self._templates, Templates()
+            templates, self._templates = self._templates, []
             for template in templates:
                 template.release_unused(id(self._instance))
-                if template.root in template.inner:
-                    self._abandon_if_kept(template, holder)
+                if (
+                    template.root in template.inner
+                    and holder is not None
+                    and holder.keeps(set(template.ids()))
+                ):
+                    template.abandon()
+                    self._warn(KEPT_TEMPLATE)
             parts = {key for one in templates for key in one.parts}
             if self._is_assigned and sys.getrefcount(self._instance) > 2:  # other objects may assign it too
                 self._outdated.add([(Snapshot.of_record(self._instance), STATE)])
@@ -445,7 +458,10 @@ class ModelState:
             tables = self._tables.end(self._instance)  # first, so that they keep the original rows
             copies += tables
             for template in templates:
-                template.end_live_logs()
+                template.end_logs()
+                added = template.added_ids({id(one.table) for one in self._tables.values()})
+                if holder is None or not holder.keeps(added):
+                    parts |= added
             inner = {key for one in templates for key in one.inner}
             rows = self._tables.take_new_ids()
             has_constant = any(id(table) not in inner for table, _ in tables)
@@ -458,36 +474,15 @@ class ModelState:
             if holder is not None:
                 holder.follow(copies, inner)
             for template in templates:
-                self._abandon_if_kept(template, holder)
-                if template.has_changed():
-                    self._warn(RESTORED)
-            if templates and isinstance(task, Task):
-                self._lend(templates, task)
-            elif templates:
-                self._restore(templates)
+                if template.parts:
+                    self._remember(template, parts, holder)
             self._release()
 
-    def _abandon_if_kept(self, template: Template, holder: Holder | None) -> None:
-        if holder is not None and holder.keeps(set(template.ids())):
-            template.abandon(self)
-            self._warn(NOT_RESTORED)
-
-    def _lend(self, templates: list[Template], task: "Task[Any]") -> None:
-        """A task may run for ever, so only its last assignment waits for its end."""
-        if task in self._lent:
-            self._restore(self._lent[task])
-        else:
-            task.add_done_callback(lambda _: self._restore(self._lent.pop(task)))
-        self._lent[task] = templates
-
-    def _restore(self, templates: list[Template]) -> None:
-        with self._lock:
-            live = self._saved_ids() | Guard([self._instance]).ids
-            intact = list(filter(Snapshot.is_intact, self._outdated))
-            for template in reversed(templates):
-                template.restore(live)
-            mark_watched(intact, {key for one in templates for key in one.ids()})
-            templates.clear()
+    def _remember(self, template: Template, copied: set[int], holder: Holder | None) -> None:
+        is_kept = holder is not None and holder.keeps(set(template.parts))
+        if template.remember(self._saved_ids(), self if is_kept else None):
+            self._warn(CHANGED_TEMPLATE)
+        mark_watched(self._outdated, copied.union(template.parts))
 
     def live_ids(self) -> set[int]:
         """Those of the objects whose change is either saved or refused."""

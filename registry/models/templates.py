@@ -1,41 +1,52 @@
 """`Templates`: keeps `self.state = EMPTY` from carrying the changes of one object into the next.
 
 What the program could assign again is a *template*: an assigned instance, or a part of one, to which it has another reference.
-Until its transaction ends, it is the state, as in plain Python. Then the state goes
-on with a deep copy, and the template gets back the values that it had. After a block, that waits for the end of the task, which may
-still read its variables.
+Until its transaction ends, it is the state, as in plain Python. Then the state goes on with a deep copy. The template keeps the
+changes, because a queue or a task may have it. Its former values are remembered, and each further assignment starts from a copy of them.
 
-Meanwhile, and for as long as that state watches the template for stray writes, no other transaction may change it. So each
-further assignment takes its copy immediately.
+An unchanged template is copied immediately too, while another transaction uses it, or a state watches it for stray writes.
 """
 
 import sys
-from collections import deque
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Container, Iterable
 from copy import copy
-from functools import partial
 from typing import Any
 from weakref import WeakValueDictionary, ref
 
-from .records import ATOMS, assign, attributes, given_in, reset, set_given, shape_of
+from .records import ATOMS, assign, shape_of
+from .remembered import REMEMBERED, Part, contents, is_same
 from .row_log import RowLog, log_of
 from .sharing import is_fixed, members_of, with_members
 from .snapshot import Snapshot
 from .table import Table
+from .unstorable import Unstorable
+
+MIXED = (
+    "the assigned instance has the changes of a message that assigned it earlier, and was changed again since. "
+    "If it is a template, assign copy.deepcopy(template) everywhere. To store it with all these changes, assign a deep copy here"
+)
 
 # What uses or watches each part of a template, by its id. It is global, because a constant serves all nodes of its process.
 _USERS: "WeakValueDictionary[int, Template | Snapshot]" = WeakValueDictionary()
-# The abandoned instances that have kept changes, by their ids: the state that has made those, and the instance.
-_CHANGED: "dict[int, tuple[ref[Any], ref[Any]]]" = {}
 
 
-def _members(value: Any) -> dict[Any, Any] | None:
-    return dict(value) if isinstance(value, Table) else members_of(value)
+def _put(value: Any, at: Any, member: object) -> None:
+    if (shape := shape_of(type(value))) is not None:
+        assign(value, shape, at, member)
+    else:
+        value[at] = member
 
 
-def _member_ids(value: Any) -> set[int]:
-    return set(map(id, value if isinstance(value, set) else (_members(value) or {}).values()))
+def _added(value: Any, known: Container[int]) -> dict[int, Any]:
+    """The mutable objects below a value, by their ids, as far as the `known` ones."""
+    found: dict[int, Any] = {}
+    values = list((contents(value) or {}).values())
+    while values:
+        value = values.pop()
+        if id(value) not in known and id(value) not in found and (members := contents(value)) is not None:
+            found[id(value)] = value
+            values += members.values()
+    return {key: one for key, one in found.items() if not is_fixed(one)}
 
 
 def _inner_ids(instance: object, many_rows: int) -> set[int]:
@@ -46,7 +57,7 @@ def _inner_ids(instance: object, many_rows: int) -> set[int]:
         value = values.pop()
         if type(value) is Table and len(value) > many_rows:
             continue
-        members = list((_members(value) or {}).values())
+        members = list((contents(value) or {}).values())
         for index in range(len(members)):
             # The references are the value, the list, and the argument.
             if type(members[index]) not in ATOMS and sys.getrefcount(members[index]) == 3:
@@ -76,7 +87,7 @@ class Template:
             if type(value) is Table and (log_of(value) or len(value) > many_rows):
                 self.logs.append(RowLog(value))
                 continue
-            if (members := _members(value)) is None:
+            if (members := contents(value)) is None:
                 continue
             if not is_fixed(value):
                 self.parts[id(value)] = value, copy(value)
@@ -102,98 +113,116 @@ class Template:
             log.end()
             self.logs.remove(log)
 
-    def has_changed(self) -> bool:
-        return any(_member_ids(value) != _member_ids(before) for value, before in self.parts.values())
-
-    def abandon(self, owner: object) -> None:
-        """Leave all parts as they are now, because this state's object still uses them."""
-        if self.root in self.parts and self.has_changed():
-            with suppress(TypeError):  # it has slots, and no weak references
-                _CHANGED[self.root] = (
-                    ref(owner),
-                    ref(self.parts[self.root][0], partial(_CHANGED.pop, self.root)),
-                )
+    def abandon(self) -> None:
+        """No part is a template any more."""
         self.inner.update(self.ids())
         self.release()
 
-    def end_live_logs(self) -> None:
-        """A table that has stayed in the state is no template."""
-        for log in list(self.logs):
-            if (table := log.table()) is not None and table._quorate_rows.is_connected():
-                log.end()
-                self.logs.remove(log)
+    def end_logs(self) -> None:
+        """Each large table becomes an ordinary part, unless it has stayed in the state."""
+        while self.logs:
+            (log := self.logs.pop()).end()
+            if (table := log.table()) is not None and not table._quorate_rows.is_connected():
+                self.parts[id(table)] = table, log.original(table)
 
-    def restore(self, live: set[int]) -> None:
-        for log in self.logs:
-            log.restore()
-        for value, before in self.parts.values():
-            if id(value) in live:
-                continue
-            if (shape := shape_of(type(value))) is not None:
-                reset(value, shape, attributes(before, shape))
-                if shape.is_model:
-                    set_given(value, given_in(before))
-            elif not isinstance(value, Table):
-                value.clear()
-                (value.extend if isinstance(value, list | deque) else value.update)(before)
-            elif not value._quorate_rows.is_connected():
-                value._quorate_rows = before._quorate_rows
+    def added_ids(self, tables: set[int]) -> set[int]:
+        """Those of the objects that the transaction has put into the parts, apart from the state's own `tables`."""
+        known = self._former_ids() | tables
+        return {key for value, _ in self.parts.values() for key in _added(value, known)}
+
+    def remember(self, live: set[int], keeper: object) -> bool:
+        """Remember the former values, if the transaction has changed any. Returns whether it has."""
+        changed = {key for key, pair in self.parts.items() if key not in live and not is_same(*pair)}
+        if not changed:
+            return False
+        REMEMBERED.trim(len(self.parts))
+        known = self._former_ids() | live
+        for key, (value, before) in self.parts.items():
+            if key in changed:
+                added = [(one, copy(one)) for one in _added(value, known).values()]
+                REMEMBERED.add(Part(value, before, copy(value), added, ref(keeper) if keeper else None))
+            elif key not in live:
+                REMEMBERED.add(Part(value))
+        return True
+
+    def _former_ids(self) -> set[int]:
+        return {id(one) for _, before in self.parts.values() for one in (contents(before) or {}).values()}
 
 
-class Templates(list[Template]):
-    """Those of the open transaction."""
+class Admission:
+    """One walk through an instance that is assigned to a state, whose transaction has assigned `templates` before."""
 
-    __slots__ = ()
+    def __init__(self, state: object, templates: list[Template], live: set[int]) -> None:
+        self._state = state
+        self._templates = templates
+        self._live = live
+        self._done: dict[int, tuple[Any, Any]] = {}  # by id: each object, and its result
+        self._swaps: list[tuple[Any, Any, Any]] = []  # an object of the program, a place in it, and a copy
+        self.omits_changes = False  # it has taken remembered values
 
-    def unshared(self, value: Any, live: set[int]) -> Any:
+    def unshared(self, value: Any) -> Any:
         """The value, or a copy, without any part of a template that another transaction has assigned."""
-        return self._unshared(value, live, {}, copies=False)
+        own = self._unshared(value, copies=False)
+        if self.omits_changes and self._swaps:  # they would give the program's objects former values
+            self._done.clear()
+            self._swaps.clear()
+            own = self._unshared(value, copies=True)
+        while self._swaps:
+            _put(*self._swaps.pop())
+        self._done.clear()  # `Template` would take these references for the program's
+        return own
 
-    def _unshared(self, value: Any, live: set[int], done: dict[int, Any], *, copies: bool) -> Any:
-        if type(value) in ATOMS or id(value) in live:
+    def _unshared(self, value: Any, *, copies: bool) -> Any:
+        done = self._done
+        if type(value) in ATOMS or id(value) in self._live:
             return value
         if id(value) in done:
             return done[id(value)][1]
         user, source = _USERS.get(id(value)), value
-        if user is not None and user not in self:
+        if (part := REMEMBERED.get(id(value))) is not None:
+            copies = True
+            source = self._source(part)
+        elif user is not None and user not in self._templates:
             copies = True
             if isinstance(user, Template) and id(value) in user.parts:
                 source = user.parts[id(value)][1]
-        if (log := log_of(value)) is not None and not any(log in one.logs for one in self):
+        if (log := log_of(value)) is not None and not any(log in one.logs for one in self._templates):
             copies = True
             source = log.original(value)
-        if (members := _members(source) if copies else members_of(source)) is None:
+        if (members := contents(source) if copies else members_of(source)) is None:
             return value
         new = copy(source) if copies else value
         done[id(value)] = value, new
         changed = [
-            (at, own)
-            for at, one in members.items()
-            if (own := self._unshared(one, live, done, copies=copies)) is not one
+            (at, own) for at, one in members.items() if (own := self._unshared(one, copies=copies)) is not one
         ]
         if changed and is_fixed(value):
             done[id(value)] = value, with_members(value, changed)
             return done[id(value)][1]
         for at, own in changed:
-            if (shape := shape_of(type(new))) is not None:
-                assign(new, shape, at, own)
+            if copies:
+                _put(new, at, own)
             else:
-                new[at] = own
+                self._swaps.append((value, at, own))
         return new
 
-
-def has_changes_of_another(instance: object, owner: object) -> bool:
-    return id(instance) in _CHANGED and _CHANGED[id(instance)][0]() is not owner
+    def _source(self, part: Part) -> Any:
+        """Raises `Unstorable` if the changes of the program cannot be told from those of the transaction."""
+        is_kept = part.keeper is not None and part.keeper() is self._state
+        if part.before is None or is_kept or is_same(part.value, part.before):
+            return part.value
+        if not part.is_as_left():
+            raise Unstorable(MIXED)
+        self.omits_changes = True
+        return part.before
 
 
 def is_in_use(value: object) -> bool:
-    """Whether it was assigned, and does not have its values back yet."""
+    """Whether an open transaction has assigned it."""
     return isinstance(_USERS.get(id(value)), Template)
 
 
 def mark_watched(snapshots: Iterable[Snapshot], ids: set[int]) -> None:
-    """These parts of templates were restored, and the snapshots watch them from now on."""
+    """No other state may take these objects themselves, because the snapshots would undo its changes as stray writes."""
     for snapshot in snapshots:
-        if watched := ids.intersection(map(id, snapshot.objects())):
-            snapshot.take()
-            _USERS.update(dict.fromkeys(watched, snapshot))
+        _USERS.update(dict.fromkeys(ids.intersection(map(id, snapshot.objects())), snapshot))

@@ -461,7 +461,7 @@ class ModelView:
             if self._own.former:
                 self._own.former.mark_batches(self._attribute_ids().difference(self._in_attributes))
             try:
-                self._own.end(one.task if one.blocks else None, self)
+                self._own.end(self)
                 self._templates = ()
                 self._follow_replacements()
             except Exception as error:  # noqa: BLE001 -- copying runs the user's code, and the turn has to pass on

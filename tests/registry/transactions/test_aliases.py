@@ -397,7 +397,7 @@ async def test_a_row_that_is_put_into_a_replaced_table_warns(bench, how, caplog)
 
 @pytest.mark.parametrize("how", ["plain", "awaited"])
 @on_bench(Typed)
-async def test_an_assigned_template_gets_its_values_back(bench, how):
+async def test_an_assigned_template_keeps_the_changes_of_its_message(bench, how):
     def reset(self, cents):
         self.state = template
         self.state.cents = cents
@@ -405,7 +405,7 @@ async def test_an_assigned_template_gets_its_values_back(bench, how):
     for cents in (0, 1):
         template = Purse()
         await bench.do(reset, cents, how=how)
-        assert template == Purse() and await bench.do(lambda self: self.state.cents) == cents
+        assert template == Purse(cents) and await bench.do(lambda self: self.state.cents) == cents
 
 
 @on_bench(Typed)

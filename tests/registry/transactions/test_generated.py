@@ -437,7 +437,14 @@ class HelpedPlain(WithTemplates, Plain):
 class HelpedReal(WithTemplates, Real):
     def __init__(self, valid, templates):
         super().__init__(valid, [], [])
-        self.templates = templates
+        self.templates, self.reached = templates, []
+
+    def edit(self, code, n, variables):
+        super().edit(code, n, variables)
+        if code == ASSIGN_TEMPLATE:  # `reached` has the templates that share their parts with the state
+            self.reached = [
+                at for at, one in enumerate(self.templates) if one.lines is self.owner.state.lines
+            ]
 
 
 @on_bench(Helped)
@@ -445,6 +452,7 @@ async def compare_with_helpers(bench, random):
     benches = [bench, Bench(bench.node, Helped, bench.database, bench.node.entity(Helped, "y"))]
     states = {one: Order(rows={}, done={}) for one in benches}
     templates, edits = templates_with(quorate.Table), random.sample(EDITS, random.randrange(10, len(EDITS)))
+    expected = list(map(shown, templates))
     for _ in range(30):
         one, how = random.choice(benches), random.choice(["plain", "awaited", "beside"])
         steps = [(edit, random.randrange(3)) for edit in random.sample(HELPER_EDITS, 2)]
@@ -466,12 +474,15 @@ async def compare_with_helpers(bench, random):
         with outcome:
             await one.do(real.handle, steps, how == "beside", how=how)
         assert real.seen == plain.seen, steps
-        assert list(map(shown, templates)) == list(map(shown, templates_with(dict))), steps
+        for at in real.reached:  # an undo is defined only for the state
+            expected[at] = shown((real if plain.valid else plain).templates[at])
+        assert list(map(shown, templates)) == expected, steps
         real.variables.clear()
         if random.random() < 0.15 or plain.changes_former:
             assert await one.stored() == shown(states[one])
         if random.random() < 0.15:
             templates = templates_with(quorate.Table)
+            expected = list(map(shown, templates))
     assert [await one.stored() for one in benches] == list(map(shown, states.values()))
 
 

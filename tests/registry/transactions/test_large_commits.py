@@ -268,7 +268,7 @@ async def test_messages_share_nothing_through_a_large_template(bench, kind):
     for one in benches:
         await one.do(lambda self: self.state.rows[0].clear())
         assert await one.stored() == {"rows": REWRITTEN | {0: []}}
-    assert template.rows == ROWS
+    assert template.rows == REWRITTEN
 
 
 @pytest.mark.parametrize("back", [False, True])

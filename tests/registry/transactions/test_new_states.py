@@ -132,7 +132,7 @@ def test_a_sandbox_shows_a_write_of_a_later_helper_in_the_replacing_message():
 
 
 @on_bench(Typed)
-async def test_a_template_that_has_kept_the_changes_of_one_object_is_refused_to_the_next(bench):
+async def test_a_template_that_has_kept_the_changes_of_one_object_gives_none_to_the_next(bench):
     empty = Purse()
 
     def begin(self):
@@ -142,9 +142,8 @@ async def test_a_template_that_has_kept_the_changes_of_one_object_is_refused_to_
 
     other = Bench(bench.node, Typed, bench.database, bench.node.entity(Typed, "other"))
     await bench.do(begin)
-    with pytest.raises(quorate.RemoteError, match="deepcopy"):
-        await other.do(begin)
-    assert await other.stored() == {}
+    await other.do(lambda self: setattr(self, "state", empty))
+    assert await other.stored() == {} and empty == Purse(tags=["private"])
 
 
 @on_bench(Typed)
@@ -159,7 +158,7 @@ async def test_a_helper_keeps_a_list_that_a_new_state_got_from_a_variable(bench)
     assert await bench.stored() == {"tags": ["a"]}
 
 
-def test_a_sandbox_shows_that_a_kept_instance_has_got_its_values_back():
+def test_a_sandbox_shows_that_a_kept_instance_was_changed():
     empty = Purse()
 
     def begin(self):
@@ -168,11 +167,11 @@ def test_a_sandbox_shows_that_a_kept_instance_has_got_its_values_back():
 
     with quorate.Sandbox(Typed) as box:
         box.entity(Typed, "x").call(Typed.plain, numbered(begin))
-        assert ["gets its values back" in text for text in box.problems()] == [True]
+        assert ["assign copy.deepcopy(template)" in text for text in box.problems()] == [True]
 
 
 @on_bench(Typed)
-async def test_a_copy_of_a_template_has_no_changes_while_a_task_of_its_last_user_runs(bench):
+async def test_a_copy_of_a_changed_template_has_the_changes_after_a_notice(bench, caplog):
     empty = Purse()
 
     def begin(self):
@@ -183,4 +182,6 @@ async def test_a_copy_of_a_template_has_no_changes_while_a_task_of_its_last_user
     other = Bench(bench.node, Typed, bench.database, bench.node.entity(Typed, "other"))
     await bench.do(begin)
     await other.do(lambda self: setattr(self, "state", deepcopy(empty)))
+    assert await other.stored() == {"tags": ["private"]} and "a later copy of it" in caplog.text
+    await other.do(lambda self: setattr(self, "state", empty))
     assert await other.stored() == {}
