@@ -403,7 +403,9 @@ class Keeper:
         with suppress(TimeoutError):
             async with timeout(site.clock, DEPOSIT_S):
                 names = self.parking.names()
-                while names and site.store.session.valid():
+                while names:
+                    while not site.store.session.valid():  # a partition may just have healed
+                        await sleep(site.clock, LOOK_S)
                     failed: list[bytes] = []
                     async for some in slices(names):
                         done = await asyncio.gather(

@@ -360,6 +360,17 @@ async def test_a_node_without_a_disk_that_stops_after_the_heal_loses_no_kind_of_
     assert "may be lost" not in caplog.text
 
 
+@pytest.mark.long
+@on_stage(Merges)
+async def test_a_node_without_a_disk_that_closes_at_the_heal_waits_for_its_new_session(stage):
+    await park(stage)
+    await stage.tell("save", "b")
+    stage.sim.heal()
+    await stage.sim.stop(FIRST, drain_s=None)
+    await stage.sim.run_for(40)
+    assert await words(stage) == stage.all_are(["a", "b", "parked"])
+
+
 @on_stage(NeedsThePeer)
 async def test_a_removal_deletes_the_states_that_were_left_in_the_store(stage):
     await stop_with_unmerged(stage, paused=True)
