@@ -17,7 +17,7 @@ from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
 from quorate.registry import Name, every, idempotent
-from quorate.registry.objects.job_machine import ATTEMPTS
+from quorate.registry.objects.job_machine import ATTEMPTS, SET_BACK_S
 
 from .context import RunContext
 from .singletons import Ledger, LedgerInHalves, LedgerWithoutHandOver, SingletonsWorkload
@@ -38,9 +38,10 @@ class Moment(NamedTuple):
 
 
 def is_stale(time: float, idle_since: Moment, now: Moment) -> bool:
-    """Whether a time of the wall clock had passed when a job became idle. If that clock was set back, its times come again."""
+    """Whether a time of the wall clock had passed when a job became idle. If that clock was set far back, its times come again."""
     by_present_clock = now.wall - (now.monotonic - idle_since.monotonic)
-    return time + SLACK_S < min(idle_since.wall, by_present_clock)
+    is_set_back = by_present_clock + SET_BACK_S < idle_since.wall
+    return time + SLACK_S < (by_present_clock if is_set_back else min(idle_since.wall, now.wall))
 
 
 class JobLedger(Ledger):

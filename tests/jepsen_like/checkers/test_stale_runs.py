@@ -18,3 +18,7 @@ def test_the_times_over_which_a_clock_leaps_pass_while_the_job_is_idle():
     now = Moment(wall=1127.7, monotonic=7.7)
     assert is_stale(1007, IDLE_SINCE, now)
     assert not is_stale(1127, IDLE_SINCE, now)
+
+
+def test_a_skipped_time_stays_stale_if_the_clock_is_set_back_a_little():
+    assert is_stale(1007, IDLE_SINCE, Moment(wall=1007.8, monotonic=8.8))
