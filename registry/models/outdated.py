@@ -30,6 +30,23 @@ class Outdated(dict[Snapshot, str]):
             if snapshot.is_intact() and (rest := snapshot.without(ids)) is not snapshot:
                 self[rest] = self.pop(snapshot)
 
+    def take_out(self, ids: set[int]) -> list[tuple[Snapshot, str]]:
+        """These objects are assigned again, with any changes. Returns their snapshots, for an undo."""
+        taken = [
+            (snapshot, self.pop(snapshot))
+            for snapshot in list(self)
+            if not ids.isdisjoint(map(id, snapshot.objects())) and not snapshot.changed_apart_from(ids)
+        ]
+        self.add((snapshot.without(ids), path) for snapshot, path in taken)
+        return taken
+
+    def accept_edits(self) -> bool:
+        """Leave the program's own objects as they are now. Returns whether any had changed."""
+        edited = [one for one in self if one.owner is not None and not one.is_intact()]
+        for snapshot in edited:
+            snapshot.take()
+        return bool(edited)
+
     def check(self) -> None:
         for snapshot, path in self.items():
             if not snapshot.is_intact():

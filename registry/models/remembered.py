@@ -5,12 +5,11 @@ So each part is held here, until `trim` finds that nothing else refers to it.
 """
 
 import sys
-from collections import Counter, deque
-from collections.abc import Sequence
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from threading import RLock
 from typing import Any
-from weakref import ref
 
 from .records import ATOMS, given_in, shape_of
 from .sharing import members_of
@@ -44,17 +43,25 @@ class Part:
     """One object of a template."""
 
     value: Any
-    before: Any = (
-        None  # a shallow copy as of the assignment; None if the transaction has changed only other parts
-    )
-    after: Any = None  # the same, as of the end of the transaction
-    added: Sequence[
-        tuple[Any, Any]
-    ] = ()  # each object that the transaction has put into it, and a shallow copy
-    keeper: "ref[Any] | None" = None  # the state whose object has kept the changed template, as in a history
+    owner: object  # stands for the `Durable` that has changed the template
+    before: Any = None  # a shallow copy from before its first change; None if it has changed only other parts
+    after: Any = None  # the same, as of the end of its last transaction
+    # Each object that the owner has put into it, and a shallow copy.
+    added: Sequence[tuple[Any, Any]] = ()
+    was_mixed: bool = False  # when the owner last assigned it
 
-    def is_as_left(self) -> bool:
-        return is_same(self.value, self.after) and all(is_same(*pair) for pair in self.added)
+    def is_mixed(self, is_in_use: Callable[[object], bool]) -> bool:
+        """Whether it has edits of the program on top of the owner's changes."""
+        if self.before is None or is_same(self.value, self.before):
+            return False
+        if self.was_mixed or not is_same(self.value, self.after):
+            return True
+        for one, copied in self.added:
+            later = REMEMBERED.get(id(one))  # the owner has assigned it inside another instance
+            left = copied if later is None or later.after is None else later.after
+            if not is_in_use(one) and not is_same(one, left):
+                return True
+        return False
 
     def references(self) -> list[int]:
         """An id for each reference from here to an object of the program."""
@@ -71,30 +78,33 @@ class Remembered(dict[int, Part]):
         super().__init__()
         # By id. Other holders discount these references, or each would wait for the other to let go.
         self.references: Counter[int] = Counter()
-        self._round: deque[tuple[int, list[int]]] = deque()  # each key, and the references of its part
+        self._round: OrderedDict[int, list[int]] = OrderedDict()  # the references of each part
         self._lock = RLock()  # nodes may run in several threads
 
     def add(self, part: Part) -> None:
         with self._lock:
-            if self.setdefault(id(part.value), part) is part:
-                references = part.references()
-                self.references.update(references)
-                self._round.append((id(part.value), references))
+            key = id(part.value)
+            self._uncount(key)
+            self[key] = part
+            self._round[key] = part.references()
+            self.references.update(self._round[key])
 
     def trim(self, new_parts: int = 1) -> None:
         """Visit the next few parts, and drop those that cannot be assigned again."""
         with self._lock:
             for _ in range(min(VISITS * new_parts, len(self))):
-                key, references = self._round[0]
+                key = next(iter(self._round))
                 if sys.getrefcount(self[key].value) > 2:  # the part, and the argument
-                    self._round.rotate(-1)
-                    continue
-                for one in references:
-                    self.references[one] -= 1
-                    if not self.references[one]:
-                        del self.references[one]
-                self._round.popleft()
-                del self[key]
+                    self._round.move_to_end(key)
+                else:
+                    self._uncount(key)
+                    del self[key]
+
+    def _uncount(self, key: int) -> None:
+        for one in self._round.pop(key, ()):
+            self.references[one] -= 1
+            if not self.references[one]:
+                del self.references[one]
 
 
 REMEMBERED = Remembered()

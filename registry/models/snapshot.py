@@ -39,6 +39,7 @@ class Snapshot:
         "dicts",
         "members",
         "opaque",
+        "owner",
         "records",
         "sequences",
         "slotted",
@@ -47,6 +48,7 @@ class Snapshot:
 
     def __init__(self, value: object) -> None:
         self.value: Any = value
+        self.owner: object = None  # see `templates.mark_watched`
         self.sequences: list[Any] = []
         self.dicts: list[Any] = []
         self.records: list[Any] = []
@@ -186,6 +188,17 @@ class Snapshot:
                 set_given(record, given)
         self.take()  # a set may now have another order
         return True
+
+    def give_up(self) -> None:
+        """Restore the objects, and watch them no longer. If they had changed, it is not intact until the next `restore`."""
+        had_changed = self.restore()
+        for kind in _KINDS:
+            setattr(self, kind, [])
+        self._names, self._given = [], ()
+        self.sequences.append(stand_in := list[None]())
+        self.take()
+        if had_changed:
+            stand_in.append(None)
 
     def is_held(
         self,

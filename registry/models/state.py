@@ -42,7 +42,7 @@ from .snapshot import Snapshot, ids_in
 from .stored_table import StoredTable
 from .table import Table
 from .table_field import Assignments, TableField, TableFields
-from .templates import Admission, Template, is_in_use, mark_watched
+from .templates import Admission, Template, dismiss_visitors, is_in_use, mark_visitors, mark_watched
 from .unknown import Census, UnknownFields, census, only_name
 from .unstorable import Unstorable
 from .validator import unreadable
@@ -56,12 +56,16 @@ KEPT_TEMPLATE = (
     "If it comes from a template, assign copy.deepcopy(template) [notice]"
 )
 CHANGED_TEMPLATE = (
-    "has changed a value that came into self.state from a variable or constant. That value keeps the changes, and so does "
-    "a later copy of it. If it is a template, assign copy.deepcopy(template) [notice]"
+    "has changed a value that came into self.state from a variable or constant. That value keeps the changes. They are in "
+    "a later copy of it, and come back if this object assigns it again. If it is a template, assign copy.deepcopy(template) [notice]"
 )
 FORMER_VALUES = (
-    "has assigned a value to self.state that an earlier message had assigned and changed. The state starts without those changes. "
+    "has assigned a value to self.state that another object had assigned and changed. The state starts without those changes. "
     "To include them, assign a deep copy here. If it is a template, assign copy.deepcopy(template) everywhere [notice]"
+)
+EDITED_TEMPLATE = (
+    "has assigned a value to self.state that was changed later, outside its transactions. The state has a copy, so that change "
+    "is not saved. If that is intended, assign copy.deepcopy(value) [notice]"
 )
 _OWN_UNSET = row_part(UNSET, b"")
 
@@ -117,7 +121,10 @@ class _Mark(NamedTuple):
 
 
 class ModelState:
-    """The instance of a model over the parts of one object. `warn` gets a sentence without its subject, which is that object."""
+    """The instance of a model over the parts of one object. `warn` gets a sentence without its subject, which is that object.
+
+    `owner` stands for the object, and is equal after its restart.
+    """
 
     def __init__(
         self,
@@ -126,7 +133,9 @@ class ModelState:
         codec: Codec,
         warn: Callable[[str], None],
         writes: Callable[[], bool] = lambda: True,
+        owner: object = None,
     ) -> None:
+        self._owner = owner or object()
         self._schema = schema
         self._parts = parts
         self._warn = warn
@@ -145,6 +154,8 @@ class ModelState:
         self._templates: list[Template] = []  # of the open transaction
         # The templates that were copied immediately. They are in `_outdated` until the transaction ends.
         self._copied: tuple[Snapshot, ...] = ()
+        # What assignments have taken out of `_outdated` since the last commit.
+        self._returned: tuple[tuple[Snapshot, str], ...] = ()
         self._others: list[str] = []  # stored names that are no fields, but that validation may read
         self._consumed: list[str] = []  # those that a validator has removed
         self._is_assigned = False  # the open transaction has assigned the instance
@@ -227,7 +238,7 @@ class ModelState:
         if id(new) not in REMEMBERED:
             self._wrap_large_dicts(new)
         live = self._saved_ids()
-        admission = Admission(self, self._templates, live)
+        admission = Admission(self._owner, self._templates, live)
         try:
             own = admission.unshared(new)
         except Unstorable as error:
@@ -235,11 +246,15 @@ class ModelState:
         if admission.omits_changes:
             self._warn(FORMER_VALUES)
         if own is new:
-            self._templates.append(Template(new, live, MANY_ROWS))
+            if admission.has_own_parts:
+                dismiss_visitors(Guard([new]).ids)
+            self._templates.append(Template(new, live, MANY_ROWS, self._owner))
+            if admission.has_own_parts:
+                self._stop_watching(self.template_ids())
             if is_temporary:
                 self._templates[-1].release()
             return own
-        self._templates.append(Template(own, live, MANY_ROWS))
+        self._templates.append(Template(own, live, MANY_ROWS, self._owner))
         self._templates[-1].abandon()
         if not is_in_use(new):
             before = set(self._outdated)
@@ -247,7 +262,18 @@ class ModelState:
             in_use = set(map(id, filter(is_in_use, whole.objects())))
             self._outdated.add([(whole.without(in_use), STATE)], self._snapshots())
             self._copied += tuple(one for one in self._outdated if one not in before)
+            mark_visitors(self._copied)
         return own
+
+    def _stop_watching(self, ids: set[int]) -> None:
+        taken = self._outdated.take_out(ids)
+        self._returned += tuple(taken)
+        mark_watched(self._outdated, ids_in(one for one, _ in taken), self._owner)
+
+    def accept_edits(self) -> None:
+        """Between transactions, the program may edit what it has assigned."""
+        if self._outdated and self._outdated.accept_edits():
+            self._warn(EDITED_TEMPLATE)
 
     def _wrap_large_dicts(self, new: object) -> None:
         for name in self._tables:
@@ -369,6 +395,9 @@ class ModelState:
             if self._marks:
                 self._return_to(self._marks.get(block) or self._marks[None])
                 if block is None or block not in self._marks:
+                    for snapshot, _ in reversed(self._returned):
+                        snapshot.restore()
+                    self._outdated.add(self._returned, self._snapshots())
                     self.committed()
                 self.unmark(block)
             for field in self._fields.values():
@@ -420,6 +449,7 @@ class ModelState:
     def committed(self) -> None:
         if self._marks:
             self._marks = {}
+            self._returned = ()
             self._originals.clear()
             for one in self._tables.values():
                 one.source.pinned.clear()
@@ -475,14 +505,13 @@ class ModelState:
                 holder.follow(copies, inner)
             for template in templates:
                 if template.parts:
-                    self._remember(template, parts, holder)
+                    self._remember(template, parts)
             self._release()
 
-    def _remember(self, template: Template, copied: set[int], holder: Holder | None) -> None:
-        is_kept = holder is not None and holder.keeps(set(template.parts))
-        if template.remember(self._saved_ids(), self if is_kept else None):
+    def _remember(self, template: Template, copied: set[int]) -> None:
+        if template.remember(self._saved_ids()):
             self._warn(CHANGED_TEMPLATE)
-        mark_watched(self._outdated, copied.union(template.parts))
+        mark_watched(self._outdated, copied.union(template.parts), self._owner)
 
     def live_ids(self) -> set[int]:
         """Those of the objects whose change is either saved or refused."""

@@ -2,16 +2,17 @@
 
 What the program could assign again is a *template*: an assigned instance, or a part of one, to which it has another reference.
 Until its transaction ends, it is the state, as in plain Python. Then the state goes on with a deep copy. The template keeps the
-changes, because a queue or a task may have it. Its former values are remembered, and each further assignment starts from a copy of them.
+changes, because a queue or a task may have it. Its former values are remembered, and any other object starts from a copy of them.
+The object that has made the changes is its *owner*, and gets the template as it is.
 
-An unchanged template is copied immediately too, while another transaction uses it, or a state watches it for stray writes.
+An unchanged template is copied immediately too, while another transaction uses it, or another object watches it for stray writes.
 """
 
 import sys
 from collections.abc import Container, Iterable
 from copy import copy
 from typing import Any
-from weakref import WeakValueDictionary, ref
+from weakref import WeakValueDictionary
 
 from .records import ATOMS, assign, shape_of
 from .remembered import REMEMBERED, Part, contents, is_same
@@ -22,12 +23,14 @@ from .table import Table
 from .unstorable import Unstorable
 
 MIXED = (
-    "the assigned instance has the changes of a message that assigned it earlier, and was changed again since. "
+    "the assigned instance has the changes of another object that assigned it earlier, and was changed again since. "
     "If it is a template, assign copy.deepcopy(template) everywhere. To store it with all these changes, assign a deep copy here"
 )
 
 # What uses or watches each part of a template, by its id. It is global, because a constant serves all nodes of its process.
 _USERS: "WeakValueDictionary[int, Template | Snapshot]" = WeakValueDictionary()
+# With these, open transactions watch the templates of which they have taken copies. By their own ids.
+_VISITORS: "WeakValueDictionary[int, Snapshot]" = WeakValueDictionary()
 
 
 def _put(value: Any, at: Any, member: object) -> None:
@@ -72,9 +75,10 @@ class Template:
     A table of more than `many_rows` has a `RowLog` instead of parts.
     """
 
-    __slots__ = ("__weakref__", "inner", "logs", "parts", "root")
+    __slots__ = ("__weakref__", "inner", "logs", "owner", "parts", "root")
 
-    def __init__(self, value: object, live: set[int], many_rows: int) -> None:
+    def __init__(self, value: object, live: set[int], many_rows: int, owner: object) -> None:
+        self.owner = owner
         self.root = id(value)
         self.inner = _inner_ids(value, many_rows)
         self.logs: list[RowLog] = []
@@ -84,14 +88,19 @@ class Template:
             value = values.pop()
             if id(value) in self.parts or id(value) in live:
                 continue
-            if type(value) is Table and (log_of(value) or len(value) > many_rows):
+            part = REMEMBERED.get(id(value))
+            if part is None and type(value) is Table and (log_of(value) or len(value) > many_rows):
                 self.logs.append(RowLog(value))
                 continue
             if (members := contents(value)) is None:
                 continue
             if not is_fixed(value):
                 self.parts[id(value)] = value, copy(value)
-                _USERS.setdefault(id(value), self)
+                user = _USERS.get(id(value))
+                if user is None or (isinstance(user, Snapshot) and user.owner == owner):
+                    _USERS[id(value)] = self
+                    if part is not None:
+                        part.was_mixed = part.is_mixed(is_in_use)
             values += members.values()
 
     def ids(self) -> list[int]:
@@ -130,19 +139,28 @@ class Template:
         known = self._former_ids() | tables
         return {key for value, _ in self.parts.values() for key in _added(value, known)}
 
-    def remember(self, live: set[int], keeper: object) -> bool:
+    def remember(self, live: set[int]) -> bool:
         """Remember the former values, if the transaction has changed any. Returns whether it has."""
         changed = {key for key, pair in self.parts.items() if key not in live and not is_same(*pair)}
         if not changed:
             return False
         REMEMBERED.trim(len(self.parts))
-        known = self._former_ids() | live
+        parts = []
         for key, (value, before) in self.parts.items():
-            if key in changed:
-                added = [(one, copy(one)) for one in _added(value, known).values()]
-                REMEMBERED.add(Part(value, before, copy(value), added, ref(keeper) if keeper else None))
-            elif key not in live:
-                REMEMBERED.add(Part(value))
+            if key not in live:
+                parts.append(part := copy(REMEMBERED.get(key)) or Part(value, self.owner))
+                if part.before is None and key in changed:
+                    part.before = before
+        known = live | {
+            id(one)
+            for part in parts
+            for one in (contents(part.value if part.before is None else part.before) or {}).values()
+        }
+        for part in parts:
+            if part.before is not None:
+                part.after = copy(part.value)
+                part.added = [(one, copy(one)) for one in _added(part.value, known).values()]
+            REMEMBERED.add(part)
         return True
 
     def _former_ids(self) -> set[int]:
@@ -152,16 +170,17 @@ class Template:
 class Admission:
     """One walk through an instance that is assigned to a state, whose transaction has assigned `templates` before."""
 
-    def __init__(self, state: object, templates: list[Template], live: set[int]) -> None:
-        self._state = state
+    def __init__(self, owner: object, templates: list[Template], live: set[int]) -> None:
+        self._owner = owner
         self._templates = templates
         self._live = live
         self._done: dict[int, tuple[Any, Any]] = {}  # by id: each object, and its result
         self._swaps: list[tuple[Any, Any, Any]] = []  # an object of the program, a place in it, and a copy
+        self.has_own_parts = False  # which the same object has assigned before
         self.omits_changes = False  # it has taken remembered values
 
     def unshared(self, value: Any) -> Any:
-        """The value, or a copy, without any part of a template that another transaction has assigned."""
+        """The value, or a copy, without any part of a template that another object has assigned."""
         own = self._unshared(value, copies=False)
         if self.omits_changes and self._swaps:  # they would give the program's objects former values
             self._done.clear()
@@ -179,13 +198,18 @@ class Admission:
         if id(value) in done:
             return done[id(value)][1]
         user, source = _USERS.get(id(value)), value
-        if (part := REMEMBERED.get(id(value))) is not None:
+        part = REMEMBERED.get(id(value))
+        if isinstance(user, Template) and user not in self._templates:
             copies = True
-            source = self._source(part)
-        elif user is not None and user not in self._templates:
-            copies = True
-            if isinstance(user, Template) and id(value) in user.parts:
+            if id(value) in user.parts:
                 source = user.parts[id(value)][1]
+        elif (known := part or user) is not None:
+            if known.owner == self._owner:
+                self.has_own_parts = True
+            else:
+                copies = True
+        if part is not None and part.owner != self._owner:
+            source = self._former(part, source)
         if (log := log_of(value)) is not None and not any(log in one.logs for one in self._templates):
             copies = True
             source = log.original(value)
@@ -206,12 +230,14 @@ class Admission:
                 self._swaps.append((value, at, own))
         return new
 
-    def _source(self, part: Part) -> Any:
-        """Raises `Unstorable` if the changes of the program cannot be told from those of the transaction."""
-        is_kept = part.keeper is not None and part.keeper() is self._state
-        if part.before is None or is_kept or is_same(part.value, part.before):
-            return part.value
-        if not part.is_as_left():
+    def _former(self, part: Part, settled: Any) -> Any:
+        """`settled` is its value without the changes of an open transaction.
+
+        Raises `Unstorable` if the changes of the program cannot be told from those of the owner.
+        """
+        if part.before is None or is_same(settled, part.before):
+            return settled
+        if part.is_mixed(is_in_use) if settled is part.value else part.was_mixed:
             raise Unstorable(MIXED)
         self.omits_changes = True
         return part.before
@@ -222,7 +248,20 @@ def is_in_use(value: object) -> bool:
     return isinstance(_USERS.get(id(value)), Template)
 
 
-def mark_watched(snapshots: Iterable[Snapshot], ids: set[int]) -> None:
+def mark_watched(snapshots: Iterable[Snapshot], ids: set[int], owner: object) -> None:
     """No other state may take these objects themselves, because the snapshots would undo its changes as stray writes."""
     for snapshot in snapshots:
-        _USERS.update(dict.fromkeys(ids.intersection(map(id, snapshot.objects())), snapshot))
+        if watched := ids.intersection(map(id, snapshot.objects())):
+            snapshot.owner = owner
+            _USERS.update(dict.fromkeys(watched, snapshot))
+
+
+def mark_visitors(snapshots: Iterable[Snapshot]) -> None:
+    _VISITORS.update({id(one): one for one in snapshots})
+
+
+def dismiss_visitors(ids: set[int]) -> None:
+    """The owner takes these objects again, so no other transaction may undo their changes as its own stray writes."""
+    for reference in _VISITORS.valuerefs():
+        if (snapshot := reference()) is not None and not ids.isdisjoint(map(id, snapshot.objects())):
+            snapshot.give_up()

@@ -10,7 +10,7 @@ that instance is compared around each step of such a task, and a change fails th
 neither saving nor dropping it is safe. The same holds if an inner block fails after a task from outside of it has made a change.
 """
 
-from asyncio import Task, current_task
+from asyncio import Task, current_task, get_running_loop
 from collections.abc import Awaitable, Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar
@@ -19,8 +19,10 @@ from dataclasses import dataclass
 from functools import partial
 from threading import get_ident
 from typing import Any, TypeVar, get_args, get_origin
+from weakref import ref
 
 from quorate.core import CallerError, Timer, slices
+from quorate.core.runtime.real import RealClock
 from quorate.core.scheduling.cleanup import PROGRAM
 from quorate.registry.models.copies import detached
 from quorate.registry.models.records import ATOMS
@@ -93,6 +95,12 @@ def _before_step() -> Callable[[], None] | None:
     return after_step if any(checks) else None
 
 
+def _identity(journal: Journal) -> object:
+    """Equal for all starts of one object. The loop stands for a cluster without an id, or a simulated one, whose id repeats."""
+    cluster_id = journal.owned.cluster_id if isinstance(journal.clock, RealClock) else b""
+    return cluster_id or ref(get_running_loop()), journal.owned.name, journal.key
+
+
 def _has_turn(machine: TransactionMachine) -> bool:
     return machine.holder is not None and machine.holder is RUNNING.get()[1]
 
@@ -150,7 +158,12 @@ class ModelView:
         self._clock, self._codec, self._host = journal.clock, journal.codec, journal.host
         self._machine, self._committed = journal.machine, journal.committed
         self._own = ModelState(
-            schema, journal.parts, journal.codec, journal.host.warn, partial(_has_turn, journal.machine)
+            schema,
+            journal.parts,
+            journal.codec,
+            journal.host.warn,
+            partial(_has_turn, journal.machine),
+            _identity(journal),
         )
         self._readers: dict[Task[Any] | None, _Reader] = {}
         self._fresh: dict[_Reader, None] = {}  # the readers that show the last commit
@@ -382,6 +395,7 @@ class ModelView:
         if self._own.former:
             live = self._own.live_ids()
             self._own.former.accept(self._own.former.changed_ids(live), live)
+        self._own.accept_edits()
         if self._own.changed():
             self._own.forget()
             self._host.warn(OUTSIDE)

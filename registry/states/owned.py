@@ -46,6 +46,7 @@ from quorate.consensus import (
     present,
     unchanged,
 )
+from quorate.consensus.capabilities import capabilities_of
 from quorate.consensus.engines.sql.port import DatabaseProblem
 from quorate.core import Backlog, Backoff, Clock, DecodeError, Subject, TooLarge, sleep, timeout
 from quorate.core.goals import reachable
@@ -358,6 +359,12 @@ class Owned:
         self._marking = False
         self._annex: Owned | None = None
         self._error: Exception | None = None  # of the last attempt
+
+    @property
+    def cluster_id(self) -> bytes:
+        """Empty if the cluster's store has no id."""
+        read = capabilities_of(self._stores.store).cluster_id
+        return b"" if read is None else read()
 
     @property
     def at_rest(self) -> bool:

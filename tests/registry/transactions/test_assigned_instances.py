@@ -1,4 +1,4 @@
-"""An assigned instance keeps the changes of its message, and a later assignment starts from its former values."""
+"""An assigned instance keeps the changes of its message, and only another object starts from its former values."""
 
 import asyncio
 import gc
@@ -11,7 +11,7 @@ import pytest
 import quorate
 from tests.registry.models.support import Stored
 
-from .support import Purse, Typed, on_bench
+from .support import Purse, Typed, numbered, on_bench
 
 
 @dataclass(slots=True)
@@ -120,3 +120,76 @@ def test_former_values_do_not_pile_up(change):
     for _ in range(300):
         assigned(Cart(mark, [[mark], []], quorate.Table({0: [mark]})), CHANGES[change], stored)
     assert sys.getrefcount(mark) < 100
+
+
+@pytest.mark.parametrize("again", [lambda cart: cart, replace])
+@pytest.mark.parametrize("first", CHANGES)
+@pytest.mark.parametrize("second", ["append", "row"])
+def test_an_object_gets_its_own_changes_and_no_other_does(first, second, again, reference_counts):
+    template, expected = full(), full()
+    stored = assigned(template, CHANGES[first])
+    CHANGES[first](expected)
+
+    def change(cart):
+        CHANGES[second](cart)
+        assert assigned(template).loaded() == full()
+
+    for _ in range(2):
+        stored.warnings.clear()
+        CHANGES[second](expected)
+        assert assigned(again(template), change, stored).loaded() == expected == template
+        assert ["deepcopy" in text for text in stored.warnings] == [True]
+        assert assigned(template).loaded() == full()
+
+
+def test_an_object_may_change_its_instance_while_another_uses_a_copy():
+    stored = assigned(template := Cart(), CHANGES["append"])
+    other = assigned(template, lambda _: assigned(template, CHANGES["append"], stored))
+    assert other.loaded() == Cart() and stored.loaded() == template == Cart(items=[[3], [3]])
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_a_failed_message_leaves_nothing_in_an_instance_that_it_has_assigned_again(change):
+    stored = assigned(template := full())
+    with pytest.raises(ZeroDivisionError):
+        assigned(template, lambda cart: (CHANGES[change](cart), 1 / 0), stored)
+    with pytest.raises(quorate.EncodeError, match="Read it from self"), stored.message():
+        template.items.clear()
+    assert assigned(template, stored=stored).loaded() == full()
+
+
+def test_a_message_may_edit_an_instance_and_assign_it_again():
+    stored = assigned(template := Cart(), CHANGES["append"])
+    with stored.message():
+        template.items.append([4])
+        stored.state.replace(template)
+    assert stored.loaded() == Cart(items=[[3], [4]])
+    with pytest.raises(quorate.EncodeError, match="deepcopy"):
+        assigned(template)
+
+
+def test_an_object_is_the_same_after_a_restart_and_another_in_a_new_sandbox():
+    trial = Purse(10)
+
+    def begin(self):
+        self.state = trial
+        self.state.cents += 5
+        return self.state.cents
+
+    for expected in ([15, 20], [15]):
+        with quorate.Sandbox(Typed) as box:
+            for cents in expected:
+                assert box.entity(Typed, "x").call(Typed.plain, numbered(begin)) == cents
+                assert ["deepcopy" in text for text in box.problems()] == [True]
+                box.restart()
+
+
+@on_bench(Typed)
+async def test_an_edit_of_an_assigned_list_between_messages_stays_in_that_list(bench, caplog):
+    tags = ["a"]
+    await bench.do(lambda self: setattr(self, "state", Purse(tags=tags)))
+    tags.append("b")
+    with pytest.raises(quorate.RemoteError, match="Read it from self"):
+        await bench.do(lambda _: tags.append("stray"))
+    assert tags == ["a", "b"] and "is not saved" in caplog.text
+    assert await bench.stored() == {"tags": ["a"]}

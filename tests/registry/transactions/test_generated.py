@@ -8,7 +8,7 @@ For a campaign, run `python -m tests.registry.transactions.test_generated 1000`.
 import asyncio
 import sys
 from contextlib import asynccontextmanager, nullcontext, suppress
-from copy import copy
+from copy import copy, deepcopy
 from dataclasses import dataclass, field, is_dataclass, replace
 from random import Random
 from unittest.mock import patch
@@ -411,17 +411,26 @@ DISMISS = "vars(self.helper).clear()"
 CODE.update({edit: compile(edit, "edit", "exec") for edit in (*HELPER_EDITS, ASSIGN_TEMPLATE, DISMISS)})
 
 
+def as_plain(templates):
+    """A deep copy that shares the same parts, with dicts for tables."""
+    memo = {}
+    tables = {id(table): dict(table) for one in templates for table in (one.rows, one.done)}
+    for key, rows in tables.items():
+        memo[key] = deepcopy(rows, memo)
+    return deepcopy(templates, memo)
+
+
 class WithTemplates:
     def edit(self, code, n, variables):
         super().edit(code, n, {"templates": self.templates} if code == ASSIGN_TEMPLATE else variables)
 
 
 class HelpedPlain(WithTemplates, Plain):
-    """Each message gets a new helper and new templates."""
+    """Each message gets a new helper."""
 
-    def __init__(self, state):
+    def __init__(self, state, templates):
         super().__init__(state)
-        self.helper, self.templates = Helper(self.state), templates_with(dict)
+        self.helper, self.templates = Helper(self.state), templates
         self.changes_former = False  # something that the helper has, and the state no longer
 
     def edit(self, code, n, variables):
@@ -442,9 +451,7 @@ class HelpedReal(WithTemplates, Real):
     def edit(self, code, n, variables):
         super().edit(code, n, variables)
         if code == ASSIGN_TEMPLATE:  # `reached` has the templates that share their parts with the state
-            self.reached = [
-                at for at, one in enumerate(self.templates) if one.lines is self.owner.state.lines
-            ]
+            self.reached = ([1, 2] if n else [0]) if self.templates[n].lines is self.owner.state.lines else []
 
 
 @on_bench(Helped)
@@ -452,14 +459,16 @@ async def compare_with_helpers(bench, random):
     benches = [bench, Bench(bench.node, Helped, bench.database, bench.node.entity(Helped, "y"))]
     states = {one: Order(rows={}, done={}) for one in benches}
     templates, edits = templates_with(quorate.Table), random.sample(EDITS, random.randrange(10, len(EDITS)))
-    expected = list(map(shown, templates))
+    expected, owners = list(map(shown, templates)), {}
     for _ in range(30):
         one, how = random.choice(benches), random.choice(["plain", "awaited", "beside"])
         steps = [(edit, random.randrange(3)) for edit in random.sample(HELPER_EDITS, 2)]
         if random.random() < 0.3:
             steps.append((ASSIGN_TEMPLATE, random.randrange(3)))
         steps += generated(random, edits)
-        plain, outcome = HelpedPlain(states[one]), nullcontext()
+        own, new = as_plain(templates), templates_with(dict)
+        offered = [(own if owners.get(at) is one else new)[at] for at in range(3)]
+        plain, outcome = HelpedPlain(states[one], offered), nullcontext()
         try:
             async with plain.block():
                 await plain.run(steps)
@@ -476,19 +485,20 @@ async def compare_with_helpers(bench, random):
         assert real.seen == plain.seen, steps
         for at in real.reached:  # an undo is defined only for the state
             expected[at] = shown((real if plain.valid else plain).templates[at])
+            owners[at] = one
         assert list(map(shown, templates)) == expected, steps
         real.variables.clear()
         if random.random() < 0.15 or plain.changes_former:
             assert await one.stored() == shown(states[one])
         if random.random() < 0.15:
             templates = templates_with(quorate.Table)
-            expected = list(map(shown, templates))
+            expected, owners = list(map(shown, templates)), {}
     assert [await one.stored() for one in benches] == list(map(shown, states.values()))
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(8))
-def test_helpers_and_templates_behave_as_if_each_message_had_new_ones(seed):
+def test_helpers_follow_and_templates_show_an_object_only_its_own_changes(seed):
     with patch.multiple(model_state, MANY_ROWS=1, ROWS_AT_ONCE=2) if seed % 2 else nullcontext():
         compare_with_helpers(random=Random(seed))
 
@@ -496,6 +506,6 @@ def test_helpers_and_templates_behave_as_if_each_message_had_new_ones(seed):
 if __name__ == "__main__":
     for seed in range(int(sys.argv[1])):
         print("seed", seed)
-        test_helpers_and_templates_behave_as_if_each_message_had_new_ones(seed)
+        test_helpers_follow_and_templates_show_an_object_only_its_own_changes(seed)
         test_no_reference_count_changes_what_a_variable_means_after_an_undo(seed)
         test_a_durable_behaves_as_a_plain_object_that_is_copied_before_each_message(seed)

@@ -279,7 +279,9 @@ async def test_a_template_in_a_helper_keeps_one_change_through_a_variable(bench,
     assert await bench.do(begin, how=how) == ["a"]
     assert await bench.stored() == {"tags": ["a"]}
     await bench.do(lambda self: setattr(self, "state", settings.empty))
-    assert await bench.stored() == {} and settings.empty == Purse(tags=["a"])
+    await other(bench, "y").do(lambda self: setattr(self, "state", settings.empty))
+    assert await bench.stored() == {"tags": ["a"]}
+    assert await other(bench, "y").stored() == {} and settings.empty == Purse(tags=["a"])
 
 
 @pytest.mark.parametrize("replaced", ["field", "row", "state"])
