@@ -39,6 +39,7 @@ class Snapshot:
         "dicts",
         "members",
         "opaque",
+        "owner",
         "records",
         "sequences",
         "slotted",
@@ -47,6 +48,7 @@ class Snapshot:
 
     def __init__(self, value: object) -> None:
         self.value: Any = value
+        self.owner: object = None  # see `templates.mark_watched`
         self.sequences: list[Any] = []
         self.dicts: list[Any] = []
         self.records: list[Any] = []
@@ -187,17 +189,30 @@ class Snapshot:
         self.take()  # a set may now have another order
         return True
 
+    def give_up(self) -> None:
+        """Restore the objects, and watch them no longer. If they had changed, it is not intact until the next `restore`."""
+        had_changed = self.restore()
+        for kind in _KINDS:
+            setattr(self, kind, [])
+        self._names, self._given = [], ()
+        self.sequences.append(stand_in := list[None]())
+        self.take()
+        if had_changed:
+            stand_in.append(None)
+
     def is_held(
         self,
         also_in: Container[int],
         also_value: int = 0,
         apart_from: "Snapshot | None" = None,
         beside: "Collection[Snapshot]" = (),
+        discount: Counter[int] | None = None,
     ) -> bool:
         """Whether the program refers to a part of the value, and so can still change it.
 
         The library's only references must be this snapshot, one for each object whose id is `also_in`, and `also_value` to the value.
         The objects of the snapshot `apart_from` do not count. The snapshots `beside` count as parts of this one.
+        `discount` has further references of the library, by id.
         """
         whole = self._joined(beside) if beside else self
         objects = whole.objects()
@@ -209,6 +224,8 @@ class Snapshot:
         ignored = () if apart_from is None else ids_in([apart_from])
         for index, key in enumerate(list(map(id, objects))):
             own = inner.get(key, 2) + (1 + also_value) * (key == id(self.value)) + (key in also_in)
+            if discount:
+                own += discount[key]
             if key not in ignored and sys.getrefcount(objects[index]) > own + 1:  # and the argument
                 return True
         for record in chain(whole.records, whole.slotted):
