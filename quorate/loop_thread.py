@@ -53,29 +53,34 @@ class Latch:
 
 
 class _Call(Generic[R]):
-    """A coroutine for which a thread waits. Its methods run on the loop."""
+    """A coroutine for which a thread waits. All methods but `wait` run on the loop."""
 
     def __init__(self, work: Coroutine[Any, Any, R]) -> None:
         self._work = work
         self._task: asyncio.Task[R] | None = None
-        self.outcome: SimpleQueue[tuple[R] | BaseException | None] = SimpleQueue()  # None if it was cancelled
+        self._outcome: SimpleQueue[tuple[R] | BaseException | None] = (
+            SimpleQueue()
+        )  # None if it was cancelled
+
+    def wait(self) -> tuple[R] | BaseException | None:
+        return self._outcome.get()
 
     def begin(self) -> None:
         try:
             self._task = asyncio.create_task(self._work, name=BLOCKING_CALL)
         except Exception as error:  # noqa: BLE001 -- the caller raises it
-            self.outcome.put(error)
+            self._outcome.put(error)
         else:
             self._task.add_done_callback(self._done)
 
     def _done(self, task: "asyncio.Task[R]") -> None:
         self._task = None  # freed in the caller's thread, it would run callbacks that swallow an interrupt
         if task.cancelled():
-            self.outcome.put(None)
+            self._outcome.put(None)
         elif task.exception() is not None:
-            self.outcome.put(task.exception())
+            self._outcome.put(task.exception())
         else:
-            self.outcome.put((task.result(),))
+            self._outcome.put((task.result(),))
 
     def cancel(self) -> None:
         if self._task is None:
@@ -141,7 +146,7 @@ class LoopThread:
         call = _Call(work)
         try:
             self._loop.call_soon_threadsafe(call.begin)
-            outcome = None if self._ended else call.outcome.get()  # `end` may have missed it
+            outcome = None if self._ended else call.wait()  # `end` may have missed it
         except BaseException:
             with suppress(RuntimeError):  # the loop is closed
                 self._loop.call_soon_threadsafe(call.cancel)
