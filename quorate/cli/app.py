@@ -222,7 +222,7 @@ def names(
     rows = [
         [
             output.listed(entry),
-            entry["node"] or "nowhere",
+            entry["node"] or ("paused" if entry.get("paused") else "nowhere"),
             entry["pid"] or f"singleton {entry['kind']}",
             entry["fence"],
         ]

@@ -14,7 +14,18 @@ from .failures import FAILED, CommandFailed
 from .options import ACCESS, Access, At, Json
 
 RELEASE_S = 150.0  # more than the node's longest wait, with its requests to the store
-_OF_SINGLETON = ("name", "fence", "kind", "assigned", "pin", "paused", "failed", "hostname", "process_id")
+_OF_SINGLETON = (
+    "name",
+    "fence",
+    "kind",
+    "assigned",
+    "pin",
+    "paused",
+    "failed",
+    "error",
+    "hostname",
+    "process_id",
+)
 _NUMBERS = ("fence", "process id", "age", "waited")
 
 Found = Mapping[str, Any]
@@ -36,6 +47,8 @@ def whereis(
     else:
         _print_holder(entry)
         _print_waiters(entry)
+        if entry.get("error"):
+            output.say(f"cannot start: {entry['error']}")
     if not entry["node"]:
         raise typer.Exit(FAILED)
 

@@ -56,6 +56,7 @@ def confirms(question: str) -> bool:
     try:
         return typer.confirm(printable(question), err=True)
     except typer.Abort:  # Ctrl-C, or nobody is there to answer
+        say(err=True)  # ends the line of the question
         return False
 
 

@@ -131,6 +131,7 @@ def listed(found: Listed) -> dict[str, Any]:
         "fence": found.fence,
         "kind": found.kind,
         "metadata": _plain_parts(found.metadata),
+        **({"paused": True} if found.paused else {}),
     }
 
 

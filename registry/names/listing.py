@@ -31,6 +31,7 @@ class Listed:
     pid: Pid | None = None
     kind: str | None = None
     metadata: object = None
+    paused: bool = False
 
 
 async def names_page(
@@ -78,4 +79,6 @@ def _listed(store: Store, codec: Codec, item: KeyValue, name: bytes) -> Listed:
     except DecodeError:
         # This node does not have the classes that it needs to decode the record.
         return Listed(decode_name(name), None, item.create_revision)
-    return Listed(want.key, own.node if own else None, own.fence if own else 0, kind=want.kind)
+    return Listed(
+        want.key, own.node if own else None, own.fence if own else 0, kind=want.kind, paused=want.paused
+    )

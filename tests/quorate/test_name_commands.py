@@ -85,7 +85,8 @@ def test_a_hung_client_is_named_and_forced(
             assert [one["process_id"] for one in found["waiters"]] == [os.getpid()]
             assert {str(holder.pid), str(os.getpid())} <= {*(await prints("whereis", "x")).split()}
             fence = found["fence"]
-            assert f"add --fence {fence}" in await prints("release", "x", code=FAILED)
+            question, refusal = (await prints("release", "x", code=FAILED)).splitlines()
+            assert "End that claim?" in question and f"add --fence {fence}" in refusal
             assert "nothing was released" in await prints("release", "x", f"--fence={fence + 1}", code=FAILED)
             with monkeypatch.context() as briefly:
                 briefly.setattr(replacements, "LONGEST_RELEASE_S", 0.2)

@@ -122,3 +122,17 @@ def test_a_failed_singleton_is_shown_with_its_reason_within_80_columns(
     rows = capsys.readouterr().out.splitlines()[1:]
     assert rows[0].split()[:2] == ["billing/ledger", "failed"] and max(map(len, rows)) <= 80
     assert "db.internal.example.com:5432" in "".join(rows)
+
+
+def test_names_and_whereis_say_why_a_singleton_runs_nowhere(
+    capsys: pytest.CaptureFixture[str], tmp_path: Path
+) -> None:
+    async def main() -> None:
+        async with two_nodes(capsys, tmp_path) as cluster:
+            await cluster.prints("ensure", "x", "shop.Gateway", "--tag", "gpu=yes")
+            assert await asyncio.to_thread(command, ["whereis", "x", "--node", cluster.asked.name]) == FAILED
+            assert "meets Where" in capsys.readouterr().out
+            await cluster.prints("pause", "x")
+            assert "paused" in await cluster.prints("names", "x")
+
+    run(main())
