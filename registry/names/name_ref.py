@@ -78,12 +78,15 @@ _NO_SERIAL = 2**63 - 1
 class NameRef(Ref[S_co]):
     """A reference to whichever process owns a name. It can be sent to other nodes. See `Registry.named`."""
 
-    __slots__ = ("_router", "address")
+    __slots__ = ("_kind", "_router", "address")
 
-    def __init__(self, router: "NameRouter", address: Address, timeout_s: float | None) -> None:
+    def __init__(
+        self, router: "NameRouter", address: Address, timeout_s: float | None, kind: type | None = None
+    ) -> None:
         self._kernel, self._timeout_s = router.kernel, timeout_s
         self._router = router
         self.address = address
+        self._kind = kind  # of the `Name`; it is not sent to other nodes
 
     if not TYPE_CHECKING:  # the signatures are those of `Ref`
 
@@ -109,9 +112,9 @@ class NameRef(Ref[S_co]):
             if self._kernel.listener is not None:
                 self._kernel.listener.sends(CALL, self, request.method, args, kwargs)
             if self._kernel.tracer is None:
-                return await call(self.address, request, self._timeout_s)
+                return await call(self.address, request, self._timeout_s, self._kind)
             with self._kernel.tracer.call(request.method, self) as request.trace:
-                return await call(self.address, request, self._timeout_s)
+                return await call(self.address, request, self._timeout_s, self._kind)
 
         def cast(self, method, /, *args, **kwargs):
             """See `Registry.named`."""
@@ -126,13 +129,14 @@ class NameRef(Ref[S_co]):
             if self._kernel.listener is not None:
                 self._kernel.listener.sends(CAST, self, method_name(method), args, kwargs)
             trace = self._kernel.tracer and self._kernel.tracer.cast()
-            self._router.cast(self.address, Request(method_name(method), args, kwargs, None, (), trace))
+            request = Request(method_name(method), args, kwargs, None, (), trace)
+            self._router.cast(self.address, request, self._kind)
 
     def send(self, message: object) -> None:
         """Send a plain message, as `cast` does."""
         if (gate := OUTPUT_GATE.get()) is not None and gate.holds(self, self.send, (message,), {}):
             return
-        self._router.cast(self.address, Request(PLAIN, (message,), {}, None))
+        self._router.cast(self.address, Request(PLAIN, (message,), {}, None), self._kind)
 
     async def monitor(self, process: Process) -> MonitorRef:
         """Let `process` monitor the present owner. If there is none, it gets a `Down` with "noproc". Raises `NoQuorum`.
@@ -145,7 +149,7 @@ class NameRef(Ref[S_co]):
 
     def within(self, timeout_s: float | None) -> "NameRef[S_co]":
         """See `Ref.within`."""
-        return NameRef(self._router, self.address, super().within(timeout_s)._timeout_s)
+        return NameRef(self._router, self.address, super().within(timeout_s)._timeout_s, self._kind)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, NameRef) and self.address == other.address
@@ -166,6 +170,7 @@ class _HeldCast:
     hops: int
     context: Context  # of its sender
     deadline: float
+    kind: type | None
 
 
 Held = deque[_HeldCast | asyncio.Event]
@@ -201,8 +206,8 @@ class NameRouter:
         self.kernel.services[COMPARE_AND_SET] = self._serve_compare_and_set
         self.kernel.codec.extend(NameRef, Code.NAME_REF, lambda ref: list(ref.address), self._received_ref)
 
-    def ref(self, address: Address) -> NameRef[Any]:
-        return NameRef(self, address, self.kernel.config.call_timeout_s)
+    def ref(self, address: Address, kind: type | None = None) -> NameRef[Any]:
+        return NameRef(self, address, self.kernel.config.call_timeout_s, kind)
 
     def _received_ref(self, plain: object) -> NameRef[Any]:
         match plain:
@@ -219,14 +224,14 @@ class NameRouter:
                     self._none_held.clear()
                     await self._none_held.wait()
 
-    def peek_owner(self, address: Address) -> Owner | None:
+    def peek_owner(self, address: Address, kind: type | None = None) -> Owner | None:
         """The owner according to this node's copy."""
-        return self.scopes[address[0]].peek_owner(address[1]) or self._peek_singleton(address)
+        return self.scopes[address[0]].peek_owner(address[1]) or self._peek_singleton(address, kind)
 
-    def _peek_singleton(self, address: Address) -> Ref[Any] | None:
-        return self._singletons.peek_ref(address[1]) if address[0] == "strong" else None
+    def _peek_singleton(self, address: Address, kind: type | None) -> Ref[Any] | None:
+        return self._singletons.peek_ref(address[1], kind) if address[0] == "strong" else None
 
-    async def wait_for(self, address: Address) -> Owner:
+    async def wait_for(self, address: Address, kind: type | None = None) -> Owner:
         """Wait until a name has an owner, also through a time without a majority. Raises `StoreStopped`."""
         scope, key = address
         watchers = self._singletons.watchers if scope == "strong" else self.scopes[scope].watchers
@@ -237,21 +242,31 @@ class NameRouter:
                 entry = await self.finders[scope](key, None)
                 if type(entry) is Entry:
                     return entry.pid
-                if entry is not None and (singleton := self._singletons.peek_ref(key)) is not None:
+                if entry is not None and (singleton := self._singletons.peek_ref(key, kind)) is not None:
                     return singleton
                 await changed.wait()
         raise StoreStopped(f"{self.kernel.name} has stopped; nothing happened")
 
     # Calls
 
-    def call_idempotent(self, address: Address, request: Request, timeout_s: float | None) -> Awaitable[Any]:
+    def call_idempotent(
+        self, address: Address, request: Request, timeout_s: float | None, kind: type | None
+    ) -> Awaitable[Any]:
         lost: list[Pid] = []
         return repeat(
-            self._clock, IDEMPOTENT, timeout_s, lambda left_s, _: self.call(address, request, left_s, lost)
+            self._clock,
+            IDEMPOTENT,
+            timeout_s,
+            lambda left_s, _: self.call(address, request, left_s, kind, lost),
         )
 
     async def call(
-        self, address: Address, request: Request, timeout_s: float | None, lost: list[Pid] | None = None
+        self,
+        address: Address,
+        request: Request,
+        timeout_s: float | None,
+        kind: type | None,
+        lost: list[Pid] | None = None,
     ) -> Any:
         """Look for the owner until one takes the call. `lost` collects the owners that the attempts of one call have lost."""
         left_s, began, tried = timeout_s, self._clock.monotonic(), lost[-1] if lost else None
@@ -262,7 +277,7 @@ class NameRouter:
                 found = None
                 with suppress(TimeoutError, StoreError):
                     async with timeout(self._clock, _left(timeout_s, self._clock.monotonic() - began)):
-                        found = await self._next_owner(address, tried)
+                        found = await self._next_owner(address, tried, kind)
                 left_s = _left(timeout_s, self._clock.monotonic() - began)
                 if found is None or (left_s is not None and left_s <= 0):
                     raise self._no_owner(address, timeout_s, refusal)
@@ -313,7 +328,7 @@ class NameRouter:
             node_itself(owner.node), DELIVER, fields, kwargs, timeout_s, request.trace, passage
         )
 
-    async def _next_owner(self, address: Address, tried: Pid | None) -> Owner:
+    async def _next_owner(self, address: Address, tried: Pid | None, kind: type | None) -> Owner:
         """The owner, after the casts that wait for it. If that is still `tried`, this first waits a moment for another, or a link."""
         if (held := self._held.get(address)) is not None:
             held.append(turn := asyncio.Event())
@@ -325,8 +340,8 @@ class NameRouter:
             with news as changed, suppress(TimeoutError):
                 async with timeout(self._clock, RETRY_S):
                     await changed.wait()
-        known = None if names.watchers.closed else self.peek_owner(address)
-        return known or await self.wait_for(address)
+        known = None if names.watchers.closed else self.peek_owner(address, kind)
+        return known or await self.wait_for(address, kind)
 
     def _no_owner(
         self, address: Address, timeout_s: float | None, refusal: QuorateError | None
@@ -361,13 +376,13 @@ class NameRouter:
 
     # Casts
 
-    def cast(self, address: Address, request: Request) -> None:
-        """Raises `Busy`, `EncodeError`, `TooLarge`."""
+    def cast(self, address: Address, request: Request, kind: type | None) -> None:
+        """Raises `Busy`, `EncodeError`, `TooLarge`, `SingletonConflict`."""
         owner = None if address in self._held else self.scopes[address[0]].peek_owner(address[1])
-        if owner is None and address not in self._held and (singleton := self._peek_singleton(address)):
+        if owner is None and address not in self._held and (singleton := self._peek_singleton(address, kind)):
             self._send_to_singleton(singleton, request)
         elif owner is None or not self._send(address, owner, request, 0):
-            self._hold(address, request, 0)
+            self._hold(address, request, 0, kind)
 
     def _pass_on(self, address: Address, request: Request, hops: int) -> None:
         """Deliver a cast from another node here, or else to the present owner."""
@@ -401,7 +416,7 @@ class NameRouter:
         else:
             self.kernel.request(ref.pid, access.addressed(ref, request))
 
-    def _hold(self, address: Address, request: Request, hops: int) -> None:
+    def _hold(self, address: Address, request: Request, hops: int, kind: type | None = None) -> None:
         if self._held_count >= HELD_LIMIT or self._held_bytes >= HELD_LIMIT_BYTES:
             raise Busy(
                 f"too many messages wait for the owners of names, so the one to {_shown(address)} was not sent"
@@ -416,7 +431,7 @@ class NameRouter:
         self._held_count += 1
         self._held_bytes += len(encoded)
         deadline = self._clock.monotonic() + self.kernel.config.call_timeout_s
-        held.append(_HeldCast(request, encoded, hops, copy_context(), deadline))
+        held.append(_HeldCast(request, encoded, hops, copy_context(), deadline, kind))
 
     async def _send_held(self, address: Address, held: Held) -> None:
         """Send the casts in order when there is an owner. Drop those that have waited as long as a call would."""
@@ -463,6 +478,7 @@ class NameRouter:
                 args, kwargs = self.kernel.codec.decode(cast.encoded)
                 request = Request(request.method, tuple(args), kwargs, None, (), request.trace)
             if isinstance(owner, Ref):
+                self._peek_singleton(address, cast.kind)  # raises `SingletonConflict`
                 cast.context.run(self._send_to_singleton, owner, request)
             elif owner is None or not cast.context.run(self._send, address, owner, request, cast.hops):
                 if self._clock.monotonic() < cast.deadline:

@@ -503,6 +503,7 @@ class Registry:
         """Return the process or the singleton that has the name, or None. Never returns a process known to be dead.
 
         A singleton is found from its creation until its removal, also while it moves or is paused. Its reference follows it.
+        If its class is unrelated to that of a `Name`, this raises `SingletonConflict`.
 
         For a strong name this is linearizable, and raises `NoQuorum`. If this node knows no owner of an available name, it asks
         the nodes that it can reach, and waits up to half a second for them. On a node that has just started, it may wait for a
@@ -514,7 +515,7 @@ class Registry:
         entry = await self._router.finders[scope](key, timeout_s)
         if type(entry) is Entry:
             return Ref(self._kernel, entry.pid)
-        return None if entry is None else self._singletons.peek_ref(key)
+        return None if entry is None else self._singletons.peek_ref(key, _kind_of(name))
 
     @overload
     async def lookup(
@@ -573,7 +574,7 @@ class Registry:
         if text is not None and ref is not None:
             strong.refs[text] = ref
         elif ref is None and scope == "strong":
-            ref = self._singletons.peek_ref(key)
+            ref = self._singletons.peek_ref(key, _kind_of(name))
         return _cached((ref, names.age_s()))
 
     @overload
@@ -592,7 +593,7 @@ class Registry:
         address = self._address(name, scope)
         try:
             async with timeout(self._kernel.clock, timeout_s):
-                owner = await self._router.wait_for(address)
+                owner = await self._router.wait_for(address, _kind_of(name))
                 return owner if isinstance(owner, Ref) else Ref(self._kernel, owner)
         except TimeoutError:
             raise TimeoutError(
@@ -614,7 +615,7 @@ class Registry:
 
         The owner may be a singleton, which this never creates. For `once` and `after_save`, use the reference from `whereis`.
         """
-        return self._router.ref(self._address(name, scope))
+        return self._router.ref(self._address(name, scope), _kind_of(name))
 
     @overload
     async def names(
@@ -782,6 +783,10 @@ class Registry:
         if entry is None or not self._namespace:
             return entry
         return dataclasses.replace(entry, name=unqualified(self._namespace, entry.name))
+
+
+def _kind_of(name: object) -> type | None:
+    return name.kind if isinstance(name, Name) else None
 
 
 def _check_options(on_lost: OnLost, resolve_conflict: Resolver | None, merge: Merge | None) -> None:

@@ -49,6 +49,10 @@ class SingletonAccess(Protocol):
         """A reference to the singleton with this encoded name. It creates nothing."""
         ...
 
+    def check_class(self, want: SingletonSpec, kind: type) -> None:
+        """Raises `SingletonConflict` if the singleton has a class that is unrelated to `kind`."""
+        ...
+
     def addressed(self, ref: Ref[Any], request: Request) -> Request:
         """A call or cast in the form that `ref.pid` accepts."""
         ...
@@ -103,11 +107,13 @@ class SingletonNames:
         want = self._store.peek(want_key).value
         return None if want is None else self._singleton(want)
 
-    def peek_ref(self, key: bytes) -> Ref[Any] | None:
-        """The singleton with this name according to this node's copy, unless the node has stopped."""
+    def peek_ref(self, key: bytes, kind: type | None = None) -> Ref[Any] | None:
+        """The singleton with this name according to this node's copy, unless the node has stopped. See `check_class`."""
         item = self._store.peek(WANTS + key[_HEAD:]).value
         if item is None or (want := self._spec(item)) is None or (access := self._access()) is None:
             return None
+        if kind is not None:
+            access.check_class(want, kind)
         return access.ref(key[_HEAD:], want)
 
     def _spec(self, item: KeyValue) -> SingletonSpec | None:

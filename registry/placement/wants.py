@@ -1,6 +1,7 @@
 """Which singletons and partitions the cluster has to run: the records that say so in the store."""
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -20,7 +21,7 @@ from quorate.consensus import (
 from quorate.core import DecodeError, ProcessNode, sleep, timeout
 from quorate.registry.errors import NameTaken, NotASingleton, SingletonConflict, SingletonError
 from quorate.registry.logs import log_about
-from quorate.registry.names.registration import decode_entry, term_of
+from quorate.registry.names.registration import Name, decode_entry, term_of
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import (
     ASSIGNMENTS,
@@ -52,6 +53,8 @@ from quorate.registry.records.singleton_records import (
     encode_spec,
     released_in,
 )
+
+from .class_check import check_class
 
 RETRY_S = 0.2
 EXPORTED_S = 0.7  # until the record of a running node lists a class that it has just exported
@@ -226,6 +229,7 @@ class Wants:
         own, want = Get(OWNERS + key), await self._store.get(WANTS + key, timeout_s=timeout_s)
         if want is None:
             raise SingletonError(f"there is no singleton {term_of(name)!r}, so nothing was changed")
+        self._check_class(name, want)
         if self._is_partitioned(want):
             await self._remove_partitioned(want, until, timeout_s)
             return
@@ -245,6 +249,11 @@ class Wants:
             raise SingletonError(
                 f"{term_of(name)!r} was removed, but it may still run on {where}"
             ).with_outcome("yes") from None
+
+    def _check_class(self, name: object, item: KeyValue | None) -> None:
+        if isinstance(name, Name) and item is not None:
+            with suppress(DecodeError):  # such a record can still be removed
+                check_class(self._node.exports, self._directory, decode_spec(self._codec, item), name.kind)
 
     def _is_partitioned(self, item: KeyValue) -> bool:
         try:
@@ -290,6 +299,7 @@ class Wants:
         For a partitioned singleton, this pins its partition.
         """
         item = await self._store.get(WANTS + (key := encode_name(term_of(name))), timeout_s=timeout_s)
+        self._check_class(name, item)
         if item is not None and (partition := decode_spec(self._codec, item).partition(key)) is not None:
             name = decode_name(partition)
         member = None if node is None else await self._member(node, timeout_s)
@@ -331,6 +341,7 @@ class Wants:
             item = await self._store.get(WANTS + key, timeout_s=timeout_s)
             if item is None or (want := decode_spec(self._codec, item)).removed:
                 raise SingletonError(f"there is no singleton {term_of(name)!r}, so nothing was changed")
+            self._check_class(name, item)
             if (want := change(want)).partitioned and want.is_placed:
                 raise SingletonError(
                     f"{want.key!r} shares its owner with other singletons, so it cannot be placed by itself; nothing was changed"

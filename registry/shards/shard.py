@@ -64,6 +64,7 @@ from .stragglers import Stragglers
 if TYPE_CHECKING:
     from quorate.registry.due.shared_reminders import Reminders
 
+_CANCELLED = "%s still has %s in progress after %.0f s, so they are cancelled"
 SAVED = "saved"  # the exit reason of an object that was stopped after it had handed its state over
 STOP_PATIENCES = 1.7  # for all activations to hand over and to save
 
@@ -287,7 +288,7 @@ class Shard:
         reachable("shards: work in progress is cancelled for a stop")
         deadline = self.lease.deadline()
         self.log(b"").warning(
-            "%s still has %s in progress after %.0f s, so they are cancelled",
+            _CANCELLED,
             self.describe(b""),
             left,
             self.site.now() - (began if deadline is None else min(began, deadline.began)),
@@ -852,9 +853,12 @@ class Shard:
         """Stop an activation after its jobs and the message in progress, while the shard goes on."""
         if not saves:
             one.write_off()
+        began = self.site.now()
         rest = Quiescence(self.lease, Alone(one), self.policy.patience, self.lease.valid)
-        if not await rest.wait(stops=True) and await rest.unfinished() and saves:
-            await rest.break_off()
+        if not await rest.wait(stops=True) and (left := await rest.unfinished()):
+            one.log.warning(_CANCELLED, one, left, self.site.now() - began)
+            if saves:
+                await rest.break_off()
         if saves:
             await self._put_away(one, None)
         else:

@@ -5,6 +5,7 @@ from typing import Any
 
 from quorate.core import Ref, Request
 from quorate.registry.names.registration import Name
+from quorate.registry.placement.class_check import check_class
 from quorate.registry.records.singleton_records import SingletonSpec
 from quorate.registry.routing.messages import ENTITY, MESSAGE
 from quorate.registry.routing.router import EntityRef, Router
@@ -24,6 +25,9 @@ class Access:
         if name in router.removed:  # the directory may not have reported the new singleton yet
             router.transport.submit(router.want_changed, name)
         return router.ref(name)
+
+    def check_class(self, want: SingletonSpec, kind: type) -> None:
+        check_class(self._router.node.exports, self._router.directory, want, kind)
 
     def addressed(self, ref: Ref[Any], request: Request) -> Request:
         if not isinstance(ref, EntityRef):

@@ -4,6 +4,7 @@ import asyncio
 import shutil
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from unittest.mock import patch
 
@@ -229,3 +230,81 @@ def test_a_synchronous_client_creates_and_finds(tmp_path: Path) -> None:
             await asyncio.to_thread(use)
 
     asyncio.run(main())
+
+
+@both_kinds
+@simulated(nodes=2)
+async def test_a_name_with_an_unrelated_class_is_refused(sim: Simulation, kind: type[Room]) -> None:
+    host, caller = sim.node("n1"), sim.node("n2")
+    host.export(kind)
+    host.export(Stateless)
+    wrong = Name(Stateless, "room")
+    await sim.run_for(1)
+    caller.named(wrong).send("early")
+    early = asyncio.gather(caller.named(wrong).call(Room.add, "early"), return_exceptions=True)
+    await host.singletons.create(Name(kind, "room"), Lot("vase"))
+    await sim.run_for(2)
+    for node in host, caller:
+        singletons, registry = node.singletons, node.registry
+        for use in (
+            singletons.remove,
+            singletons.pause,
+            singletons.resume,
+            partial(singletons.move, node=host.name),
+            registry.whereis,
+            registry.whereis_or_start,
+            registry.wait_for,
+        ):
+            with pytest.raises(SingletonConflict, match=r"Room, not a .*Stateless"):
+                await use(wrong)
+        with pytest.raises(SingletonConflict):
+            registry.peek(wrong)
+        with pytest.raises(SingletonConflict):
+            await registry.named(wrong).within(1).call(Room.add, "!")
+        with pytest.raises(SingletonConflict):
+            registry.named(wrong).cast(Room.add, "!")
+        for related in Singleton, Room, SharedRoom:
+            assert await registry.named(Name(related, "room")).call(Room.add) == "vase"
+            await singletons.resume(Name(related, "room"))
+    assert isinstance((await early)[0], SingletonConflict)
+    await caller.singletons.remove("room")
+    await host.registry.register("room", box := await host.start(Box))
+    assert await host.registry.whereis(wrong) == box
+
+
+@simulated(nodes=2)
+async def test_the_class_that_replaces_another_can_remove_its_singleton(sim: Simulation) -> None:
+    old, new = sim.node("n1"), sim.node("n2")
+    old.export(Room)
+    new.export(Stateless)
+    for former in Room, Saved:  # during the deploy, and after it
+        assert await old.singletons.create(Name(former, "room"))
+        await sim.run_for(1)
+        await new.singletons.remove(Name(Stateless, "room"))
+
+
+class Hanging(Room):
+    async def hang(self) -> None:
+        await asyncio.Event().wait()
+
+
+class SharedHanging(Hanging):
+    partitioned = True
+
+
+@pytest.mark.parametrize("kind", [Hanging, SharedHanging])
+@simulated(nodes=1, exports=[Hanging, SharedHanging])
+async def test_a_pause_logs_that_it_cancels_a_message(
+    sim: Simulation, kind: type[Hanging], caplog: pytest.LogCaptureFixture
+) -> None:
+    node = sim.node("n1")
+    await node.singletons.create(Name(kind, "room"), Lot("vase"))
+    room = await node.singleton(Name(kind, "room"))
+    await room.call(Room.add, ", unsaved")
+    room.cast(Hanging.hang)
+    await sim.run_for(1)
+    await node.singletons.pause("room")
+    await sim.run_for(35)
+    await node.singletons.resume("room")
+    assert await room.call(Room.add) == "vase"
+    assert "still has calls in progress" in caplog.text
