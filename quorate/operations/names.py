@@ -69,7 +69,7 @@ class NameOperations:
                 f"only the first {DEPTH_LIMIT:,} names are listed; use the filter, or `quorate names`"
             )
         text, total = text.lower(), 0
-        counts = Counter(dict.fromkeys((LOCK, PROCESS, AVAILABLE, GROUP), 0))
+        counts: Counter[str] = Counter(dict.fromkeys((LOCK, PROCESS, AVAILABLE, GROUP), 0))
         first: list[tuple[bool, bool, float, bytes, str]] = []
         async for some in self._survey.scan():
             counts.update(one.kind for one in some)

@@ -54,7 +54,7 @@ from quorate.registry.records.singleton_records import (
     released_in,
 )
 
-from .class_check import check_class
+from .class_check import CURE, is_unrelated
 
 RETRY_S = 0.2
 EXPORTED_S = 0.7  # until the record of a running node lists a class that it has just exported
@@ -251,9 +251,19 @@ class Wants:
             ).with_outcome("yes") from None
 
     def _check_class(self, name: object, item: KeyValue | None) -> None:
-        if isinstance(name, Name) and item is not None:
-            with suppress(DecodeError):  # such a record can still be removed
-                check_class(self._node.exports, self._directory, decode_spec(self._codec, item), name.kind)
+        """It only warns, because a program may remove a singleton in order to give its name to another class."""
+        if not isinstance(name, Name) or item is None:
+            return
+        with suppress(DecodeError):  # such a record can still be removed
+            want = decode_spec(self._codec, item)
+            if is_unrelated(self._node.exports, self._directory, want, name.kind):
+                log_about(self._node, want.key, kind=want.kind).warning(
+                    "the singleton %r is a %s, not a %s, and is changed or removed anyway. %s [notice]",
+                    want.key,
+                    want.kind,
+                    self._node.exports.known_as(name.kind),
+                    CURE,
+                )
 
     def _is_partitioned(self, item: KeyValue) -> bool:
         try:

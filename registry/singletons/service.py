@@ -351,7 +351,7 @@ class Singletons:
 
         It finishes its jobs, then the message in progress. Each may take up to 30 s. Calls that wait fail with `NoProcess`.
         Returns when it has stopped. Raises `SingletonError` if there is no such singleton, or if it does not stop in time;
-        `SingletonConflict` if it has a class that is unrelated to that of a `Name`; `NoQuorum`, `OutcomeUnknown`.
+        `NoQuorum`, `OutcomeUnknown`.
         """
         await self._wants.remove(name, timeout_s)
 

@@ -246,15 +246,7 @@ async def test_a_name_with_an_unrelated_class_is_refused(sim: Simulation, kind: 
     await sim.run_for(2)
     for node in host, caller:
         singletons, registry = node.singletons, node.registry
-        for use in (
-            singletons.remove,
-            singletons.pause,
-            singletons.resume,
-            partial(singletons.move, node=host.name),
-            registry.whereis,
-            registry.whereis_or_start,
-            registry.wait_for,
-        ):
+        for use in registry.whereis, registry.whereis_or_start, registry.wait_for:
             with pytest.raises(SingletonConflict, match=r"Room, not a .*Stateless"):
                 await use(wrong)
         with pytest.raises(SingletonConflict):
@@ -270,6 +262,20 @@ async def test_a_name_with_an_unrelated_class_is_refused(sim: Simulation, kind: 
     await caller.singletons.remove("room")
     await host.registry.register("room", box := await host.start(Box))
     assert await host.registry.whereis(wrong) == box
+
+
+@both_kinds
+@simulated(nodes=1, exports=[Room, SharedRoom, Stateless])
+async def test_a_change_under_an_unrelated_class_works_and_warns(sim, kind, caplog) -> None:
+    node = sim.node("n1")
+    singletons, other = node.singletons, Name(Stateless, "room")
+    await singletons.create(Name(kind, "room"), Lot("vase"))
+    move = partial(singletons.move, node=node.name)
+    for change in singletons.pause, singletons.resume, move, singletons.remove:
+        caplog.clear()
+        await change(other)
+        assert "Stateless, and is changed or removed anyway" in caplog.text
+    assert await singletons.create(other)
 
 
 @simulated(nodes=2)
