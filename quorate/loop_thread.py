@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from queue import Empty, SimpleQueue
 from typing import Any, Generic, TypeVar
 
-from quorate.core.deadlocks.awaiters import BLOCKING_CALL
+from quorate.core.deadlocks.awaiters import blocking_call_name
 
 from .launchers import require_real_threads
 from .loop import loop_factory
@@ -57,6 +57,7 @@ class _Call(Generic[R]):
 
     def __init__(self, work: Coroutine[Any, Any, R]) -> None:
         self._work = work
+        self._name = blocking_call_name(threading.get_ident())
         self._task: asyncio.Task[R] | None = None
         self._outcome: SimpleQueue[tuple[R] | BaseException | None] = (
             SimpleQueue()
@@ -67,7 +68,7 @@ class _Call(Generic[R]):
 
     def begin(self) -> None:
         try:
-            self._task = asyncio.create_task(self._work, name=BLOCKING_CALL)
+            self._task = asyncio.create_task(self._work, name=self._name)
         except Exception as error:  # noqa: BLE001 -- the caller raises it
             self._outcome.put(error)
         else:

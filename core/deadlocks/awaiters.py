@@ -5,13 +5,17 @@ the callbacks that asyncio itself adds to a future. A callback that it does not 
 """
 
 import asyncio
+import sys
 from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Any
 
 from quorate.core.runtime.internals import expect
 
-BLOCKING_CALL = "quorate: a synchronous call"  # the name of a task for whose result a thread waits
+
+def blocking_call_name(thread_id: int | None) -> str:
+    """The name of a task for whose result this thread waits."""
+    return f"quorate: a synchronous call of thread {thread_id}"
 
 
 def check_internals() -> None:
@@ -22,15 +26,20 @@ def check_internals() -> None:
     expect(asyncio.Queue[None](), "_getters", otherwise=otherwise)
 
 
-def tasks_awaiting(future: "asyncio.Future[Any]", *, starter: object = None) -> "Iterator[asyncio.Task[Any]]":
+def tasks_awaiting(
+    future: "asyncio.Future[Any]", *, starter: object = None, endless: bool = False
+) -> "Iterator[asyncio.Task[Any]]":
     """Directly, or through other tasks, `gather`, `shield`, `wait_for`, `wait`, `as_completed` and the end of a `TaskGroup`.
 
     Given the task that has started it, this finds the tasks whose work it is. Then a `TaskGroup` counts from its beginning, a wait
     for any counts too, and `shield` does not. `as_completed` and a wait that has just ended lead to no task, so they count as the `starter`'s.
+
+    `endless` leaves out the waits that may end while the future goes on: `wait` or `as_completed` with a timeout, and the
+    `shield` of a task. That of a plain future counts, because asgiref waits so for each thread.
     """
     seen, stack = {future}, [future]
     while stack:
-        for outer in _outers(stack.pop(), starter):
+        for outer in _outers(stack.pop(), starter, endless=endless):
             if asyncio.isfuture(outer) and not outer.done() and outer not in seen:
                 seen.add(outer)
                 stack.append(outer)
@@ -38,10 +47,19 @@ def tasks_awaiting(future: "asyncio.Future[Any]", *, starter: object = None) -> 
                     yield outer
 
 
-def blocks_a_thread(task: "asyncio.Task[Any]") -> bool:
-    """Whether synchronous code has started this task and waits for it, through Quorate or asgiref's `async_to_sync`."""
-    function: str = getattr(task.get_coro(), "__qualname__", "")
-    return task.get_name() == BLOCKING_CALL or function.startswith("AsyncToSync.")
+def asgiref_caller() -> int | None:
+    """The id of the thread whose `async_to_sync` has started the running code, if asgiref shows it."""
+    found: Any = sys.modules.get("asgiref.sync")
+    for name in ("AsyncToSync", "executors", "current", "_work_thread"):
+        found = getattr(found, name, None)
+    return getattr(found, "ident", None)
+
+
+def blocks_thread(task: "asyncio.Task[Any]", thread_id: int | None, caller_id: int | None) -> bool:
+    """Whether this thread waits for the task, through Quorate or `async_to_sync`. `caller_id` is the task's `asgiref_caller`."""
+    if getattr(task.get_coro(), "__qualname__", "").startswith("AsyncToSync."):
+        return caller_id == thread_id
+    return task.get_name() == blocking_call_name(thread_id)
 
 
 def is_abandoned(future: "asyncio.Future[Any]") -> bool:
@@ -53,12 +71,14 @@ def is_abandoned(future: "asyncio.Future[Any]") -> bool:
     )
 
 
-def _outers(future: "asyncio.Future[Any]", starter: object = None) -> Iterator[object]:
+def _outers(
+    future: "asyncio.Future[Any]", starter: object = None, *, endless: bool = False
+) -> Iterator[object]:
     for callback, _ in getattr(future, "_callbacks", None) or ():
-        yield from _woken_by(callback, future, starter)
+        yield from _woken_by(callback, future, starter, endless=endless)
 
 
-def _woken_by(callback: Any, future: object, starter: object) -> Iterable[object]:
+def _woken_by(callback: Any, future: object, starter: object, *, endless: bool) -> Iterable[object]:
     """The futures that stay pending until `future` calls this callback."""
     owner: Any = getattr(callback, "__self__", None)
     if isinstance(owner, asyncio.Task):
@@ -67,11 +87,13 @@ def _woken_by(callback: Any, future: object, starter: object) -> Iterable[object
     if getattr(function, "__module__", None) not in ("asyncio.tasks", "asyncio.taskgroups"):
         return []
     match function.__name__, _closure(function) if owner is None else getattr(owner, "__dict__", None):
+        case _, {"timeout_handle": timer} | {"_timeout_handle": timer} if endless and timer is not None:
+            return []
         case "_release_waiter", _:  # `wait_for`, before Python 3.12
             return list(callback.args)
         case "_on_task_done", {"_parent_task": parent} if starter:
             return [parent]
-        case "_inner_done_callback", _ if starter:
+        case "_inner_done_callback", _ if starter or (endless and isinstance(future, asyncio.Task)):
             return []
         case ("_on_completion", {"waiter": outer}) | ("_done_callback", {"outer": outer}) if (
             starter and outer.done()

@@ -10,13 +10,14 @@ cancelled call or a closed stream is waited for, as a thread is.
 `Dependents` has the `Offshoots` of a whole process. A *part* has those of one job's run, or of one work of a pool. What is
 started in a part belongs to the process too, so a part that nobody ends needs no cleanup. A lock's block is a `Watcher`, and needs no process.
 
-`Hooks` finds them. It is on the loop until the last node or block that has needed it ends. The hook in `Popen` stays while a loop or a
-thread needs it. Neither changes a call from code that belongs to no gated process or block.
+`Hooks` finds them. It is on the loop until the last node or block that has needed it ends. The hooks in `Popen` and asyncio's `Process` stay while a loop or a
+thread needs them. None changes a call from code that belongs to no gated process or block.
 """
 
 import asyncio
 import os
 import threading
+from asyncio.subprocess import Process
 from collections.abc import Callable, Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -56,7 +57,11 @@ class Watcher(Protocol):
     def __call__(self, constructor: Callable[..., Any], steps: Any, **options: Any) -> Any:
         """Create a task."""
 
-    def offshoots(self) -> "Offshoots | None": ...
+    def offshoots(self, *, single: bool) -> "Offshoots | None":
+        """Where new work is added. `single`: it is one thread or command."""
+
+    def follow(self, process: Process) -> None:
+        """Learn of the object through which a new command is awaited."""
 
 
 WATCHERS: ContextVar[tuple[Watcher, ...]] = ContextVar("quorate_watchers", default=())
@@ -89,8 +94,25 @@ class Offshoots:
 
     def __len__(self) -> int:
         """An open stream does not count, so that an entity which keeps one can become idle."""
-        commands = bool(self._ending) or (self._commands is not None and self._commands.running())
+        commands = bool(self._ending) or self.has_commands()
         return len(self.threads) + len(self.cleanups) + commands
+
+    def has_commands(self) -> bool:
+        return self._commands is not None and self._commands.running()
+
+    def delays_takeover(self) -> bool:
+        """Whether the next owner has to wait for the lease if a command survives this node. Any thread may ask."""
+        return True
+
+    def has_outside_work(self) -> bool:
+        return self.delays_takeover() and self.has_commands()
+
+    def add_thread(self, call: "ThreadCall") -> None:
+        """Call this before the function can begin."""
+        self.threads[call] = None
+
+    def note_command(self, pid: int) -> None:
+        """For subclasses: a command has started, in any thread."""
 
     @property
     def awaited(self) -> bool:
@@ -230,16 +252,16 @@ async def end_part(part: Offshoots, who: str) -> None:
         await ended.wait()
 
 
-def current_homes() -> list[Offshoots]:
+def current_homes(*, single: bool = False) -> list[Offshoots]:
     """To which an offshoot of the code that runs on the loop belongs: its process, then its part, and then its blocks."""
     if (owner := cast("Owner | None", DEPENDENTS.get())) is None:
-        return _homes_in_blocks()
+        return _homes_in_blocks(single=single)
     parts = [] if (part := PART.get()) is None else [part]
-    return [owner.offshoots(), *parts, *_homes_in_blocks()]
+    return [owner.offshoots(), *parts, *_homes_in_blocks(single=single)]
 
 
-def _homes_in_blocks() -> list[Offshoots]:
-    return [home for watcher in WATCHERS.get() if (home := watcher.offshoots()) is not None]
+def _homes_in_blocks(*, single: bool = True) -> list[Offshoots]:
+    return [home for watcher in WATCHERS.get() if (home := watcher.offshoots(single=single)) is not None]
 
 
 class ThreadCall:
@@ -254,6 +276,7 @@ class ThreadCall:
         "_finished",
         "_function",
         "_loop",
+        "_wait_cancelled",
         "abandoned",
         "future",
         "homes",
@@ -267,6 +290,7 @@ class ThreadCall:
     ) -> None:
         self._loop, self._function, self.homes, self.pid = loop, function, homes, os.getpid()
         self._begun = self._finished = self._cancelled = self.abandoned = False
+        self._wait_cancelled = False
         self.future: asyncio.Future[Any] | None = None  # while it is pending
         self.of_process = DEPENDENTS.get() is not None  # and not only of a block
         self.watchers = WATCHERS.get()  # `run_in_executor` passes no context on
@@ -294,10 +318,12 @@ class ThreadCall:
                     self._loop.call_soon_threadsafe(self.leave)
 
     def follow(self, future: "asyncio.Future[Any]") -> None:
-        for home in self.homes:
-            home.threads[self] = None
         self.future = future
         future.add_done_callback(self._done)
+
+    @property
+    def wait_cancelled(self) -> bool:
+        return self._wait_cancelled if self.future is None else self.future.cancelled()
 
     @property
     def waits(self) -> bool:
@@ -331,6 +357,7 @@ class ThreadCall:
 
     def _done(self, future: "asyncio.Future[Any]") -> None:
         self._cancelled = True
+        self._wait_cancelled = future.cancelled()
         self.future = None
         self.watchers = ()
         if self._finished or not self._begun:
@@ -444,11 +471,21 @@ class Hooks:
         owner = DEPENDENTS.get()
         if (owner is None and not WATCHERS.get()) or not _is_threaded(executor, func):
             return run(executor, func, *args)
-        homes = current_homes() if owner is not None and owner.loop is self._loop else _homes_in_blocks()
+        homes = (
+            current_homes(single=True)
+            if owner is not None and owner.loop is self._loop
+            else _homes_in_blocks()
+        )
         if not homes:
             return run(executor, func, *args)
         call = ThreadCall(self._loop, func, homes)
-        future = run(executor, call, *args)
+        for home in homes:
+            home.add_thread(call)
+        try:
+            future = run(executor, call, *args)
+        except BaseException:
+            call.leave()
+            raise
         call.follow(future)
         return future
 
@@ -462,17 +499,17 @@ def _is_threaded(executor: object, function: object) -> bool:
     return (executor is None or threads) and ordinary
 
 
-def _sets_of_command() -> list[Commands]:
-    """The sets to which a command of the running code belongs. Raises `ChildProcessError` in a thread that was given up."""
+def _sets_of_command() -> dict[Commands, Offshoots]:
+    """The sets to which a command of the running code belongs, with their homes. Raises `ChildProcessError` in a thread that was given up."""
     if (call := _THREAD.own_call()) is None:
-        homes = current_homes() if asyncio._get_running_loop() is not None else []
+        homes = current_homes(single=True) if asyncio._get_running_loop() is not None else []
     elif call.abandoned:
         raise ChildProcessError(
             "the command was not started, because the owner or the work that has started this thread has stopped"
         )
     else:
         homes = [*call.homes, *_homes_in_blocks()]  # the thread may run a loop of its own
-    return [one for home in homes for one in home.sets(in_thread=call is not None)]
+    return {one: home for home in homes for one in home.sets(in_thread=call is not None)}
 
 
 def _interruption() -> Callable[[], bool]:
@@ -484,14 +521,15 @@ def _interruption() -> Callable[[], bool]:
 
 
 @contextmanager
-def _starting(sets: list[Commands]) -> Generator[None]:
+def _starting(sets: dict[Commands, Offshoots]) -> Generator[None]:
     """An owner's command survives a kill of the node, so the next owner has to wait for the lease."""
-    started = suspend_proofs() if sets else None
+    homes = [home for home in sets.values() if home.delays_takeover()]
+    started = suspend_proofs() if homes else None
     try:
         yield
     finally:
         if started is not None:
-            suspend_proofs(sets[0].running)
+            suspend_proofs(homes[0].has_outside_work)
             started()
 
 
@@ -500,13 +538,21 @@ async def _start_command(start: Callable[..., Any], *args: Any, **options: Any) 
         options["env"] = marked(options.get("env"), sets)
     with _starting(sets):
         transport, protocol = await start(*args, **options)
-        for one in sets:
+        for one, home in sets.items():
             one.add(transport.get_pid(), _interruption())
+            home.note_command(transport.get_pid())
     return transport, protocol
 
 
 def _hook_popen(patches: Patches) -> None:
     patches.wrap(Popen, "__init__", _open_command)
+    patches.wrap(Process, "__init__", _open_process)
+
+
+def _open_process(init: Callable[..., None], process: Process, /, *args: Any, **options: Any) -> None:
+    init(process, *args, **options)
+    for watcher in WATCHERS.get():
+        watcher.follow(process)
 
 
 def _open_command(init: Callable[..., None], command: "Popen[Any]", /, *args: Any, **options: Any) -> None:
@@ -514,7 +560,8 @@ def _open_command(init: Callable[..., None], command: "Popen[Any]", /, *args: An
         options["env"] = marked(options.get("env"), sets)
     with _starting(sets):
         init(command, *args, **options)
-        for one in sets:
+        for one, home in sets.items():
             one.add(command.pid, _interruption())
+            home.note_command(command.pid)
     if (call := _THREAD.own_call()) is not None and call.abandoned:  # during the start
         command.kill()

@@ -1,7 +1,10 @@
 """The tasks, threads and commands of a lock's block. Cancelling the block does not end them, so they would act beside the next holder.
 
-A task is *joined* if the block has started it and waits for it, or has done so. Any other task may serve the whole program, as
-the worker of a shared pool does. It goes on with its threads and commands, unless the lock has `stop_all_tasks`.
+An interrupted block ends what it waits for. Anything else may serve the whole program, as the worker of a shared pool does.
+It goes on, unless the lock has `stop_all_tasks`.
+
+A task is *joined* if the block has started it and waits for it at the interruption. After a loss, an earlier wait counts too.
+A thread or a command (`Errand`) is taken if the block or a joined task waits for it, or if that wait was cancelled.
 
 * After a loss, a joined task resumes only for a cancellation. The others are held for some turns of the loop, so that a
   cancellation by the block's own cleanup, or by a task group of anyio, arrives before their next step.
@@ -10,6 +13,7 @@ the worker of a shared pool does. It goes on with its threads and commands, unle
 """
 
 import asyncio
+from asyncio.subprocess import Process
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any
@@ -20,18 +24,21 @@ from quorate.core.runtime.ports import Timer
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.servers.offshoots import Offshoots
 
+from .errands import BlockOffshoots, Errand, Waiter
+
 log = SafeLogger("quorate.registry")
 
 AGAIN_S = 1.0  # for cleaning up. Libraries may swallow a cancellation, as `wait_for` does before Python 3.12
 LOOK_S = 0.1  # between two looks at a lease whose end is not announced
 HELD_TURNS = 20  # a cancellation needs up to three for each level of tasks
+SPARE_ERRANDS = 64  # that may have ended before the list is pruned
 PATIENCE = (
     0.9  # of the exit deadline. The rest is for killed commands to end, before a stopping node frees the name
 )
 
 
 class BlockWork:
-    """What one block has started. `check` looks for a loss, and `leased` says whether the claim's session is still valid."""
+    """What one block has started. `check` looks for a loss, and `leased` says whether the name is still kept from others."""
 
     def __init__(
         self,
@@ -53,8 +60,12 @@ class BlockWork:
         self._stop_all_tasks = stop_all_tasks
         self._children: dict[asyncio.Task[Any], _ChildSteps] = {}
         self._starting: _ChildSteps | None = None  # an eager task takes its first step before it is listed
-        self._own = Offshoots(self._advance)  # of the block and its joined tasks
-        self._parts = [self._own]  # and those of tasks that were joined later
+        self.closed = False
+        self._waiter = Waiter()  # the heir of all joined tasks
+        self._errands: dict[Errand, None] = {}  # that are not taken
+        self._busy_errands = 0  # at the last count
+        self._own = BlockOffshoots(self, self._advance)  # of the block and its joined tasks
+        self._parts: list[Offshoots] = [self._own]  # and those that were taken later
         self._busy_parts = 1  # at the last count
         self._ending: set[asyncio.Task[Any]] = set()  # the joined tasks that have outlived the block
         self._deadline: Timer | None = None
@@ -65,7 +76,7 @@ class BlockWork:
 
     def start(self, create: Callable[[Any], Any], steps: Coroutine[Any, Any, Any]) -> Any:
         """Create a task."""
-        child = _ChildSteps(steps, asyncio.current_task())
+        child = _ChildSteps(steps, asyncio.current_task(), self._pass_waits)
         outer, self._starting = self._starting, child
         try:
             task = create(child)
@@ -73,27 +84,62 @@ class BlockWork:
             self._starting = outer
         child.check = self._check
         self._children[task] = child
+        if child.starter in self._children:
+            self._children[child.starter].started[task] = None
         task.add_done_callback(self._task_done)
         self.loop.call_soon(self._note_wait, task)  # `asyncio.wait` leaves no trace after it has returned
         return task
 
-    def offshoots(self) -> Offshoots | None:
-        """Where a thread or a command of the current task is added."""
+    def offshoots(self, *, single: bool) -> Offshoots | None:
+        """Where work of the current task is added. `single`: it is one thread or command."""
         task = asyncio.current_task()
-        if task is self._task:
-            return self._own
-        child = None if task is None else self._children.get(task, self._starting)
-        if child is None:
+        if task is None or self.current_waiter() is None:
             return None
-        if task is not None and self._note_wait(task):
+        if self._stop_all_tasks:
+            return self._own
+        if single:
+            return Errand(self, self._advance)
+        child = self._children.get(task, self._starting)
+        if child is None or self._is_joined(task):
             return self._own
         if child.offshoots is None:
             child.offshoots = Offshoots(self._advance)
         return child.offshoots
 
+    def current_waiter(self) -> Waiter | None:
+        """None in a task that the block has not started."""
+        task = asyncio.current_task()
+        if task is None or self.closed:
+            return None
+        if task is self._task:
+            return self._waiter
+        self._note_wait(task)
+        child = self._children.get(task, self._starting)
+        return None if child is None else child.waiter
+
+    def keep(self, errand: Errand) -> None:
+        """Remember an errand while it runs or is awaited."""
+        if len(self._errands) > 2 * self._busy_errands + SPARE_ERRANDS:
+            self._errands = {one: None for one in self._errands if one.open_waits or one}
+            self._busy_errands = len(self._errands)
+        self._errands[errand] = None
+
+    def follow(self, process: Process) -> None:
+        """Observe who waits for a new command."""
+        for errand in reversed(self._errands):
+            if errand.pid == process.pid:
+                errand.follow(process)
+                return
+
+    def close(self) -> None:
+        """Leave what still runs to itself."""
+        self.closed = True
+        self._errands.clear()
+
     def note_waits(self) -> None:
         """Call this before a cancellation reaches the block, and removes the traces of its wait."""
         self._joined()
+        self._take_errands(commands=False)  # after an inner timeout, a command may yet answer
 
     def lose(self) -> None:
         """Call this before each cancellation of the block."""
@@ -110,17 +156,24 @@ class BlockWork:
         self._resolve_after(HELD_TURNS, hold)
         self._arm_deadline()
 
-    def end(self, then: Callable[[], None]) -> None:
-        """Stop the work of a block that was interrupted, and call `then` when nothing is left of it."""
+    def end(self, then: Callable[[], None], *, lost: bool, gave_up: bool) -> None:
+        """Stop the work of a block that was interrupted, and call `then` when nothing is left of it.
+
+        `gave_up`: it has raised a timeout without a cancellation, as after `asyncio.wait(tasks, timeout=...)`.
+        """
+        self._lost |= lost
         for task, child in self._children.items():
-            if task.cancelling():  # as by the block's own cleanup
-                self._adopt(child)
+            if (gave_up and child.had_limit) or (child.was_awaited and task.cancelling()):
+                self._join(child)
         for task in self._joined():
             self._ending.add(task)
             if self._children[task].stopped or not task.cancelling():
                 task.cancel()
-        if self._lost:
-            self._report_others()
+        for task, child in self._children.items():
+            if task.cancelling() or (task.done() and child.was_awaited):  # as by the block's own cleanup
+                self._join(child)
+        self._take_errands()
+        self._report_others()
         self._arm_deadline()
         self._then = then
         if self._overdue:
@@ -129,37 +182,81 @@ class BlockWork:
             self._lease_ended()
         self._advance()
 
-    def _note_wait(self, task: "asyncio.Task[Any]") -> bool:
-        """Returns whether the task is joined."""
+    def _note_wait(self, task: "asyncio.Task[Any]") -> None:
         child = self._children.get(task)
-        if child is None:
-            return False
-        if not child.joined:
-            waiting = tasks_awaiting(task, starter=child.starter or task)
-            child.joined = self._stop_all_tasks or any(map(self._is_of_block, waiting))
-        if child.joined:
-            self._adopt(child)
-        return child.joined
+        if child is None or child.was_awaited:
+            return
+        starter = child.starter or task
+        if any(map(self._was_awaited, tasks_awaiting(task, starter=starter))):
+            child.was_awaited = True
+            child.had_limit = not any(
+                map(self._was_awaited, tasks_awaiting(task, starter=starter, endless=True))
+            )
 
-    def _is_of_block(self, task: "asyncio.Task[Any]") -> bool:
-        return task is self._task or (task in self._children and self._children[task].joined)
+    def _was_awaited(self, task: "asyncio.Task[Any]") -> bool:
+        return task is self._task or (task in self._children and self._children[task].was_awaited)
+
+    def _is_joined(self, task: "asyncio.Task[Any]") -> bool:
+        child = self._children.get(task)
+        return task is self._task or (child is not None and child.waiter.last_heir() is self._waiter)
 
     def _joined(self) -> "list[asyncio.Task[Any]]":
-        return [task for task in self._children if self._note_wait(task) and not task.done()]
+        """Join the tasks that the block waits for now, and return all that are joined."""
+        for task, child in self._children.items():
+            if (
+                self._stop_all_tasks
+                or self._is_joined(task)
+                or (self._lost and child.was_awaited)
+                or any(map(self._is_joined, tasks_awaiting(task, starter=child.starter or task)))
+            ):
+                self._join(child)
+        return [task for task in self._children if self._is_joined(task) and not task.done()]
+
+    def _pass_waits(self, child: "_ChildSteps") -> None:
+        """`note_waits` for the current task. The tasks that it waits for are joined if it is."""
+        current = asyncio.current_task()
+        if current is None:
+            return
+        for task in child.started:
+            if not self._is_joined(task) and current in tasks_awaiting(task, starter=current):
+                self._children[task].waiter.pass_to(child.waiter)
+
+    def _take_errands(self, *, commands: bool = True) -> None:
+        for errand in [one for one in self._errands if commands or one.call is not None]:
+            future = None if errand.call is None else errand.call.future
+            waiting = () if future is None else tasks_awaiting(future, starter=errand.task)
+            if errand.is_awaited_by(self._waiter) or any(map(self._is_joined, waiting)):
+                del self._errands[errand]
+                if errand.threads or errand.pid is not None:
+                    self._add_part(errand)
+
+    def _add_part(self, part: Offshoots) -> None:
+        if len(self._parts) > 2 * self._busy_parts + SPARE_ERRANDS:  # a leader's block may last for months
+            self._parts[1:] = dict.fromkeys(filter(None, self._parts[1:]))
+            self._busy_parts = len(self._parts)
+        self._parts.append(part)
+
+    def _join(self, child: "_ChildSteps") -> None:
+        child.was_awaited = True
+        child.waiter.pass_to(self._waiter)
+        self._adopt(child)
 
     def _adopt(self, child: "_ChildSteps") -> None:
-        """Make the threads and commands of a task those of the block."""
+        """Make a task's work on pools that of the block."""
         if child.offshoots is not None:
-            if len(self._parts) > 2 * self._busy_parts:  # a leader's block may last for months
-                self._parts[1:] = filter(None, self._parts[1:])
-                self._busy_parts = len(self._parts)
-            self._parts.append(child.offshoots)
+            self._add_part(child.offshoots)
             child.offshoots = None
 
     def _task_done(self, task: "asyncio.Task[Any]") -> None:
         child = self._children.pop(task)
+        starter = None if child.starter is None else self._children.get(child.starter)
         child.starter = None
-        if task.cancelled():
+        child.started.clear()
+        if starter is not None:
+            starter.started.pop(task, None)
+        if child.was_awaited or task.cancelled():
+            if child.waiter.last_heir() is not self._waiter:
+                child.waiter.pass_to(self._waiter if starter is None else starter.waiter)
             self._adopt(child)
         self._ending.discard(task)
         self._advance()
@@ -172,13 +269,25 @@ class BlockWork:
 
     def _report_others(self) -> None:
         others = [one for one in self._children if not (one.done() or one.cancelling())]
+        others = [one for one in others if self._lost or self._children[one].was_awaited]
         if others:
             log.warning(
-                "%s has lost its claim, but %d of the tasks that it has started go on, such as %s, because it was not awaiting "
+                "%s %s, but %d of the tasks that it has started go on, such as %s, because it was not awaiting "
                 "them. If they need the lock, start them in an asyncio.TaskGroup, or pass stop_all_tasks=True [advice]",
                 self._who,
+                "has lost its claim" if self._lost else "was interrupted",
                 len(others),
                 getattr(self._children[others[0]], "__qualname__", others[0].get_name()),
+            )
+
+    def _report_commands(self) -> None:
+        if pids := [one.pid for one in self._errands if one.has_commands()]:
+            log.warning(
+                "%s was interrupted, but %d of the commands that it has started go on, such as process %s, because it was not "
+                "awaiting them. If they need the lock, end them in a `finally` block, or pass stop_all_tasks=True [advice]",
+                self._who,
+                len(pids),
+                pids[0],
             )
 
     def _arm_deadline(self) -> None:
@@ -212,6 +321,7 @@ class BlockWork:
         self._abandon_offshoots()
 
     def _abandon_offshoots(self) -> None:
+        self._take_errands()
         for part in self._parts:
             part.abandon(self, log, self._who, overdue=self._leased())
         self._advance()
@@ -219,6 +329,7 @@ class BlockWork:
     def _advance(self) -> None:
         if self._then is None or self._ending:
             return
+        self._take_errands()
         for part in self._parts:
             part.stop(self, log, self._who)
         if any(part.awaited for part in self._parts):
@@ -226,6 +337,7 @@ class BlockWork:
         for timer in (self._deadline, self._next_look):
             if timer is not None:
                 timer.cancel()
+        self._report_commands()
         then, self._then = self._then, None
         then()
 
@@ -238,11 +350,20 @@ def timers_of(kernel: Kernel, loop: asyncio.AbstractEventLoop) -> Callable[..., 
 class _ChildSteps(Coroutine[Any, Any, Any]):
     """The coroutine of a task that a block has started. To debuggers it looks like the wrapped coroutine."""
 
-    def __init__(self, steps: Coroutine[Any, Any, Any], starter: "asyncio.Task[Any] | None") -> None:
+    def __init__(
+        self,
+        steps: Coroutine[Any, Any, Any],
+        starter: "asyncio.Task[Any] | None",
+        on_cancel: "Callable[[_ChildSteps], None]",
+    ) -> None:
         self._steps = steps
+        self._on_cancel = on_cancel
         self.check: Callable[[], None] = lambda: None  # before each step
         self.starter = starter
-        self.joined = False
+        self.started: dict[asyncio.Task[Any], None] = {}
+        self.waiter = Waiter()
+        self.was_awaited = False  # by the block, at any time
+        self.had_limit = False  # that wait had a timeout which cancels nothing
         self.offshoots: Offshoots | None = None  # until it is joined
         self.hold: asyncio.Future[None] | None = (
             None  # until this is done, it resumes only for a cancellation
@@ -259,6 +380,8 @@ class _ChildSteps(Coroutine[Any, Any, Any]):
         self.check()
         error = value or error
         cancelled = isinstance(error, asyncio.CancelledError)
+        if cancelled:
+            self._on_cancel(self)
         if self.abandoned:
             with suppress(RuntimeError):  # its cleanup awaits
                 self._steps.close()

@@ -36,6 +36,7 @@ class Claim:
         "_over",
         "_session",
         "fence",
+        "forced",
         "key",
         "name",
         "of_block",
@@ -58,6 +59,7 @@ class Claim:
         self.successor: Pid | None = None
         """The process that has taken the name with `replace=True`, if any."""
         self.of_block = False  # for the registry: it is a lock's, so the name stays until its block has ended
+        self.forced = False  # for the registry: an operator has freed the name without that wait
         self._session = session
         self._over = False
         self._leaving = False

@@ -1,7 +1,7 @@
 """Refuses a lock whose holder waits for the caller. Both would wait for ever, and keep the name from the whole cluster.
 
 A block is known by its context, because a pool lends the thread of an open block to other requests. But background work inherits
-that context too, and may wait for its turn. So a caller is refused only if the holder's wait can be seen. If it cannot, a warning follows.
+that context too, and may wait for its turn. So a caller is refused only if the holder's wait can be seen, and shows no timeout. Otherwise a warning follows.
 """
 
 import asyncio
@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
 from quorate.core import Kernel
-from quorate.core.deadlocks.awaiters import blocks_a_thread, tasks_awaiting
+from quorate.core.deadlocks.awaiters import asgiref_caller, blocks_thread, tasks_awaiting
 from quorate.core.runtime.ports import Timer
 from quorate.core.servers.offshoots import WATCHERS, ThreadCall, current_thread_call
 
@@ -83,18 +83,21 @@ class _NestedWait:
         self._call = call
         self._blocking = blocking
         self._task = _current_task()
+        self._caller_id = asgiref_caller()
         self._on_its_loop = holder.task is not None and holder.task.get_loop() is asyncio._get_running_loop()
         self._in_its_thread = isinstance(holder, SyncBlock) and holder.thread is threading.current_thread()
 
     def _is_awaited(self) -> bool:
         holder = self._holder
-        tasks = [] if self._task is None else [self._task, *tasks_awaiting(self._task)]
+        tasks = [] if self._task is None else [self._task, *tasks_awaiting(self._task, endless=True)]
         if self._on_its_loop:
             return holder.task in tasks
         if isinstance(holder, SyncBlock):
-            return self._in_its_thread or any(map(blocks_a_thread, tasks))
+            return self._in_its_thread or any(
+                blocks_thread(one, holder.thread.ident, self._caller_id) for one in tasks
+            )
         future = None if self._call is None else self._call.future
-        return future is not None and holder.task in tasks_awaiting(future)
+        return future is not None and holder.task in tasks_awaiting(future, endless=True)
 
     async def run(self, acquiring: Coroutine[Any, Any, T]) -> T:
         if self._blocking and (self._on_its_loop or self._in_its_thread):

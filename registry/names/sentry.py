@@ -11,7 +11,9 @@ The task factory and the loop's hooks tell the sentry what the block starts. `bl
 
 import asyncio
 import logging
-from collections.abc import Callable
+import sys
+from asyncio.subprocess import Process
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, cast
 
@@ -27,6 +29,20 @@ from .claim import Claim
 log = logging.getLogger("quorate.registry")
 
 _INTERRUPTIONS = (asyncio.CancelledError, TimeoutError, KeyboardInterrupt)
+
+
+def _reasons(error: BaseException | None, earlier: BaseException | None) -> Iterator[BaseException]:
+    """An error, the members of its groups, and the errors that they have replaced since `earlier`."""
+    seen = {id(earlier)}
+    stack = [error]
+    while stack:
+        one = stack.pop()
+        if one is not None and id(one) not in seen:
+            seen.add(id(one))
+            yield one
+            stack += [one.__cause__, one.__context__]
+            if isinstance(one, BaseExceptionGroup):
+                stack += one.exceptions
 
 
 class Sentry:
@@ -52,10 +68,12 @@ class Sentry:
         self._loop = loop = task.get_loop()
         self._claim = claim
         self._left_s = left_s
-        self._leased = leased
+        self._leased = lambda: leased() and not claim.forced
         self._stop_all_tasks = stop_all_tasks
         self._call_later = timers_of(kernel, loop)
         self._earlier = task.cancelling()
+        self._earlier_error = sys.exception()  # the block may be part of a handler
+        self._gave_up = False  # it has ended without a cancellation
         self._cancellations = 0
         self.ended = self._warned = False
         self._work: BlockWork | None = None  # from the first thing that the block starts
@@ -85,10 +103,15 @@ class Sentry:
             return constructor(steps, **options)
         return work.start(partial(constructor, **options), cast(Any, steps))
 
-    def offshoots(self) -> Offshoots | None:
+    def offshoots(self, *, single: bool) -> Offshoots | None:
         """Where a thread or a command that is being started is added."""
         work = self._work_here()
-        return None if work is None else work.offshoots()
+        return None if work is None else work.offshoots(single=single)
+
+    def follow(self, process: Process) -> None:
+        """Observe who waits for a new command."""
+        if (work := self._work_here()) is not None:
+            work.follow(process)
 
     def _work_here(self) -> BlockWork | None:
         if not self._watches or asyncio._get_running_loop() is not self._loop:
@@ -118,7 +141,10 @@ class Sentry:
         self._timer.cancel()
         self.task.remove_done_callback(self._warn)
         WATCHERS.set(self._around())
-        stops_work = self._work is not None and (isinstance(error, _INTERRUPTIONS) or not self._left_s())
+        reasons = [one for one in _reasons(error, self._earlier_error) if isinstance(one, _INTERRUPTIONS)]
+        self._earlier_error = None
+        self._gave_up = not any(isinstance(one, asyncio.CancelledError) for one in reasons)
+        stops_work = self._work is not None and (bool(reasons) or not self._left_s())
         if not stops_work or asyncio._get_running_loop() is not self._loop:
             self._leave_loop()
         for _ in range(self._cancellations):
@@ -149,7 +175,7 @@ class Sentry:
             over.set_result(None)
 
         assert self._work is not None
-        self._work.end(ended)
+        self._work.end(ended, lost=not self._left_s(), gave_up=self._gave_up)
         waited = False
         try:
             if over.done() or not isinstance(error, GeneratorExit):
@@ -162,6 +188,8 @@ class Sentry:
 
     def _leave_loop(self) -> None:
         self._watches = False
+        if self._work is not None:
+            self._work.close()
         self._work = None
         self._factory.marks.discard(self)
         self._factory.leave_if_unused()

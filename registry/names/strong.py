@@ -630,6 +630,7 @@ class StrongNames:
         else:
             reason = ConflictLost(claim.name, fence, successor)
             claim.successor = successor
+        claim.forced = force
         if claim.of_block and not force:
             claim.end()
         else:

@@ -6,15 +6,17 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from contextvars import Context
+from contextvars import Context, copy_context
 from itertools import count
 
 import pytest
 from asgiref.sync import async_to_sync, sync_to_async
 
 import quorate
+from quorate.core.runtime.lifelines import PROOFS
 from quorate.loop import run_command
 from quorate.registry.names import nesting
+from quorate.registry.names.survey import NameSurvey
 
 
 class Booker(quorate.Durable):
@@ -104,7 +106,14 @@ def place(request, patient):
     return asyncio.run if request.param == "asyncio" else run_command, patient.lock
 
 
-@pytest.mark.parametrize("join", [lambda work: work, asyncio.gather])
+@pytest.mark.parametrize(
+    "join",
+    [
+        asyncio.to_thread,
+        lambda work: asyncio.gather(asyncio.to_thread(work)),
+        lambda work: sync_to_async(work)(),
+    ],
+)
 def test_a_cancelled_block_keeps_its_lock_until_its_thread_has_ended(place, join):
     run, lock = place
 
@@ -117,7 +126,7 @@ def test_a_cancelled_block_keeps_its_lock_until_its_thread_has_ended(place, join
 
         async def block():
             async with lock("x"):
-                await join(asyncio.to_thread(bill))
+                await join(bill)
 
         holder = asyncio.create_task(block())
         await begun.wait()
@@ -135,7 +144,8 @@ def test_a_cancelled_block_keeps_its_lock_until_its_thread_has_ended(place, join
 
 
 @pytest.mark.parametrize("error", [TimeoutError, KeyError])
-def test_a_timeout_ends_the_commands_of_a_block_but_not_those_of_a_shared_pool(place, error):
+@pytest.mark.parametrize("stop_all_tasks", [False, True])
+def test_a_command_that_nobody_awaits_goes_on_unless_all_tasks_stop(place, error, stop_all_tasks, caplog):
     run, lock = place
     commands = []
 
@@ -144,7 +154,7 @@ def test_a_timeout_ends_the_commands_of_a_block_but_not_those_of_a_shared_pool(p
 
     async def main():
         with suppress(error):
-            async with lock("x"):
+            async with lock("x", stop_all_tasks=stop_all_tasks):
                 await start()
                 pool = asyncio.create_task(start())
                 await asyncio.shield(pool)
@@ -152,11 +162,105 @@ def test_a_timeout_ends_the_commands_of_a_block_but_not_those_of_a_shared_pool(p
 
     try:
         run(main())
-        assert [one.poll() is None for one in commands] == [error is KeyError, True]
+        assert [one.poll() is None for one in commands] == [error is KeyError or not stop_all_tasks] * 2
+        assert ("go on" in caplog.text) == (error is TimeoutError and not stop_all_tasks)
     finally:
         for one in commands:
             one.kill()
             one.wait()
+
+
+@pytest.mark.parametrize("how", ["wait", "communicate", "read"])
+def test_a_timeout_ends_only_the_command_that_is_awaited(place, how):
+    run, lock = place
+
+    async def main():
+        with suppress(TimeoutError):
+            async with lock("x"):
+                shared = await asyncio.create_subprocess_exec(
+                    "cat", stdin=subprocess.PIPE, stdout=subprocess.PIPE
+                )
+                shared.stdin.write(b"a")
+                await shared.stdout.read(1)
+                reader = asyncio.create_task(shared.stdout.read(1))
+                own = await asyncio.create_subprocess_exec("sleep", "20", stdout=subprocess.PIPE)
+                await asyncio.wait_for(getattr(own.stdout if how == "read" else own, how)(), 0.01)
+        shared.stdin.close()
+        await reader
+        await own.communicate()
+        assert own.returncode < 0 and await shared.wait() == 0
+
+    run(main())
+
+
+def test_a_timeout_leaves_background_threads_alone(cluster):
+    async def main():
+        loop, done = asyncio.get_running_loop(), threading.Event()
+        with ThreadPoolExecutor(1) as pool:
+            with suppress(TimeoutError):
+                async with cluster.lock("x"), asyncio.timeout(0):
+                    calls = [loop.run_in_executor(pool, done.wait) for _ in range(2)]
+                    await asyncio.shield(calls[1])
+            done.set()
+            assert all(await asyncio.gather(*calls))
+
+    asyncio.run(main())
+
+
+def test_a_forced_release_kills_a_command_immediately(patient):
+    async def main():
+        registry = patient.node.registry
+        with pytest.raises(quorate.ClaimLost):
+            async with registry.lock("x") as claim:
+                command = await asyncio.create_subprocess_shell(
+                    "trap '' TERM; echo; exec sleep 20", stdout=subprocess.PIPE
+                )
+                await command.stdout.readline()
+                release = asyncio.create_task(NameSurvey(registry).release("x", claim.fence, force=True))
+                await command.wait()
+        await release
+        await command.communicate()
+        assert command.returncode < 0
+
+    patient.run(main())
+
+
+def test_a_command_delays_a_takeover_only_until_its_block_has_ended(patient):
+    suspensions = set()
+
+    def suspend(runs):
+        suspensions.add(runs)
+        return lambda: suspensions.discard(runs)
+
+    async def main():
+        async with patient.lock("x"):
+            command = await asyncio.create_subprocess_exec("cat", stdin=subprocess.PIPE)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(0):
+                    await command.wait()
+            assert any(runs() for runs in suspensions)
+        remains = any(runs() for runs in suspensions)
+        await command.communicate(b"\n")
+        assert not remains
+
+    PROOFS.add(suspend)
+    try:
+        asyncio.run(main())
+    finally:
+        PROOFS.discard(suspend)
+
+
+def test_another_thread_with_the_context_of_a_block_waits_for_its_turn(patient, monkeypatch):
+    monkeypatch.setattr(nesting, "PROBE_S", 0.001)
+
+    async def job():
+        async with patient.lock("x", wait_s=0.03):
+            pass
+
+    with ThreadPoolExecutor(1) as pool, patient.lock("x"):
+        for inner in (async_to_sync(job), lambda: patient.run(job())):
+            with pytest.raises(quorate.NameTaken):
+                pool.submit(copy_context().run, inner).result()
 
 
 def test_a_request_waits_for_a_block_that_another_has_opened_in_its_thread(patient):

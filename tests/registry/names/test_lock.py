@@ -279,6 +279,51 @@ def test_a_cancelled_block_ends_tasks_that_it_has_begun_to_await_later(join):
     play(scenario)
 
 
+@pytest.mark.parametrize("how", ["plain", "in a task", "in a group", "translated", "raised"])
+def test_a_timeout_ends_only_the_tasks_that_are_still_awaited(how):
+    async def scenario(names):
+        tasks = []
+
+        async def work():
+            tasks.append(asyncio.create_task(forever()))
+            if how == "raised":
+                await asyncio.wait(tasks, timeout=0)
+                await turns()
+                raise TimeoutError
+            try:
+                async with asyncio.timeout(0):
+                    await asyncio.wait(tasks)
+            finally:
+                if how == "translated":
+                    raise KeyError
+
+        with pytest.raises((TimeoutError, KeyError, ExceptionGroup)):
+            async with names["a"].lock("x"):
+                reader = asyncio.create_task(forever())
+                await asyncio.wait(
+                    [reader, asyncio.create_task(turns())], return_when=asyncio.FIRST_COMPLETED
+                )
+                await {"in a task": asyncio.gather, "in a group": in_group}.get(how, lambda one: one)(work())
+        assert tasks[0].cancelled() and reader.cancel()
+
+    play(scenario)
+
+
+def test_a_task_waits_for_a_block_that_awaits_it_for_a_limited_time():
+    async def scenario(names):
+        async def body():
+            tasks.append(asyncio.create_task(hold(names["a"].lock("x"))))
+            await asyncio.wait(tasks, timeout=999)
+
+        tasks = []
+        holder = await begun(names, hold(names["a"].lock("x"), body))
+        await names.clock.pass_time(2)
+        assert not tasks[0].done()
+        holder.cancel()
+
+    play(scenario)
+
+
 @pytest.mark.parametrize("again", [False, True])
 def test_a_cancelled_block_keeps_its_lock_until_a_stubborn_task_is_abandoned(again, caplog):
     async def scenario(names):
