@@ -40,7 +40,7 @@ ON_USE = """
     operations.inspection operations.typed_names registry.names.bulk registry.names.listing registry.namespace
     registry.names.replacements registry.placement.forecast registry.states.acceptance registry.states.address watchdog.keeper
     operations.names registry.names.survey registry.names.standbys registry.names.lock registry.names.sentry
-    registry.names.block_work registry.names.nesting
+    registry.names.block_work registry.names.errands registry.names.nesting
     registry.durable.way_back registry.entities.imports registry.entities.lines
 """
 

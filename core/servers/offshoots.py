@@ -10,14 +10,13 @@ cancelled call or a closed stream is waited for, as a thread is.
 `Dependents` has the `Offshoots` of a whole process. A *part* has those of one job's run, or of one work of a pool. What is
 started in a part belongs to the process too, so a part that nobody ends needs no cleanup. A lock's block is a `Watcher`, and needs no process.
 
-`Hooks` finds them. It is on the loop until the last node or block that has needed it ends. The hooks in `Popen` and asyncio's `Process` stay while a loop or a
-thread needs them. None changes a call from code that belongs to no gated process or block.
+`Hooks` finds them. It is on the loop until the last node or block that has needed it ends. The hook in `Popen` stays while a loop or a
+thread needs it. Neither changes a call from code that belongs to no gated process or block.
 """
 
 import asyncio
 import os
 import threading
-from asyncio.subprocess import Process
 from collections.abc import Callable, Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -59,9 +58,6 @@ class Watcher(Protocol):
 
     def offshoots(self, *, single: bool) -> "Offshoots | None":
         """Where new work is added. `single`: it is one thread or command."""
-
-    def follow(self, process: Process) -> None:
-        """Learn of the object through which a new command is awaited."""
 
 
 WATCHERS: ContextVar[tuple[Watcher, ...]] = ContextVar("quorate_watchers", default=())
@@ -111,8 +107,8 @@ class Offshoots:
         """Call this before the function can begin."""
         self.threads[call] = None
 
-    def note_command(self, pid: int) -> None:
-        """For subclasses: a command has started, in any thread."""
+    def note_command(self, pid: int, takes_input: Callable[[], bool]) -> None:
+        """For subclasses: a command has started, in any thread. `takes_input` says whether a pipe to its input is open."""
 
     @property
     def awaited(self) -> bool:
@@ -538,21 +534,15 @@ async def _start_command(start: Callable[..., Any], *args: Any, **options: Any) 
         options["env"] = marked(options.get("env"), sets)
     with _starting(sets):
         transport, protocol = await start(*args, **options)
+        stdin = transport.get_pipe_transport(0)
         for one, home in sets.items():
             one.add(transport.get_pid(), _interruption())
-            home.note_command(transport.get_pid())
+            home.note_command(transport.get_pid(), lambda: stdin is not None and not stdin.is_closing())
     return transport, protocol
 
 
 def _hook_popen(patches: Patches) -> None:
     patches.wrap(Popen, "__init__", _open_command)
-    patches.wrap(Process, "__init__", _open_process)
-
-
-def _open_process(init: Callable[..., None], process: Process, /, *args: Any, **options: Any) -> None:
-    init(process, *args, **options)
-    for watcher in WATCHERS.get():
-        watcher.follow(process)
 
 
 def _open_command(init: Callable[..., None], command: "Popen[Any]", /, *args: Any, **options: Any) -> None:
@@ -560,8 +550,9 @@ def _open_command(init: Callable[..., None], command: "Popen[Any]", /, *args: An
         options["env"] = marked(options.get("env"), sets)
     with _starting(sets):
         init(command, *args, **options)
+        stdin = command.stdin
         for one, home in sets.items():
             one.add(command.pid, _interruption())
-            home.note_command(command.pid)
+            home.note_command(command.pid, lambda: stdin is not None and not stdin.closed)
     if (call := _THREAD.own_call()) is not None and call.abandoned:  # during the start
         command.kill()

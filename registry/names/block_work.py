@@ -4,7 +4,7 @@ An interrupted block ends what it waits for. Anything else may serve the whole p
 It goes on, unless the lock has `stop_all_tasks`.
 
 A task is *joined* if the block has started it and waits for it at the interruption. After a loss, an earlier wait counts too.
-A thread or a command (`Errand`) is taken if the block or a joined task waits for it, or if that wait was cancelled.
+A thread is taken if the block or a joined task waits for it, or if that wait was cancelled. For commands, see `errands.py`.
 
 * After a loss, a joined task resumes only for a cancellation. The others are held for some turns of the loop, so that a
   cancellation by the block's own cleanup, or by a task group of anyio, arrives before their next step.
@@ -13,7 +13,6 @@ A thread or a command (`Errand`) is taken if the block or a joined task waits fo
 """
 
 import asyncio
-from asyncio.subprocess import Process
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from typing import Any
@@ -118,18 +117,11 @@ class BlockWork:
         return None if child is None else child.waiter
 
     def keep(self, errand: Errand) -> None:
-        """Remember an errand while it runs or is awaited."""
+        """Remember an errand while it runs."""
         if len(self._errands) > 2 * self._busy_errands + SPARE_ERRANDS:
-            self._errands = {one: None for one in self._errands if one.open_waits or one}
+            self._errands = dict.fromkeys(filter(None, self._errands))
             self._busy_errands = len(self._errands)
         self._errands[errand] = None
-
-    def follow(self, process: Process) -> None:
-        """Observe who waits for a new command."""
-        for errand in reversed(self._errands):
-            if errand.pid == process.pid:
-                errand.follow(process)
-                return
 
     def close(self) -> None:
         """Leave what still runs to itself."""
@@ -225,7 +217,7 @@ class BlockWork:
         for errand in [one for one in self._errands if commands or one.call is not None]:
             future = None if errand.call is None else errand.call.future
             waiting = () if future is None else tasks_awaiting(future, starter=errand.task)
-            if errand.is_awaited_by(self._waiter) or any(map(self._is_joined, waiting)):
+            if errand.is_work_of(self._waiter) or any(map(self._is_joined, waiting)):
                 del self._errands[errand]
                 if errand.threads or errand.pid is not None:
                     self._add_part(errand)
@@ -283,8 +275,8 @@ class BlockWork:
     def _report_commands(self) -> None:
         if pids := [one.pid for one in self._errands if one.has_commands()]:
             log.warning(
-                "%s was interrupted, but %d of the commands that it has started go on, such as process %s, because it was not "
-                "awaiting them. If they need the lock, end them in a `finally` block, or pass stop_all_tasks=True [advice]",
+                "%s was interrupted, but %d of the commands that it has started go on, such as process %s, because they may "
+                "be shared. If they need the lock, end them in a `finally` block, or pass stop_all_tasks=True [advice]",
                 self._who,
                 len(pids),
                 pids[0],

@@ -1,12 +1,13 @@
-"""The single threads and commands of a lock's block, and who waits for each. One that the block does not wait for may be shared."""
+"""The single threads and commands of a lock's block, and whether each is its own work or may serve the whole program.
+
+uvloop does not show who waits for a command. So a command is the work of the task that has started it, unless a pipe to its
+input is open: a helper that takes requests, such as a browser's driver, may be shared.
+"""
 
 import asyncio
-from asyncio.subprocess import Process
-from collections.abc import Awaitable, Callable
-from functools import partial
-from typing import Any, Protocol
+from collections.abc import Callable
+from typing import Protocol
 
-from quorate.core.runtime.lifelines import suspend_proofs
 from quorate.core.servers.offshoots import Offshoots, ThreadCall
 
 
@@ -55,58 +56,25 @@ class Errand(BlockOffshoots):
         self.call: ThreadCall | None = None
         self.pid: int | None = None  # of the latest command
         self.task = asyncio.current_task()  # that has started it
-        self.open_waits = 0
         self._starter = block.current_waiter()
-        self._waiters: dict[object, set[Waiter]] = {}  # by the process or its stream
-        self._was_cancelled = False
+        self._takes_input: Callable[[], bool] = lambda: False
 
     def add_thread(self, call: ThreadCall) -> None:
         super().add_thread(call)
         self.call = call
         self._block.keep(self)
 
-    def note_command(self, pid: int) -> None:
+    def note_command(self, pid: int, takes_input: Callable[[], bool]) -> None:
         self.pid = pid
         if self.call is None:
+            self._takes_input = takes_input
             self._block.keep(self)
 
     def delays_takeover(self) -> bool:
-        return super().delays_takeover() and bool(self.threads or self._waiters)
+        return super().delays_takeover() and (self.call is None or bool(self.threads))
 
-    def is_awaited_by(self, waiter: Waiter) -> bool:
-        """Whether it waits for the command, or its wait for the command or the thread was cancelled."""
-        if self.call is not None:
-            return (
-                self.call.wait_cancelled and self._starter is not None and self._starter.last_heir() is waiter
-            )
-        return any(one.last_heir() is waiter for some in self._waiters.values() for one in some)
-
-    def follow(self, process: Process) -> None:
-        """Observe the waits of this one object, because uvloop does not show them. `communicate` consists of these."""
-        for source, name in (
-            (process, "wait"),
-            (process.stdin, "drain"),
-            (process.stdout, "_wait_for_data"),
-            (process.stderr, "_wait_for_data"),
-        ):
-            if (wait := getattr(source, name, None)) is not None:
-                setattr(source, name, partial(self._wait, source, wait))
-
-    async def _wait(self, source: object, wait: Callable[..., Awaitable[Any]], *args: Any) -> Any:
-        waiter = self._block.current_waiter()
-        if waiter is None:
-            return await wait(*args)
-        self._waiters[source] = {waiter, *(one.last_heir() for one in self._waiters.get(source, ()))}
-        self.open_waits += 1
-        self._block.keep(self)
-        suspend_proofs(self.has_outside_work)
-        try:
-            result = await wait(*args)
-        except asyncio.CancelledError:
-            self._was_cancelled = True
-            raise
-        finally:
-            self.open_waits -= 1
-        if not (self._was_cancelled and isinstance(source, Process)):  # a cleanup may leave descendants
-            self._waiters.pop(source, None)
-        return result
+    def is_work_of(self, waiter: Waiter) -> bool:
+        """A thread counts only if its wait was cancelled."""
+        if self._starter is None or self._starter.last_heir() is not waiter:
+            return False
+        return not self._takes_input() if self.call is None else self.call.wait_cancelled

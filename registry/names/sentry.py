@@ -12,7 +12,6 @@ The task factory and the loop's hooks tell the sentry what the block starts. `bl
 import asyncio
 import logging
 import sys
-from asyncio.subprocess import Process
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, cast
@@ -107,11 +106,6 @@ class Sentry:
         """Where a thread or a command that is being started is added."""
         work = self._work_here()
         return None if work is None else work.offshoots(single=single)
-
-    def follow(self, process: Process) -> None:
-        """Observe who waits for a new command."""
-        if (work := self._work_here()) is not None:
-            work.follow(process)
 
     def _work_here(self) -> BlockWork | None:
         if not self._watches or asyncio._get_running_loop() is not self._loop:

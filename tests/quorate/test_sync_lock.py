@@ -145,7 +145,9 @@ def test_a_cancelled_block_keeps_its_lock_until_its_thread_has_ended(place, join
 
 @pytest.mark.parametrize("error", [TimeoutError, KeyError])
 @pytest.mark.parametrize("stop_all_tasks", [False, True])
-def test_a_command_that_nobody_awaits_goes_on_unless_all_tasks_stop(place, error, stop_all_tasks, caplog):
+def test_a_timeout_ends_the_command_of_a_shielded_task_only_if_all_tasks_stop(
+    place, error, stop_all_tasks, caplog
+):
     run, lock = place
     commands = []
 
@@ -162,7 +164,10 @@ def test_a_command_that_nobody_awaits_goes_on_unless_all_tasks_stop(place, error
 
     try:
         run(main())
-        assert [one.poll() is None for one in commands] == [error is KeyError or not stop_all_tasks] * 2
+        assert [one.poll() is None for one in commands] == [
+            error is KeyError,
+            error is KeyError or not stop_all_tasks,
+        ]
         assert ("go on" in caplog.text) == (error is TimeoutError and not stop_all_tasks)
     finally:
         for one in commands:
@@ -171,7 +176,7 @@ def test_a_command_that_nobody_awaits_goes_on_unless_all_tasks_stop(place, error
 
 
 @pytest.mark.parametrize("how", ["wait", "communicate", "read"])
-def test_a_timeout_ends_only_the_command_that_is_awaited(place, how):
+def test_a_timeout_ends_a_command_unless_it_takes_input(place, how):
     run, lock = place
 
     async def main():
