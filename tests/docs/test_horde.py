@@ -106,7 +106,7 @@ def test_a_singleton_is_created_listed_moved_and_ended():
         assert await room.call(Room.enter) == ("rooms/7", 1, 10)
         assert [(one.name, one.owner) for one in a.singletons.status()] == [("rooms/7", b.name)]
         assert a.singletons.count() == 1
-        assert await a.registry.whereis("rooms/7") is None
+        assert await a.registry.whereis("rooms/7") == room
 
         async with a.groups.watch("rooms") as changes:
             assert (await anext(changes)).now.pid.node == b.name
