@@ -209,7 +209,10 @@ class NoProcess(CallError):
 
 
 class NodeDown(CallError, metaclass=_CaughtByOutcome):
-    """The link to the callee's node was lost. The outcome is unknown, unless this is a `NotConnected`."""
+    """The link to the callee's node was lost, or the caller's node is stopping.
+
+    The outcome is unknown, unless this is a `NotConnected`.
+    """
 
 
 class CalleeExited(CallError, metaclass=_CaughtByOutcome):

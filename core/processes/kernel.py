@@ -17,7 +17,7 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from quorate.core.errors import Busy, CallCycle, CallError, EncodeError, QuorateError, RemoteError
+from quorate.core.errors import Busy, CallCycle, CallError, EncodeError, NoProcess, QuorateError, RemoteError
 from quorate.core.runtime.ports import Clock
 from quorate.core.runtime.safe_logger import LimitedLogger, SafeLogger, Summaries
 from quorate.core.runtime.slices import Overtime
@@ -113,6 +113,7 @@ class Kernel:
         self._dispatching = False
         self._slices = 0  # that wait for the next turn of the loop
         self._stopping = False
+        self._stop_announced = False
         self._empty: asyncio.Future[None] | None = None
 
     # -- the table -----------------------------------------------------------------------------------------
@@ -242,11 +243,16 @@ class Kernel:
         if cell is not None:
             cell.begin_exit(reason)
 
+    def announce_stop(self) -> None:
+        """The node begins to end its processes. From now on, a call that finds no process names the stop."""
+        self._stop_announced = True
+
     async def stop(self) -> None:
         """Make all processes exit with the reason "shutdown", even if they trap exits, and wait until all are dead.
 
         Supervisors stop their own children, in their usual order.
         """
+        self.announce_stop()
         self._stopping = True
         for cell in list(self.cells.values()):
             parent_info = self.parents.get(cell.pid.serial)
@@ -371,7 +377,10 @@ class Kernel:
         """Handle a request without a receiving process. It may be for a service of the node itself."""
         service = self.services.get(request.method) if to in (self.pid, node_itself(self.name)) else None
         if service is None:
-            request.fail(no_process(to, self.name))
+            missing = no_process(to, self.name)
+            if self._stop_announced:
+                missing = NoProcess(f"{self.name} is stopping, and {missing}")
+            request.fail(missing)
             return
         try:
             service(request)

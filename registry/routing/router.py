@@ -615,6 +615,8 @@ class SingletonProxy:
             return NotConnected(
                 f"{self._forbidden()}, so nothing was sent to the {noun_of(self.name)} {term!r}, which runs there"
             )
+        if failure is Failure.UNKNOWN and self.router.closed:
+            return NodeDown(f"{node} is stopping during its call to {term!r}, so the outcome is unknown")
         if failure is Failure.UNKNOWN:
             return NodeDown(
                 f"the link to the owner of {term!r} was lost during the call, so the outcome is unknown"
@@ -834,6 +836,7 @@ class Router:
     async def close(self) -> None:
         """Stop the proxies, and fail the calls that wait."""
         self.closed = True
+        self.kernel.announce_stop()
         while self._proxies:
             for name in list(islice(self._proxies, CLOSED_AT_ONCE)):
                 proxy = self._proxies.pop(name)
