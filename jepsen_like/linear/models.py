@@ -329,6 +329,8 @@ class Tenure:
     def __str__(self) -> str:
         if self.owner is None:
             return "free" if self.highest < 0 else f"free after fence {self.highest}"
+        if self.highest < 0:  # a singleton
+            return self.owner
         fence = f"fence {self.highest} or more" if self.fence is None else f"fence {self.fence}"
         return f"{self.owner} with {fence}"
 

@@ -18,6 +18,8 @@ already has the name under the same fence. A registration without a reply may ha
 A registration that was invoked with a "wait_s" above 0, or has failed with {"error": "cancelled"}, is *tentative*: its owner may
 get and lose the free name under fences that the call never returned. Nothing else frees a name, not even a replacement. The owner
 that it replaces has to invoke an unregister.
+
+`singletons.py` has the operations on the names of singletons.
 """
 
 from collections.abc import Callable
@@ -38,8 +40,9 @@ from .models import (
     malformed,
     value_of,
 )
+from .singletons import SINGLETON_FUNCTIONS, singleton_effect
 
-FUNCTIONS = frozenset({"register", "unregister", "release", "whereis", "expire"})
+FUNCTIONS = frozenset({"register", "unregister", "release", "whereis", "expire"}) | SINGLETON_FUNCTIONS
 
 
 def registry() -> Model:
@@ -50,6 +53,8 @@ def registry() -> Model:
 
 
 def _effect(pair: Pair, rules: Rules) -> Effect | None:
+    if pair.invoked.f in SINGLETON_FUNCTIONS:
+        return singleton_effect(pair)
     match pair.invoked.f:
         case "register":
             return _register(pair)

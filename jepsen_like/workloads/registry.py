@@ -26,7 +26,7 @@ from quorate.core import Pid, Process, timeout
 from quorate.jepsen_like.checkers import check_claims, check_liveness
 from quorate.jepsen_like.checkers.handovers import check_handovers
 from quorate.jepsen_like.linear import check_linearizable
-from quorate.jepsen_like.linear.singletons import singletons
+from quorate.jepsen_like.linear.singletons import SINGLETON_FUNCTIONS
 from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.simulation import SimEvent, Stream
 from quorate.jepsen_like.verdict import Verdict
@@ -182,7 +182,7 @@ class RegistryWorkload(Workload):
                 return await self._unregister(context, seat, process, op.key)
             case "release":
                 return await self._release(context, seat, process, op)
-            case "create" | "find" | "remove":
+            case f if f in SINGLETON_FUNCTIONS:
                 return await act_on_room(context, seat.node, process, op)
             case "exit":
                 return self._exit(context, seat, op.key)
@@ -276,13 +276,16 @@ class RegistryWorkload(Workload):
         if seen is None:
             raise Skipped
         await context.sleep(op.value["after_s"])
+        is_lock = op.key.endswith("lock")  # the claims of a lock are checked, but are not in the model
 
         async def action() -> Outcome:
             survey = NameSurvey(seat.node.registry)
             result = await survey.release(op.key, seen.fence, force=op.value["force"], wait_s=None)
-            return "info" if result == "held" else "ok", result
+            if result == "held":
+                return "info", result
+            return "ok", None if is_lock else result
 
-        if op.key.endswith("lock"):  # the claims of a lock are checked, but are not in the model
+        if is_lock:
             return await context.operation(process, "unlock", op.key, {"fence": seen.fence}, action)
         value = {"owner": await context.ask(self._label, str(seen.pid)), "fence": seen.fence}
         return await context.operation(process, "release", op.key, value, action)
@@ -518,13 +521,7 @@ class RegistryWorkload(Workload):
         ]
         if (handovers := check_handovers(context.history)).outcome != "unknown":  # a history may have none
             verdicts.insert(2, handovers)
-        windows, model = list(linear.windows), singletons()
-        if any(op.f in model.functions and op.type == "ok" for op in context.history):
-            others = {op.f for op in context.history} - model.functions
-            rooms = check_linearizable(context.history, model, ignore=others)
-            verdicts.insert(1, replace(rooms.verdict, checker="singletons"))
-            windows += rooms.windows
-        return verdicts, windows
+        return verdicts, list(linear.windows)
 
 
 def _view_of(entries: Iterable[Entry]) -> View:

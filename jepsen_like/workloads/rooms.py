@@ -3,6 +3,7 @@
 from typing import Any
 
 from quorate.core import CallError
+from quorate.jepsen_like.linear.singletons import CREATE, FIND, REMOVE
 from quorate.jepsen_like.simulation import Stream
 from quorate.node import Node
 from quorate.registry import Name, Singleton, SingletonConflict, SingletonError
@@ -31,8 +32,8 @@ ROOMS = {"room/alone": Room, "room/partitioned": PartitionedRoom}
 
 
 def draw_room_operation(stream: Stream) -> tuple[str, str, Any]:
-    f = stream.choice(("create", "create", "find", "find", "find", "remove"))
-    state = f"lot {stream.below(10**9)}" if f == "create" else None
+    f = stream.choice((CREATE, CREATE, FIND, FIND, FIND, REMOVE))
+    state = f"lot {stream.below(10**9)}" if f == CREATE else None
     return f, stream.choice(list(ROOMS)), state
 
 
@@ -43,9 +44,9 @@ async def act_on_room(context: RunContext, node: Node, process: int, op: Planned
     name = Name(ROOMS[op.key], op.key)
 
     async def action() -> Outcome:
-        if op.f == "create":
+        if op.f == CREATE:
             return await _create(node, name, op.value)
-        return await (_find if op.f == "find" else _remove)(node, name)
+        return await (_find if op.f == FIND else _remove)(node, name)
 
     return await context.operation(process, op.f, op.key, op.value, action)
 

@@ -1,13 +1,13 @@
-"""The model of singletons' names, and an operator's release in that of the registry."""
+"""Singletons and an operator's release in the model of the registry."""
 
 import pytest
 
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.linear import check_linearizable
-from quorate.jepsen_like.linear.singletons import singletons
+from quorate.jepsen_like.linear.singletons import CREATE, FIND, REMOVE
 
 Step = tuple[str, object, object]  # the function, its argument, and its result; `...` if that is unknown
-CREATED, REMOVED = ("create", "a", True), ("remove", None, True)
+CREATED, REMOVED = (CREATE, "a", True), (REMOVE, None, True)
 CLAIM, EARLIER = {"owner": "a", "fence": 2}, {"owner": "a", "fence": 1}
 
 
@@ -23,18 +23,18 @@ def history_of(steps: list[Step]) -> History:
 @pytest.mark.parametrize(
     ("steps", "outcome"),
     [
-        ([CREATED, ("create", "b", False), ("find", None, {"state": "a"}), REMOVED], "valid"),
-        ([("create", "a", ...), ("find", None, None), ("find", None, {"state": "a"})], "valid"),
-        ([CREATED, ("create", "b", True)], "invalid"),
-        ([CREATED, ("find", None, None)], "invalid"),
-        ([CREATED, ("find", None, {"state": None})], "invalid"),
-        ([CREATED, ("remove", None, False)], "invalid"),
-        ([CREATED, REMOVED, ("find", None, {})], "invalid"),
-        ([CREATED, REMOVED, ("create", "b", True), ("find", None, {"state": "a"})], "invalid"),
+        ([CREATED, (CREATE, "b", False), (FIND, None, {"state": "a"}), REMOVED], "valid"),
+        ([(CREATE, "a", ...), (FIND, None, None), (FIND, None, {"state": "a"})], "valid"),
+        ([CREATED, (CREATE, "b", True)], "invalid"),
+        ([CREATED, (FIND, None, None)], "invalid"),
+        ([CREATED, (FIND, None, {"state": None})], "invalid"),
+        ([CREATED, (REMOVE, None, False)], "invalid"),
+        ([CREATED, REMOVED, (FIND, None, {})], "invalid"),
+        ([CREATED, REMOVED, (CREATE, "b", True), (FIND, None, {"state": "a"})], "invalid"),
     ],
 )
 def test_a_singleton_has_the_state_of_its_one_creator(steps: list[Step], outcome: str) -> None:
-    assert check_linearizable(history_of(steps), singletons()).verdict.outcome == outcome
+    assert check_linearizable(history_of(steps), "registry").verdict.outcome == outcome
 
 
 @pytest.mark.parametrize(
