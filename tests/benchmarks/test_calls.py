@@ -11,6 +11,7 @@ from quorate.core.runtime.real import RealClock
 
 
 @pytest.mark.long
+@pytest.mark.alone  # starved nodes shed load, and their callers repeat
 def test_no_count_of_function_calls_grows_by_more_than_a_tenth():
     found = {title: sum(files.values()) for title, files in quorate.run(counts()).items()}
 

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from quorate.core import ConfigError
+from quorate.jepsen_like.checkers import served_during
 from quorate.jepsen_like.nemesis import Fault
 from quorate.jepsen_like.runs.campaign import run_one
 from quorate.jepsen_like.runs.runner import RunSpec, run
@@ -120,7 +121,9 @@ def test_a_run_in_which_clients_are_hardly_served_is_repeated_with_other_faults(
 
     plans = iter([jump(0.1), jump(0.2), jump(2.0)])
     monkeypatch.setattr("quorate.jepsen_like.runs.spec.plan", lambda *_, **__: next(plans))
-    monkeypatch.setattr("quorate.jepsen_like.runs.runner.SERVED_MIN", 17)
+    records = [run(replace(SPEC, plan=jump(for_s))) for for_s in (0.2, 2.0)]
+    few, many = (served_during(record.history, record.faults) for record in records)
+    monkeypatch.setattr("quorate.jepsen_like.runs.runner.SERVED_MIN", (few + many) // 2)
     result = run_one(SPEC)
     assert result.outcome == "valid"
     assert result.spec == replace(SPEC, attempt=2)
