@@ -311,16 +311,25 @@ class Activation:
         return self._taking(steps, lambda _: gated(steps, control))
 
     def _taking(self, steps: Awaitable[object], run: Callable[[Any], object]) -> "asyncio.Future[Any]":
-        """Have the process call `run`, which awaits `steps`."""
+        """Have the process call `run`, which awaits `steps`.
+
+        The result of the future is the error, or None. Its waiter continues only after the stage has changed; otherwise it
+        would never open the shard.
+        """
         assert self.control is not None
         taking = self.control.submit(run)
-        taking.add_done_callback(partial(self._taken, steps), context=Context())
-        return taking
+        taken = self.shard.site.kernel.loop.create_future()
+        taking.add_done_callback(partial(self._taken, steps, taken), context=Context())
+        return taken
 
-    def _taken(self, steps: Awaitable[object], taking: "asyncio.Future[Any]") -> None:
+    def _taken(
+        self, steps: Awaitable[object], taken: "asyncio.Future[Any]", taking: "asyncio.Future[Any]"
+    ) -> None:
         if iscoroutine(steps) and getcoroutinestate(steps) == CORO_CREATED:  # the process has ended first
             steps.close()
         error = None if taking.cancelled() else taking.exception()
+        if not taken.cancelled():
+            taken.set_result(error)  # its waiter continues in a later turn
         if error is None:
             self._began()
         elif not isinstance(error, CalleeExited):  # otherwise its exit follows

@@ -7,7 +7,6 @@ The shard also answers a receiver's `CONFIRM` without a start, and imports a sta
 A shard in which nothing has run for a while reports that, so that its owner can release it.
 """
 
-import asyncio
 from collections.abc import Iterator
 from functools import partial
 from itertools import islice
@@ -334,9 +333,8 @@ class OnDemand(Keys):
         if why is not None and shard.lease.valid():
             reachable("entities: an idle entity goes on, because its state is not saved")
             entity.log.warning("%s is idle, but goes on, because its state is not saved: %s", entity, why)
-            taking = entity.take_over(handed.state)
-            await asyncio.wait([taking])
-            if isinstance(why, EncodeError | TooLarge) and not taking.cancelled() and taking.exception():
+            failure = await entity.take_over(handed.state)
+            if isinstance(why, EncodeError | TooLarge) and failure is not None:
                 text = "%s has failed to take its unsaved state back, so that is dropped [notice]"
                 shard.dropped(entity.key, Drop.UNSAVABLE, text)
         elif isinstance(why, EncodeError | TooLarge):

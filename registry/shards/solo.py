@@ -1,6 +1,5 @@
 """A shard that is one singleton: the two begin and end together, and the singleton's state is that of the shard."""
 
-import asyncio
 from typing import Any
 
 from quorate.consensus import Delete
@@ -27,7 +26,7 @@ class OneKey(Keys):
     async def begin(self) -> None:
         _, taking = self.shard.activate(b"", self.shard.lease.fence)
         if taking is not None:
-            await asyncio.wait([taking])
+            await taking
 
     def began(self, activation: Activation) -> None:
         tidy_jobs(activation)
@@ -66,7 +65,7 @@ class WholeState:
     async def take_back(self) -> None:
         one = self._shard.active.get(b"")
         if self.cargo is not None and one is not None and one.stage is Stage.HANDED:
-            await asyncio.wait([one.take_over(self.cargo.state)])
+            await one.take_over(self.cargo.state)
 
     def record(self, key: bytes) -> GuardedRecord:
         return self._holder.record
