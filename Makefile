@@ -90,8 +90,8 @@ docs: $(READY)   ## the documentation site, in build/site
 bench: $(READY)  ## most figures beside their peers and targets, in about 25 minutes; ROWS="durable call" for some
 	@$(BIN)/python -m benchmarks $(ROWS)
 
-large: $(READY)  ## the figures on size and load: a million entities, 30 classes, overload, reminders; run it on an idle machine
-	@$(BIN)/python -m benchmarks million classes overload reminders trips many-entities
+large: $(READY)  ## the figures on size and load: a million entities, 30 classes, 30,000 singletons, overload, reminders; run it on an idle machine
+	@$(BIN)/python -m benchmarks million classes singletons overload reminders trips many-entities
 
 evidence: $(READY) ## measures the rows of docs/evidence.md, and writes them there and in the README; run it on an idle machine; ROWS="lock transfers" for some
 	@$(BIN)/python -m benchmarks --evidence $(ROWS)

@@ -32,6 +32,7 @@ from .rows import (
     served,
     sessions,
     simulation,
+    singletons,
     sql,
     state_imports,
     views,
@@ -60,6 +61,7 @@ GROUPS: dict[str, Callable[[], list[Row]]] = {
     "overload": overload.rows,
     "reminders": reminders.rows,
     "simulation": simulation.rows,
+    "singletons": singletons.rows,
     "million": million.rows,
     "classes": classes.rows,
     "members": members.rows,
@@ -69,6 +71,7 @@ GROUPS: dict[str, Callable[[], list[Row]]] = {
 }
 LARGE = (
     "reminders",
+    "singletons",
     "million",
     "classes",
     "members",
@@ -126,9 +129,7 @@ def main(
     ] = None,
     show: Annotated[bool, typer.Option("--list", help="list the rows and their methods")] = False,
     tiny: Annotated[bool, typer.Option("--tiny", help="only show that the rows run")] = False,
-    first_peer: Annotated[
-        bool, typer.Option("--first-peer", help="only the peer that a target refers to")
-    ] = False,
+    first_peer: Annotated[bool, typer.Option("--first-peer", help="only the first peer of each row")] = False,
     files: Annotated[bool, typer.Option("--files", help=f"with {COUNTS}: the calls in each file")] = False,
     against: Annotated[
         Path | None, typer.Option(exists=True, file_okay=False, help="another checkout, as one more peer")

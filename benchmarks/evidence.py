@@ -8,12 +8,11 @@ import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from statistics import median
 from typing import NamedTuple, Self
 
 from . import chart
-from .harness import OURS, Result, Row
-from .report import amount, rounded, with_range
+from .harness import Result, Row
+from .report import peer, rounded, with_range
 from .site import HERE
 
 PAGE, README, CHART = Path("docs/evidence.md"), Path("README.md"), Path("docs/images/ratios.svg")
@@ -175,21 +174,20 @@ def published(rows: Sequence[Row]) -> list[Row]:
 
 def _shown(line: Line, result: Result) -> Cells:
     unit = result.figure.unit
-    theirs = {name: median(values) for name, values in result.rounds.items() if name != OURS}
-    peers = "<br>".join(f"{name} {amount(value, unit)}" for name, value in theirs.items()) or "none"
-    ratios = "<br>".join(_ratio(result.value, value, unit) for value in theirs.values())
+    peers = "<br>".join(peer(result, name) for name in result.peers) or "none"
+    ratios = "<br>".join(_ratio(result.value, value, unit) for value in result.peers.values())
     return Cells(line.what, line.store, with_range(result), peers, ratios)
 
 
-def _ratio(ours: float, theirs: float, unit: str) -> str:
+def _ratio(ours: float, theirs: float | None, unit: str) -> str:
     """On these pages, a rate is better if it is higher. Every other figure is a cost."""
     above, below = (ours, theirs) if unit == "/s" else (theirs, ours)
     return rounded(above / below) if above and below else "none"
 
 
 def _bars(cells: Cells) -> chart.Group:
-    ratios = map(float, cells.ratios.replace(",", "").split("<br>"))
-    bars = list(zip(cells.peers.split("<br>"), ratios, strict=True))
+    pairs = zip(cells.peers.split("<br>"), cells.ratios.replace(",", "").split("<br>"), strict=True)
+    bars = [(name, float(ratio)) for name, ratio in pairs if ratio != "none"]
     return chart.Group(cells.what, f"{cells.value} on {cells.store}", bars)
 
 

@@ -6,6 +6,7 @@ affects them alike. Each row has processes of its own, so it measures the same a
 """
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
@@ -18,6 +19,7 @@ OURS = "Quorate"
 TURN_LIMIT_MS = 20.0
 ROUNDS = 3
 REST_S = 0.05  # after a round, so that its remaining work does not slow the next system
+UNFINISHED = math.inf  # a round's value for work that has not ended within its time limit
 
 Values = float | Sequence[float]
 """The result of a round: one value for each figure of the row. A peer may leave out the last figures."""
@@ -27,18 +29,23 @@ Setup = Callable[[Site], Awaitable[Round]]
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A bound on Quorate's value divided by that of the row's first peer, or on the value itself if `absolute`."""
+    """A bound on Quorate's value divided by that of a peer, or on the value itself if `absolute`."""
 
     least: float | None = None
     most: float | None = None
     absolute: bool = False
+    peer: str | None = None  # by default, the row's first
 
 
 @dataclass(frozen=True, slots=True)
 class Figure:
     title: str
     unit: str
-    target: Target | None = None
+    target: Target | tuple[Target, ...] | None = None
+
+    @property
+    def targets(self) -> tuple[Target, ...]:
+        return (self.target,) if isinstance(self.target, Target) else self.target or ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,19 +79,46 @@ class Result:
         return median(self.rounds[OURS])
 
     @property
+    def peers(self) -> dict[str, float | None]:
+        """The median of each peer, or `None` if it has an unfinished round."""
+        return {
+            name: None if UNFINISHED in values else median(values)
+            for name, values in self.rounds.items()
+            if name != OURS
+        }
+
+    @property
     def ratio(self) -> float | None:
-        theirs = self.rounds.get(next(iter(self.row.peers), ""))
-        return self.value / median(theirs) if theirs and median(theirs) else None
+        return self.compared(Target())
 
     @property
     def met(self) -> bool | None:
-        """Whether the target is met. `None` if there is no target, or its peer was not measured."""
-        target = self.figure.target
-        if target is None or (value := self.value if target.absolute else self.ratio) is None:
+        """Whether all targets are met. `None` if there is none, or if none is missed but one has no verdict."""
+        verdicts = {self.meets(target) for target in self.figure.targets}
+        if False in verdicts:
+            return False
+        return True if verdicts == {True} else None
+
+    def compared(self, target: Target) -> float | None:
+        """Return the value or the ratio that the target bounds, or `None` if its peer has no figure."""
+        if target.absolute:
+            return self.value
+        theirs = self.peers.get(target.peer or next(iter(self.row.peers), ""))
+        return self.value / theirs if theirs else None
+
+    def meets(self, target: Target) -> bool | None:
+        if (value := self.compared(target)) is None:
             return None
         return (target.least is None or value >= target.least) and (
             target.most is None or value <= target.most
         )
+
+
+def tenfold(setup: Callable[[Site, int], Awaitable[Round]], usual: int) -> tuple[Setup, dict[str, Setup]]:
+    """Return Quorate's side at ten times the usual size, and its peer at the usual size."""
+    return lambda site: setup(site, site.size.of(10 * usual)), {
+        f"with {usual:,}:": lambda site: setup(site, site.size.of(usual))
+    }
 
 
 async def measure(row: Row, size: Size, against: Path | None, absent: set[str]) -> list[Result]:
@@ -140,5 +174,7 @@ async def _in_turns(systems: Mapping[str, Round], rounds: int) -> dict[str, list
         for name, one_round in systems.items():
             values = await one_round()
             found[name].append(values if isinstance(values, Sequence) else [values])
+            if name == OURS and UNFINISHED in found[name][-1]:
+                raise RuntimeError(f"{OURS} did not finish a round in time")
             await asyncio.sleep(REST_S)
     return found

@@ -7,23 +7,19 @@ import shutil
 import subprocess
 from importlib import metadata
 from pathlib import Path
-from statistics import median
 
-from .harness import OURS, ROUNDS, Result
-from .peers import postgres, restate_server
+from .harness import OURS, ROUNDS, UNFINISHED, Result, Target
+from .peers import elixir, postgres, restate_server
 from .site import Size
 
 
 def line(result: Result) -> str:
     """Here the ratio is always Quorate's value divided by the first peer's, as in a `Target`."""
-    unit = result.figure.unit
     parts = [
         with_range(result),
-        "; ".join(
-            f"{name} {amount(median(some), unit)}" for name, some in result.rounds.items() if name != OURS
-        ),
+        "; ".join(peer(result, name) for name in result.peers),
         "" if result.ratio is None else f"ratio {rounded(result.ratio)}",
-        _target(result),
+        *(_target(result, target) for target in result.figure.targets),
     ]
     if result.turn_ms is not None:
         parts.append(f"longest turn {result.turn_ms:.0f} ms" + ", too long" * result.turn_too_long)
@@ -40,6 +36,7 @@ def conditions() -> str:
         "asyncpg": metadata.version("asyncpg"),
         "SQLAlchemy": metadata.version("sqlalchemy"),
         "Restate": restate_server.version(),
+        **{library: elixir.version(library) for library in elixir.LIBRARIES},
     }
     model = re.search(r"^model name\s*: (.*)", Path("/proc/cpuinfo").read_text(), re.MULTILINE)
     memory_gb = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 1e9
@@ -58,17 +55,25 @@ def _version(*command: str) -> str | None:
     return found[0] if found else None
 
 
-def _target(result: Result) -> str:
-    if (target := result.figure.target) is None:
-        return ""
-    unit, value = (result.figure.unit, result.value) if target.absolute else ("", result.ratio)
+def _target(result: Result, target: Target) -> str:
+    unit = result.figure.unit if target.absolute else ""
+    value = result.compared(target)
     text = "target" if target.absolute else "target ratio"
+    if target.peer:
+        text += f" to {target.peer}"
     for sign, bound in (("≥", target.least), ("≤", target.most)):
         if bound is not None:
             text += f" {sign} {amount(bound, unit, 4)}"
     if value is None:
         return text
-    return f"{text}, met" if result.met else f"{text}, missed with {rounded(value, 4)}"
+    return f"{text}, met" if result.meets(target) else f"{text}, missed with {rounded(value, 4)}"
+
+
+def peer(result: Result, name: str) -> str:
+    if (value := result.peers[name]) is None:
+        rounds = result.rounds[name]
+        return f"{name} did not finish {rounds.count(UNFINISHED)} of {len(rounds)} rounds"
+    return f"{name} {amount(value, result.figure.unit)}"
 
 
 def with_range(result: Result) -> str:

@@ -8,6 +8,7 @@ import random
 import shutil
 import socket
 import sys
+import time
 from asyncio.subprocess import PIPE, Process
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, suppress
@@ -89,6 +90,13 @@ class Child:
         return RuntimeError(
             f"process {self.process.pid} {what}. Its log ends:\n{self._log.read_text()[-3000:]}"
         )
+
+    async def kill(self) -> float:
+        """Kill only this process, as a crash would. Returns the monotonic time of the signal."""
+        at = time.monotonic()
+        self.process.kill()
+        await self.process.wait()
+        return at
 
     async def end(self) -> None:
         """Kill the process, and those that it has started."""

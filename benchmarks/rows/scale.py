@@ -3,7 +3,7 @@
 import asyncio
 import itertools
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -11,14 +11,14 @@ from prometheus_client import CollectorRegistry, generate_latest
 
 import quorate
 from benchmarks.bank import Load
-from benchmarks.harness import Figure, Round, Row, Setup, Target
+from benchmarks.harness import Figure, Round, Row, Target, tenfold
 from benchmarks.peers import erlang
 from benchmarks.site import Site, Voters, Worker
 from benchmarks.worker import LIMIT_S, Host, for_each, median_us, resident_bytes
 from quorate.jepsen_like import Simulation, simulate
 from quorate.metrics import NodeCollector
 
-from . import names, writes
+from . import names, singletons, writes
 from .messages import BURST, Cell
 
 NAMES, ENTITIES, ROWS, MEMBERS, SINGLETONS = 10_000, 10_000, 1_000, 10, 1_000  # the usual sizes
@@ -97,14 +97,6 @@ async def idle_bytes(host: Host, count: int) -> float:
         if number % BURST == 0:
             await asyncio.sleep(0)
     return (await resident_bytes(host) - before) / count
-
-
-async def start_singletons(host: Host, count: int) -> None:
-    async def start(number: int) -> None:
-        ref = await host.node.singleton(quorate.Name(Cell, f"cell/{number}"), timeout_s=LIMIT_S)
-        await ref.within(LIMIT_S).call(Cell.echo, b"")
-
-    await for_each(start, range(count), 20)
 
 
 async def scrape_ms(host: Host) -> float:
@@ -196,8 +188,8 @@ async def _rows(site: Site, count: int) -> Round:
 
 
 async def _scrapes(site: Site, count: int) -> Round:
-    node = await site.node([Cell], preset="wan")
-    await node.run(start_singletons, count)
+    node = await site.node([singletons.Room], preset="wan")
+    await singletons.visit_all(node, count)
     return node.bind(scrape_ms)
 
 
@@ -221,13 +213,6 @@ async def _idle_erlang_servers(site: Site) -> Round:
     return partial((await erlang.start(site, 1)).ask, "idle_bytes here", float(site.size.of(IDLE_SERVERS)))
 
 
-def _tenfold(setup: Callable[[Site, int], Awaitable[Round]], usual: int) -> tuple[Setup, dict[str, Setup]]:
-    """Return Quorate's side at ten times the usual size, and its peer at the usual size."""
-    return lambda site: setup(site, site.size.of(10 * usual)), {
-        f"with {usual:,}:": lambda site: setup(site, site.size.of(usual))
-    }
-
-
 def rows() -> list[Row]:
     return [
         Row(
@@ -243,39 +228,39 @@ def rows() -> list[Row]:
             "many-names",
             [Figure(f"Registrations among {10 * NAMES:,} names", "/s"), MEMORY],
             "As `register`, after each node has registered a third of the names, each for a server. Memory is resident memory.",
-            *_tenfold(_names, NAMES),
+            *tenfold(_names, NAMES),
         ),
         Row(
             "many-entities",
             [Figure(f"`Durable` writes among {10 * ENTITIES:,} running entities", "/s"), MEMORY],
             "As `durable`, but each client calls its share of the entities in turn. All entities run. Memory is that of the largest node.",
-            *_tenfold(_entities, ENTITIES),
+            *tenfold(_entities, ENTITIES),
         ),
         Row(
             "many-rows",
             [Figure(f"Change one of {10 * ROWS:,} rows of a `Durable`, median", "µs"), MEMORY],
             "Three voters with the default store. One client on a follower changes one row of a table with each call.",
-            *_tenfold(_rows, ROWS),
+            *tenfold(_rows, ROWS),
         ),
         Row(
             "many-members",
             [Figure(f"Traffic for each of {10 * MEMBERS:,} idle members", "bytes/s")],
             "Simulated. The traffic of the cluster, less that of its three voters alone, divided by the members.",
-            *_tenfold(_members, MEMBERS),
+            *tenfold(_members, MEMBERS),
             rounds=1,
         ),
         Row(
             "many-members-sql",
             [Figure("The database's work for each of 300 idle members", "/s", Target(most=1.5))],
             "Simulated. Each statement counts as one, and so does each beat that it reads.",
-            *_tenfold(_database_members, 30),
+            *tenfold(_database_members, 30),
             rounds=1,
         ),
         Row(
             "scrape",
             [Figure(f"A scrape of the metrics with {10 * SINGLETONS:,} singletons, processor time", "ms")],
             "One node with its store in memory. A thread scrapes and formats, as `prometheus_client.start_http_server` does.",
-            *_tenfold(_scrapes, SINGLETONS),
+            *tenfold(_scrapes, SINGLETONS),
         ),
         Row(
             "entity-starts",

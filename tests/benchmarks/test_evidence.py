@@ -19,7 +19,7 @@ from benchmarks.evidence import (
     Record,
     published,
 )
-from benchmarks.harness import OURS, Result
+from benchmarks.harness import OURS, UNFINISHED, Result
 from benchmarks.site import CHECKOUT
 
 FILES = (PAGE, README, CHART)
@@ -74,6 +74,13 @@ def test_a_repeated_row_changes_only_its_own_line_and_bar(root):
 
     assert page == before.replace("620/s | 2 | `transfers`", "2,500/s | 0.5 | `transfers`")
     assert chart.count('<path class="worse"') == 1
+
+
+def test_a_peer_that_did_not_finish_has_no_ratio_and_no_bar(root):
+    page, _, chart = written(root, Record.read(root), ["transfers"], UNFINISHED)
+
+    assert "| peer did not finish 1 of 1 rounds | none | `transfers` |" in page
+    assert "did not finish" not in chart
 
 
 def test_rows_are_merged_only_on_the_same_machine_and_record_the_higher_load():

@@ -10,7 +10,7 @@ import pytest
 
 from benchmarks import report
 from benchmarks.__main__ import GROUPS, chosen, run
-from benchmarks.harness import Figure, Row, Target, measure
+from benchmarks.harness import UNFINISHED, Figure, Row, Target, measure
 from benchmarks.site import CHECKOUT, TINY, Size, need
 from benchmarks.worker import TurnMeter
 
@@ -85,6 +85,30 @@ def test_a_narrow_miss_shows_its_digits_and_a_peer_may_lack_a_figure():
     _, part = measured(Row("row", figures, "", returning([2, 1.01]), {"peer": returning([3])}, rounds=1))
 
     assert report.line(part) == "row: Part\n    1 s | target ≤ 1 s, missed with 1.01"
+
+
+def test_each_peer_can_have_its_own_target():
+    figure = Figure("Move", "s", (Target(most=0.5), Target(most=1, peer="fast")))
+    peers = {"slow": returning(8), "fast": returning(1)}
+
+    (result,) = measured(Row("row", [figure], "", returning(2), peers, rounds=1))
+
+    assert result.met is False
+    assert report.line(result).endswith("target ratio ≤ 0.5, met | target ratio to fast ≤ 1, missed with 2")
+
+
+def test_a_peer_with_an_unfinished_round_gets_no_figure_and_no_verdict():
+    figure, peers = Figure("Move", "s", Target(most=1)), {"peer": returning(4, UNFINISHED, 4)}
+
+    (result,) = measured(Row("row", [figure], "", returning(2, 2, 2), peers, rounds=3), Size())
+
+    assert result.met is None
+    assert report.line(result) == "row: Move\n    2 s | peer did not finish 1 of 3 rounds | target ratio ≤ 1"
+
+
+def test_an_unfinished_round_of_quorate_fails_its_row():
+    with pytest.raises(RuntimeError, match="Quorate did not finish"):
+        measured(Row("row", [Figure("Move", "s")], "", returning(UNFINISHED), rounds=1))
 
 
 def test_the_meter_sees_a_long_turn():
