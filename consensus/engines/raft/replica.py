@@ -40,7 +40,7 @@ from quorate.consensus.raft import (
     Snapshot,
     encode,
 )
-from quorate.consensus.raft.messages import HeartbeatReply
+from quorate.consensus.raft.messages import AppendReply, HeartbeatReply
 from quorate.consensus.state.machine import StoreMachine
 from quorate.consensus.storage import RaftStorage
 from quorate.consensus.storage.stats import LogStats, SyncTimes
@@ -289,8 +289,14 @@ class Replica:
 
     def _step(self, peer: str, message: Message) -> None:
         self.raft.step(peer, message, self._clock.monotonic())
-        before, count = self._violations, self.raft.violations
-        self._violations = count
+        if violations := self.raft.violations:
+            self._check_violations(peer, message, violations)
+        if isinstance(message, AppendReply) and not message.success:
+            self._report_lost_entries()
+
+    def _check_violations(self, peer: str, message: Message, count: int) -> None:
+        """The core has dropped `count` messages so far, perhaps this one too. A contradiction counts as one."""
+        before, self._violations = self._violations, count
         if count > before and count & (count - 1) == 0:  # the 1st, 2nd, 4th, 8th ...
             log.error(
                 "%s sent a Raft message that no correct node sends, so it was ignored (%d so far): %s",
@@ -300,6 +306,9 @@ class Replica:
             )
         if self.raft.contradicted:
             self._contradicted(name_of(peer))
+
+    def _report_lost_entries(self) -> None:
+        """Log it if a follower's refusal has shown that it lacks entries that it had acknowledged."""
         lost = self.raft.take_forgetful()
         if lost is not None:
             log.error(
