@@ -37,6 +37,7 @@ PROBE_BYTES = 8
 UNCAPPED_BYTES = 1024  # frames on the control lane up to this size pass any cap on its rate
 UNNEEDED = "neither node needs it"
 _REASON_LIMIT_BYTES = 512
+_RAFT = Channel.RAFT.value
 _SIGNALS = Channel.SIGNALS.value
 _FRAGMENT = Internal.FRAGMENT.value
 
@@ -181,7 +182,10 @@ class Link:
             self._control_counters.refused += 1
             return False
         self._control_counters.messages_sent += 1
-        self._control.send(channel, payload)
+        if channel == _RAFT:  # a replica has grouped the work of a turn already
+            self._control.send_now(channel, payload)
+        else:
+            self._control.send(channel, payload)
         return True
 
     def flush_control(self) -> Connection:

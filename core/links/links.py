@@ -304,6 +304,7 @@ class Links:
         counted, and this also returns False: users of that lane, such as Raft, retry anyway. On the signal lane a full
         queue raises `Busy`, because signals must arrive without gaps. Raises `TooLarge` for a message over the limit of
         either node. Messages that are sent together leave in one write per lane (see `connection.py`).
+        A Raft message is written immediately, after those that are queued on its lane.
         """
         entry = self._peers.get(peer)
         if entry is None or entry.link is None:

@@ -105,6 +105,25 @@ def test_what_is_sent_in_one_turn_of_the_loop_leaves_in_one_write(loop: str) -> 
 
 
 @both_loops
+def test_a_raft_message_is_written_immediately_with_what_was_queued_before_it(loop: str) -> None:
+    async def main() -> None:
+        a, b = names_of("ab")
+        left, right = Knot(a), Knot(b, seeds=[a])
+        async with running(left, right):
+            await left.until_linked(b)
+            before = left.links.counters.writes
+            left.links.send(b, Channel.STORE, b"queued")
+            assert left.links.counters.writes == before
+            for count in (1, 2):
+                left.links.send(b, Channel.RAFT, b"urgent")
+                assert left.links.counters.writes == before + count
+            await right.recorder.until_received(a, Channel.STORE, 1)
+            await right.recorder.until_received(a, Channel.RAFT, 2)
+
+    run_on(loop, main())
+
+
+@both_loops
 def test_what_was_sent_before_a_stop_arrives_and_the_peer_is_told_why_the_link_ended(loop: str) -> None:
     async def main() -> None:
         a, b = names_of("ab")
