@@ -423,8 +423,7 @@ class Replica:
         if ready.offered is not None:
             self._start(self._examine, ready.offered)
         if ready.committed is not None:
-            # Messages leave in the next turn, and should not wait until the entries are applied.
-            self._applier.take(ready.committed, immediately=not ready.messages)
+            self._applier.take(ready.committed, immediately=True)
 
     # Writing
 
