@@ -60,10 +60,17 @@ class MemberRecord:
         self._written: tuple[int, Member] | None = None
         self._nothing_before = 0  # see `Member`
         self._writing = False
+        self._exports_revision = 0
         self._clears_up_until = float("-inf")  # see `_clears_up`
 
     def changed(self) -> None:
         self._site.transport.submit(self.write)
+
+    def follow_exports(self) -> None:
+        """Offer a class that was exported just now, without waiting for the next periodic `write`."""
+        if self._exports_revision != (revision := self._site.node.exports.revision):
+            self._exports_revision = revision
+            self.changed()
 
     def begin(self, first_session: int) -> None:
         self.first_session = first_session

@@ -179,7 +179,7 @@ class Singletons:
         """
         kind, key = self._checked(name)
         put_state = None if state is None else FirstState(self._host.site, kind, state).put
-        self._record.changed()  # its class may have been exported just now
+        self._record.follow_exports()
         _, created = await self._wants.create(key, name.key, kind, {}, timeout_s, put_state)
         return created
 
@@ -219,7 +219,7 @@ class Singletons:
     async def _add(self, name: Name[S], timeout_s: float | None) -> Ref[S]:
         """`get` for a caller that has just found no singleton, although the directory may still have a removed one."""
         kind, key = self._checked(name)
-        self._record.changed()
+        self._record.follow_exports()
         return self.access.ref(key, await self._wants.add(key, name.key, kind, {}, timeout_s))
 
     def _checked(self, name: Name[S]) -> tuple[type[Singleton[Any]], bytes]:
@@ -243,7 +243,7 @@ class Singletons:
             or not self._wants.names(known.kind, kind)
             or (settings and replace(known, **settings) != known)
         ):
-            self._record.changed()  # its class may have been exported just now
+            self._record.follow_exports()
             known = await self._wants.add(key, name.key, kind, settings, timeout_s)
         else:
             # A caller's loop over thousands of names must not block the event loop.
