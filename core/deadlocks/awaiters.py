@@ -87,6 +87,8 @@ def _woken_by(callback: Any, future: object, starter: object, *, endless: bool) 
     if getattr(function, "__module__", None) not in ("asyncio.tasks", "asyncio.taskgroups"):
         return []
     match function.__name__, _closure(function) if owner is None else getattr(owner, "__dict__", None):
+        case "_on_completion", {"return_when": asyncio.FIRST_COMPLETED} if starter and endless:
+            return [starter]  # another future may end it before its timeout
         case _, {"timeout_handle": timer} | {"_timeout_handle": timer} if endless and timer is not None:
             return []
         case "_release_waiter", _:  # `wait_for`, before Python 3.12

@@ -29,7 +29,7 @@ from typing import Any, Protocol, cast
 from quorate.core.processes.cell import DEPENDENTS
 from quorate.core.processes.config import ProcessConfig
 from quorate.core.processes.kernel import Kernel
-from quorate.core.runtime.commands import Commands, Reaper, marked
+from quorate.core.runtime.commands import Commands, Reaper, marked, pipe_has_room
 from quorate.core.runtime.lifelines import suspend_proofs
 from quorate.core.runtime.orm import Watch, borrowing, borrowing_work
 from quorate.core.runtime.orm_pool import Borrower
@@ -108,7 +108,7 @@ class Offshoots:
         self.threads[call] = None
 
     def note_command(self, pid: int, takes_input: Callable[[], bool]) -> None:
-        """For subclasses: a command has started, in any thread. `takes_input` says whether a pipe to its input is open."""
+        """For subclasses: a command has started, in any thread. `takes_input` says whether its input is an open pipe with room."""
 
     @property
     def awaited(self) -> bool:
@@ -537,8 +537,12 @@ async def _start_command(start: Callable[..., Any], *args: Any, **options: Any) 
         stdin = transport.get_pipe_transport(0)
         for one, home in sets.items():
             one.add(transport.get_pid(), _interruption())
-            home.note_command(transport.get_pid(), lambda: stdin is not None and not stdin.is_closing())
+            home.note_command(transport.get_pid(), partial(_transport_has_room, stdin))
     return transport, protocol
+
+
+def _transport_has_room(pipe: asyncio.WriteTransport | None) -> bool:
+    return pipe is not None and not pipe.is_closing() and not pipe.get_write_buffer_size()
 
 
 def _hook_popen(patches: Patches) -> None:
@@ -550,9 +554,8 @@ def _open_command(init: Callable[..., None], command: "Popen[Any]", /, *args: An
         options["env"] = marked(options.get("env"), sets)
     with _starting(sets):
         init(command, *args, **options)
-        stdin = command.stdin
         for one, home in sets.items():
             one.add(command.pid, _interruption())
-            home.note_command(command.pid, lambda: stdin is not None and not stdin.closed)
+            home.note_command(command.pid, partial(pipe_has_room, command.stdin))
     if (call := _THREAD.own_call()) is not None and call.abandoned:  # during the start
         command.kill()

@@ -4,7 +4,7 @@ An interrupted block ends what it waits for. Anything else may serve the whole p
 It goes on, unless the lock has `stop_all_tasks`.
 
 A task is *joined* if the block has started it and waits for it at the interruption. After a loss, an earlier wait counts too.
-A thread is taken if the block or a joined task waits for it, or if that wait was cancelled. For commands, see `errands.py`.
+A thread is taken if the block or a joined task waits for it, or if that wait has ended without it. For commands, see `errands.py`.
 
 * After a loss, a joined task resumes only for a cancellation. The others are held for some turns of the loop, so that a
   cancellation by the block's own cleanup, or by a task group of anyio, arrives before their next step.
@@ -165,7 +165,7 @@ class BlockWork:
             if task.cancelling() or (task.done() and child.was_awaited):  # as by the block's own cleanup
                 self._join(child)
         self._take_errands()
-        self._report_others()
+        self._report_others(all_of_them=self._lost or gave_up)
         self._arm_deadline()
         self._then = then
         if self._overdue:
@@ -215,9 +215,7 @@ class BlockWork:
 
     def _take_errands(self, *, commands: bool = True) -> None:
         for errand in [one for one in self._errands if commands or one.call is not None]:
-            future = None if errand.call is None else errand.call.future
-            waiting = () if future is None else tasks_awaiting(future, starter=errand.task)
-            if errand.is_work_of(self._waiter) or any(map(self._is_joined, waiting)):
+            if errand.is_work_of(self._waiter) or any(map(self._is_joined, errand.waiting_tasks())):
                 del self._errands[errand]
                 if errand.threads or errand.pid is not None:
                     self._add_part(errand)
@@ -259,9 +257,9 @@ class BlockWork:
         else:
             future.set_result(None)
 
-    def _report_others(self) -> None:
+    def _report_others(self, *, all_of_them: bool) -> None:
         others = [one for one in self._children if not (one.done() or one.cancelling())]
-        others = [one for one in others if self._lost or self._children[one].was_awaited]
+        others = [one for one in others if all_of_them or self._children[one].was_awaited]
         if others:
             log.warning(
                 "%s %s, but %d of the tasks that it has started go on, such as %s, because it was not awaiting "
@@ -273,7 +271,8 @@ class BlockWork:
             )
 
     def _report_commands(self) -> None:
-        if pids := [one.pid for one in self._errands if one.has_commands()]:
+        errands = [one for one in (*self._errands, *self._parts) if isinstance(one, Errand)]
+        if pids := [one.pid for one in errands if one.has_commands()]:
             log.warning(
                 "%s was interrupted, but %d of the commands that it has started go on, such as process %s, because they may "
                 "be shared. If they need the lock, end them in a `finally` block, or pass stop_all_tasks=True [advice]",
@@ -346,10 +345,10 @@ class _ChildSteps(Coroutine[Any, Any, Any]):
         self,
         steps: Coroutine[Any, Any, Any],
         starter: "asyncio.Task[Any] | None",
-        on_cancel: "Callable[[_ChildSteps], None]",
+        on_interrupt: "Callable[[_ChildSteps], None]",
     ) -> None:
         self._steps = steps
-        self._on_cancel = on_cancel
+        self._on_interrupt = on_interrupt
         self.check: Callable[[], None] = lambda: None  # before each step
         self.starter = starter
         self.started: dict[asyncio.Task[Any], None] = {}
@@ -372,8 +371,8 @@ class _ChildSteps(Coroutine[Any, Any, Any]):
         self.check()
         error = value or error
         cancelled = isinstance(error, asyncio.CancelledError)
-        if cancelled:
-            self._on_cancel(self)
+        if cancelled or isinstance(error, TimeoutError):
+            self._on_interrupt(self)
         if self.abandoned:
             with suppress(RuntimeError):  # its cleanup awaits
                 self._steps.close()

@@ -198,6 +198,100 @@ def test_a_timeout_ends_a_command_unless_it_takes_input(place, how):
     run(main())
 
 
+def test_a_timeout_ends_a_command_that_is_being_fed(place):
+    run, lock = place
+
+    async def main():
+        with suppress(TimeoutError):
+            async with lock("x"):
+                command = await asyncio.create_subprocess_exec("sleep", "20", stdin=subprocess.PIPE)
+                command.stdin.write(bytes(8_000_000))
+                await asyncio.wait_for(command.stdin.drain(), 0.01)
+        assert await command.wait() < 0
+
+    run(main())
+
+
+def test_a_timeout_leaves_the_helper_of_an_awaited_thread_alone(patient, caplog):
+    helpers, done = [], threading.Event()
+
+    async def main():
+        loop = asyncio.get_running_loop()
+
+        def work():
+            helpers.append(subprocess.Popen(["cat"], stdin=subprocess.PIPE))
+            loop.call_soon_threadsafe(limit.reschedule, 0)
+            done.wait()
+
+        with suppress(TimeoutError):
+            async with patient.lock("x"), asyncio.timeout(None) as limit:
+                try:
+                    await asyncio.to_thread(work)
+                finally:
+                    done.set()
+
+    asyncio.run(main())
+    helpers[0].communicate()
+    assert helpers[0].returncode == 0 and "go on" in caplog.text
+
+
+async def waits_in_vain(work):
+    await asyncio.wait([asyncio.get_running_loop().run_in_executor(None, work)], timeout=0.01)
+    raise TimeoutError
+
+
+async def has_a_late_branch(work):
+    await asyncio.gather(asyncio.to_thread(work), asyncio.wait_for(asyncio.Event().wait(), 0.01))
+
+
+@pytest.mark.parametrize("job", [waits_in_vain, has_a_late_branch])
+@pytest.mark.parametrize("in_a_task", [False, True])
+def test_a_block_keeps_its_lock_for_a_thread_that_a_timeout_has_left(patient, job, in_a_task):
+    async def main():
+        timed_out, begun, done = asyncio.Event(), threading.Event(), threading.Event()
+
+        def work():
+            begun.set()
+            done.wait()
+
+        async def block():
+            async with patient.lock("x"):
+                try:
+                    await (asyncio.create_task(job(work)) if in_a_task else job(work))
+                finally:
+                    begun.wait()
+                    timed_out.set()
+
+        holder = asyncio.create_task(block())
+        await timed_out.wait()
+        try:
+            with pytest.raises(quorate.NameTaken):
+                await patient.lock("x", wait_s=0.2).__aenter__()
+        finally:
+            done.set()
+        with pytest.raises(TimeoutError):
+            await holder
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("connects", [False, True])
+def test_a_task_that_may_be_shared_goes_on_after_another_timeout_with_a_warning(patient, caplog, connects):
+    async def main():
+        closed = asyncio.Event()
+        with suppress(TimeoutError):
+            async with patient.lock("x"):
+                reader = asyncio.create_task(closed.wait())
+                if connects:
+                    ready = asyncio.create_task(asyncio.sleep(0))
+                    await asyncio.wait([reader, ready], timeout=60, return_when=asyncio.FIRST_COMPLETED)
+                raise TimeoutError
+        closed.set()
+        assert await reader and "go on" in caplog.text
+
+    asyncio.run(main())
+
+
 def test_a_timeout_leaves_background_threads_alone(cluster):
     async def main():
         loop, done = asyncio.get_running_loop(), threading.Event()
