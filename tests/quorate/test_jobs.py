@@ -44,11 +44,13 @@ def test_a_job_runs_at_most_once_or_at_least_once_under_faults(seed: int) -> Non
             assert min(sent["once"][-1], sent["again"][-1]) >= sim.clock.wall() - 2, (
                 "it has made up for what was missed"
             )
+            failed = len(sent["fails"])
+            await sim.run_for(22.0)
+            assert len(sent["fails"]) - failed > 20
 
     simulate(main)
-    assert sent["once"] == sorted(set(sent["once"])) and len(sent["once"]) > 40
+    assert sent["once"] == sorted(set(sent["once"])) and len(sent["once"]) > 62
     assert set(sent["again"]) == set(range(sent["again"][0], sent["again"][-1] + 1))
-    assert len(sent["fails"]) > 20
 
 
 @pytest.mark.long

@@ -86,6 +86,13 @@ def test_some_plans_kill_the_node_that_relays_a_cut_link() -> None:
 
 @pytest.mark.long
 def test_a_few_plans_make_a_leader_lag_until_it_steps_down() -> None:
+    """A plan's other faults mostly depose the leader first. `make sim` requires the mark from whole plans."""
+
+    def steps_down(spec: RunSpec) -> bool:
+        slow = next(one for one in spec.plan if one.kind == "link-slow-reader" and one.moment)
+        kills = [one for one in spec.plan if one.kind == "kill-leader" and 0 <= one.at_s - slow.at_s < 0.2]
+        return "raft: a leader that lags steps down" in run(replace(spec, plan=(slow, *kills))).marks
+
     specs = [RunSpec("register", seed=seed).settled() for seed in range(200)]
     staged = [
         spec
@@ -93,7 +100,7 @@ def test_a_few_plans_make_a_leader_lag_until_it_steps_down() -> None:
         if any(one.kind == "link-slow-reader" and one.moment for one in spec.plan or ())
     ]
     assert 5 <= len(staged) <= 20
-    assert any("raft: a leader that lags steps down" in run(spec).marks for spec in staged)
+    assert sum(map(steps_down, staged)) >= 3
 
 
 async def sell() -> None:

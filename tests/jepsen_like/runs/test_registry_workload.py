@@ -21,7 +21,7 @@ from tests.planted.process_plants import replacement_does_not_wait
 BLOCK = {"wait_s": None, "steps": 10, "cancel_s": 8.0}
 OPERATIONS = (  # after the first election
     PlannedOp(2.0, 3, "lock", "lock", BLOCK),
-    PlannedOp(2.0, 4, "register", "cancelled", {"cancel_s": 0.0004}),
+    PlannedOp(2.0, 4, "register", "cancelled", {"cancel_s": 0.0001}),
     PlannedOp(2.0, 5, "lock", "other lock", BLOCK | {"cancel_s": 0.5}),
     PlannedOp(2.4, 7, "break", "lock"),
     *(PlannedOp(2 + turn / 4, turn % 2, "register", "name", {"replace": True}) for turn in range(6)),
