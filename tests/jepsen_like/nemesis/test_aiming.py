@@ -101,6 +101,8 @@ def test_a_few_plans_make_a_leader_lag_until_it_steps_down() -> None:
     ]
     assert 5 <= len(staged) <= 20
     assert sum(map(steps_down, staged)) >= 3
+    whole = RunSpec("singletons", nodes=10, members=1, spares=2, seed=310604140)  # found by `make sim`
+    assert "raft: a leader that lags steps down" in run(whole).marks
 
 
 async def sell() -> None:
