@@ -10,14 +10,13 @@ exited, and in a session of their own. A process group would not do: it changes 
 
 import asyncio
 import os
-import select
 import sys
 import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from contextvars import Context
-from typing import IO, TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
 from .safe_logger import SafeLogger
@@ -108,18 +107,6 @@ class Commands:
                 if process.ppid() not in pids:
                     interrupted = self._interrupted.get(process)
                     self.stopped.append((process.name(), interrupted is not None and interrupted()))
-
-
-def pipe_has_room(pipe: IO[Any] | None) -> bool:
-    """Whether a pipe is open for writing, and is not full. Windows does not tell the latter."""
-    if pipe is None or pipe.closed:
-        return False
-    if sys.platform == "win32":
-        return True
-    poller = select.poll()
-    with suppress(ValueError):  # another thread has closed it
-        poller.register(pipe, select.POLLOUT)
-    return any(events == select.POLLOUT for _, events in poller.poll(0))
 
 
 def marked(environment: Mapping[Any, Any] | None, sets: Iterable[Commands]) -> dict[Any, Any]:

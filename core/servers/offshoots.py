@@ -29,7 +29,7 @@ from typing import Any, Protocol, cast
 from quorate.core.processes.cell import DEPENDENTS
 from quorate.core.processes.config import ProcessConfig
 from quorate.core.processes.kernel import Kernel
-from quorate.core.runtime.commands import Commands, Reaper, marked, pipe_has_room
+from quorate.core.runtime.commands import Commands, Reaper, marked
 from quorate.core.runtime.lifelines import suspend_proofs
 from quorate.core.runtime.orm import Watch, borrowing, borrowing_work
 from quorate.core.runtime.orm_pool import Borrower
@@ -58,6 +58,9 @@ class Watcher(Protocol):
 
     def offshoots(self, *, single: bool) -> "Offshoots | None":
         """Where new work is added. `single`: it is one thread or command."""
+
+    def follow(self, transport: Any, protocol: object) -> Any:
+        """Learn of a command that the loop has started. Returns the transport that its starter gets."""
 
 
 WATCHERS: ContextVar[tuple[Watcher, ...]] = ContextVar("quorate_watchers", default=())
@@ -107,8 +110,12 @@ class Offshoots:
         """Call this before the function can begin."""
         self.threads[call] = None
 
-    def note_command(self, pid: int, takes_input: Callable[[], bool]) -> None:
-        """For subclasses: a command has started, in any thread. `takes_input` says whether its input is an open pipe with room."""
+    def home_of_command(self) -> "Offshoots":
+        """Where a new command is added. Any thread may ask."""
+        return self
+
+    def note_command(self, pid: int, command: "Popen[Any] | None") -> None:
+        """For subclasses: a command has started, in any thread."""
 
     @property
     def awaited(self) -> bool:
@@ -426,9 +433,8 @@ class Hooks:
         if hasattr(loop, "__dict__"):
             patches.attach(loop, "_quorate_hooks", self)
             patches.wrap(loop, "run_in_executor", self._run_in_executor)
-            if not isinstance(loop, asyncio.BaseEventLoop):  # uvloop does not use `Popen`
-                patches.wrap(loop, "subprocess_exec", _start_command)
-                patches.wrap(loop, "subprocess_shell", _start_command)
+            patches.wrap(loop, "subprocess_exec", _start_command)
+            patches.wrap(loop, "subprocess_shell", _start_command)
         else:
             SafeLogger("quorate.process").warning(
                 "the methods of %s cannot be wrapped, so a stopping object does not wait for its threads. Use the event loop of "
@@ -505,6 +511,7 @@ def _sets_of_command() -> dict[Commands, Offshoots]:
         )
     else:
         homes = [*call.homes, *_homes_in_blocks()]  # the thread may run a loop of its own
+    homes = [home.home_of_command() for home in homes]
     return {one: home for home in homes for one in home.sets(in_thread=call is not None)}
 
 
@@ -530,19 +537,17 @@ def _starting(sets: dict[Commands, Offshoots]) -> Generator[None]:
 
 
 async def _start_command(start: Callable[..., Any], *args: Any, **options: Any) -> Any:
-    if sets := _sets_of_command():
+    uses_popen = isinstance(asyncio.get_running_loop(), asyncio.BaseEventLoop)  # uvloop does not
+    if sets := {} if uses_popen else _sets_of_command():
         options["env"] = marked(options.get("env"), sets)
     with _starting(sets):
         transport, protocol = await start(*args, **options)
-        stdin = transport.get_pipe_transport(0)
         for one, home in sets.items():
             one.add(transport.get_pid(), _interruption())
-            home.note_command(transport.get_pid(), partial(_transport_has_room, stdin))
+            home.note_command(transport.get_pid(), None)
+    for watcher in WATCHERS.get():
+        transport = watcher.follow(transport, protocol)
     return transport, protocol
-
-
-def _transport_has_room(pipe: asyncio.WriteTransport | None) -> bool:
-    return pipe is not None and not pipe.is_closing() and not pipe.get_write_buffer_size()
 
 
 def _hook_popen(patches: Patches) -> None:
@@ -554,8 +559,9 @@ def _open_command(init: Callable[..., None], command: "Popen[Any]", /, *args: An
         options["env"] = marked(options.get("env"), sets)
     with _starting(sets):
         init(command, *args, **options)
-        for one, home in sets.items():
+        for one in sets:
             one.add(command.pid, _interruption())
-            home.note_command(command.pid, partial(pipe_has_room, command.stdin))
+        for home in dict.fromkeys(sets.values()):
+            home.note_command(command.pid, command)
     if (call := _THREAD.own_call()) is not None and call.abandoned:  # during the start
         command.kill()

@@ -4,7 +4,9 @@ An interrupted block ends what it waits for. Anything else may serve the whole p
 It goes on, unless the lock has `stop_all_tasks`.
 
 A task is *joined* if the block has started it and waits for it at the interruption. After a loss, an earlier wait counts too.
-A thread is taken if the block or a joined task waits for it, or if that wait has ended without it. For commands, see `errands.py`.
+A thread is taken if the block or a joined task waits for it, or if that wait has ended without it.
+A command is taken if such a thread waits for it, or if the interruption has cancelled a wait for it. A task that handles
+a cancellation and then awaits something else has only probed the command, unless that cancellation is a reason of the block's error.
 
 * After a loss, a joined task resumes only for a cancellation. The others are held for some turns of the loop, so that a
   cancellation by the block's own cleanup, or by a task group of anyio, arrives before their next step.
@@ -13,7 +15,7 @@ A thread is taken if the block or a joined task waits for it, or if that wait ha
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Collection, Coroutine
 from contextlib import suppress
 from typing import Any
 
@@ -21,9 +23,9 @@ from quorate.core import Kernel
 from quorate.core.deadlocks.awaiters import tasks_awaiting
 from quorate.core.runtime.ports import Timer
 from quorate.core.runtime.safe_logger import SafeLogger
-from quorate.core.servers.offshoots import Offshoots
+from quorate.core.servers.offshoots import Offshoots, ThreadCall
 
-from .errands import BlockOffshoots, Errand, Waiter
+from .errands import BlockOffshoots, Command, Errand, Waiter
 
 log = SafeLogger("quorate.registry")
 
@@ -61,9 +63,10 @@ class BlockWork:
         self._starting: _ChildSteps | None = None  # an eager task takes its first step before it is listed
         self.closed = False
         self._waiter = Waiter()  # the heir of all joined tasks
-        self._errands: dict[Errand, None] = {}  # that are not taken
+        self._errands: dict[Errand | Command, None] = {}  # that are not taken
+        self._left_commands: dict[Command, None] = {}  # whose wait was cancelled since the block last went on
         self._busy_errands = 0  # at the last count
-        self._own = BlockOffshoots(self, self._advance)  # of the block and its joined tasks
+        self._own = BlockOffshoots(self)  # of the block and its joined tasks
         self._parts: list[Offshoots] = [self._own]  # and those that were taken later
         self._busy_parts = 1  # at the last count
         self._ending: set[asyncio.Task[Any]] = set()  # the joined tasks that have outlived the block
@@ -97,12 +100,12 @@ class BlockWork:
         if self._stop_all_tasks:
             return self._own
         if single:
-            return Errand(self, self._advance)
+            return Errand(self)
         child = self._children.get(task, self._starting)
         if child is None or self._is_joined(task):
             return self._own
         if child.offshoots is None:
-            child.offshoots = Offshoots(self._advance)
+            child.offshoots = Offshoots(self.advance)
         return child.offshoots
 
     def current_waiter(self) -> Waiter | None:
@@ -116,22 +119,40 @@ class BlockWork:
         child = self._children.get(task, self._starting)
         return None if child is None else child.waiter
 
-    def keep(self, errand: Errand) -> None:
-        """Remember an errand while it runs."""
+    def keep(self, errand: Errand | Command) -> None:
+        """Remember a thread or a command while it runs."""
+        if self.closed:
+            return
         if len(self._errands) > 2 * self._busy_errands + SPARE_ERRANDS:
             self._errands = dict.fromkeys(filter(None, self._errands))
             self._busy_errands = len(self._errands)
         self._errands[errand] = None
 
+    def follow(self, transport: Any, protocol: object) -> Any:
+        """See `Command.follow`."""
+        for one in reversed(self._errands):
+            if isinstance(one, Command) and one.pid == transport.get_pid():
+                return one.follow(transport, protocol)
+        return transport
+
+    def note_cancelled_wait(self, command: Command) -> None:
+        """The current task was waiting for the command."""
+        self._commands_left_by(asyncio.current_task())[command] = None
+
+    def note_progress(self) -> None:
+        """Call this when the block begins a wait, and is not being cancelled."""
+        self._left_commands.clear()
+
     def close(self) -> None:
         """Leave what still runs to itself."""
         self.closed = True
         self._errands.clear()
+        self._left_commands.clear()
 
     def note_waits(self) -> None:
         """Call this before a cancellation reaches the block, and removes the traces of its wait."""
         self._joined()
-        self._take_errands(commands=False)  # after an inner timeout, a command may yet answer
+        self._take_threads()
 
     def lose(self) -> None:
         """Call this before each cancellation of the block."""
@@ -148,11 +169,13 @@ class BlockWork:
         self._resolve_after(HELD_TURNS, hold)
         self._arm_deadline()
 
-    def end(self, then: Callable[[], None], *, lost: bool, gave_up: bool) -> None:
-        """Stop the work of a block that was interrupted, and call `then` when nothing is left of it.
-
-        `gave_up`: it has raised a timeout without a cancellation, as after `asyncio.wait(tasks, timeout=...)`.
-        """
+    def end(self, then: Callable[[], None], reasons: Collection[BaseException], *, lost: bool) -> None:
+        """Stop the work of a block that was interrupted by these errors, and call `then` when nothing is left of it."""
+        # A timeout can come without a cancellation, as after `asyncio.wait(tasks, timeout=...)`.
+        gave_up = not any(isinstance(one, asyncio.CancelledError) for one in reasons)
+        for one in self._errands:
+            if isinstance(one, Command) and any(error in reasons for error in one.cancellations.values()):
+                self._left_commands[one] = None
         self._lost |= lost
         for task, child in self._children.items():
             if (gave_up and child.had_limit) or (child.was_awaited and task.cancelling()):
@@ -164,7 +187,7 @@ class BlockWork:
         for task, child in self._children.items():
             if task.cancelling() or (task.done() and child.was_awaited):  # as by the block's own cleanup
                 self._join(child)
-        self._take_errands()
+        self._take_threads()
         self._report_others(all_of_them=self._lost or gave_up)
         self._arm_deadline()
         self._then = then
@@ -172,7 +195,7 @@ class BlockWork:
             self._give_up()
         elif not self._leased():
             self._lease_ended()
-        self._advance()
+        self.advance()
 
     def _note_wait(self, task: "asyncio.Task[Any]") -> None:
         child = self._children.get(task)
@@ -213,12 +236,34 @@ class BlockWork:
             if not self._is_joined(task) and current in tasks_awaiting(task, starter=current):
                 self._children[task].waiter.pass_to(child.waiter)
 
-    def _take_errands(self, *, commands: bool = True) -> None:
-        for errand in [one for one in self._errands if commands or one.call is not None]:
-            if errand.is_work_of(self._waiter) or any(map(self._is_joined, errand.waiting_tasks())):
+    def _commands_left_by(self, task: "asyncio.Task[Any] | None") -> dict[Command, None]:
+        if task is self._task:
+            return self._left_commands
+        return self._children[task].left_commands if task in self._children else {}
+
+    def _take_threads(self) -> None:
+        for errand in [one for one in self._errands if isinstance(one, Errand)]:
+            if errand.was_left_by(self._waiter) or any(map(self._is_joined, errand.waiting_tasks())):
                 del self._errands[errand]
-                if errand.threads or errand.pid is not None:
+                if errand.threads:
                     self._add_part(errand)
+
+    def _take_commands(self) -> None:
+        """At the exit deadline, a thread may be reading the output of any command that it has started."""
+        threads: set[ThreadCall] = {call for part in self._parts for call in part.threads}
+        taken, self._left_commands = self._left_commands, {}
+        for task, child in self._children.items():
+            if self._is_joined(task):
+                taken |= child.left_commands
+                child.left_commands.clear()
+        for one in self._errands:
+            if isinstance(one, Command) and (
+                threads.intersection(one.waiting_threads) or (self._overdue and one.starter in threads)
+            ):
+                taken[one] = None
+        for command in taken:
+            self._errands.pop(command, None)
+            self._add_part(command)
 
     def _add_part(self, part: Offshoots) -> None:
         if len(self._parts) > 2 * self._busy_parts + SPARE_ERRANDS:  # a leader's block may last for months
@@ -248,8 +293,9 @@ class BlockWork:
             if child.waiter.last_heir() is not self._waiter:
                 child.waiter.pass_to(self._waiter if starter is None else starter.waiter)
             self._adopt(child)
+            (self._left_commands if starter is None else starter.left_commands).update(child.left_commands)
         self._ending.discard(task)
-        self._advance()
+        self.advance()
 
     def _resolve_after(self, turns: int, future: "asyncio.Future[None]") -> None:
         if turns:
@@ -271,11 +317,10 @@ class BlockWork:
             )
 
     def _report_commands(self) -> None:
-        errands = [one for one in (*self._errands, *self._parts) if isinstance(one, Errand)]
-        if pids := [one.pid for one in errands if one.has_commands()]:
+        if pids := [one.pid for one in self._errands if isinstance(one, Command) and one.has_commands()]:
             log.warning(
-                "%s was interrupted, but %d of the commands that it has started go on, such as process %s, because they may "
-                "be shared. If they need the lock, end them in a `finally` block, or pass stop_all_tasks=True [advice]",
+                "%s was interrupted, but %d of the commands that it has started go on, such as process %s, because it was not "
+                "waiting for them to end. If they need the lock, end them in a `finally` block, or pass stop_all_tasks=True [advice]",
                 self._who,
                 len(pids),
                 pids[0],
@@ -312,15 +357,18 @@ class BlockWork:
         self._abandon_offshoots()
 
     def _abandon_offshoots(self) -> None:
-        self._take_errands()
+        self._take_threads()
+        self._take_commands()
         for part in self._parts:
             part.abandon(self, log, self._who, overdue=self._leased())
-        self._advance()
+        self.advance()
 
-    def _advance(self) -> None:
+    def advance(self) -> None:
+        """After `end`: stop what has become the block's work, and look whether anything is left."""
         if self._then is None or self._ending:
             return
-        self._take_errands()
+        self._take_threads()
+        self._take_commands()
         for part in self._parts:
             part.stop(self, log, self._who)
         if any(part.awaited for part in self._parts):
@@ -355,6 +403,7 @@ class _ChildSteps(Coroutine[Any, Any, Any]):
         self.waiter = Waiter()
         self.was_awaited = False  # by the block, at any time
         self.had_limit = False  # that wait had a timeout which cancels nothing
+        self.left_commands: dict[Command, None] = {}  # whose wait was cancelled since it last went on
         self.offshoots: Offshoots | None = None  # until it is joined
         self.hold: asyncio.Future[None] | None = (
             None  # until this is done, it resumes only for a cancellation
@@ -385,7 +434,10 @@ class _ChildSteps(Coroutine[Any, Any, Any]):
         hold, self.hold = self.hold, None
         if hold is not None and not hold.done() and not cancelled:
             return next(asyncio.shield(hold).__await__())  # the code's own future keeps its result or error
-        return self._steps.send(None) if error is None else self._steps.throw(error)
+        awaited = self._steps.send(None) if error is None else self._steps.throw(error)
+        if self.left_commands and (task := asyncio.current_task()) is not None and not task.cancelling():
+            self.left_commands.clear()
+        return awaited
 
     def close(self) -> None:
         self._steps.close()

@@ -286,9 +286,9 @@ class Registry:
         raised, unless the block has an error of its own, or was also cancelled by the caller. Code between two `await`s, threads
         and requests that were sent go on, so pass `claim.fence` to what the lock protects.
 
-        After a loss, a cancellation or a timeout, the tasks that the block awaits are cancelled, and its commands and awaited
-        threads end before the release, within `exit_deadline_s`. Other tasks and threads may be shared, and so may a command with an
-        open pipe to its input. These go on, unless `stop_all_tasks` is set.
+        After a loss, a cancellation or a timeout, the tasks that the block awaits are cancelled, and the threads and commands that it
+        was waiting for end before the release, within `exit_deadline_s`. Whatever else it has started may be shared, as a pool or a
+        tunnel is. That goes on, unless `stop_all_tasks` is set.
 
         A replacement or the node's stop ends the claim immediately, but frees the name only when the block has ended. A stop
         waits `exit_deadline_s` for that, and then warns.

@@ -72,7 +72,7 @@ class Sentry:
         self._call_later = timers_of(kernel, loop)
         self._earlier = task.cancelling()
         self._earlier_error = sys.exception()  # the block may be part of a handler
-        self._gave_up = False  # it has ended without a cancellation
+        self._reasons: list[BaseException] = []  # the interruptions that have ended it, until `end_work`
         self._cancellations = 0
         self.ended = self._warned = False
         self._work: BlockWork | None = None  # from the first thing that the block starts
@@ -107,6 +107,11 @@ class Sentry:
         work = self._work_here()
         return None if work is None else work.offshoots(single=single)
 
+    def follow(self, transport: Any, protocol: object) -> Any:
+        """Observe who waits for a command that the loop has started."""
+        work = self._work_here()
+        return transport if work is None else work.follow(transport, protocol)
+
     def _work_here(self) -> BlockWork | None:
         if not self._watches or asyncio._get_running_loop() is not self._loop:
             return None
@@ -137,7 +142,7 @@ class Sentry:
         WATCHERS.set(self._around())
         reasons = [one for one in _reasons(error, self._earlier_error) if isinstance(one, _INTERRUPTIONS)]
         self._earlier_error = None
-        self._gave_up = not any(isinstance(one, asyncio.CancelledError) for one in reasons)
+        self._reasons = list(reasons)
         stops_work = self._work is not None and (bool(reasons) or not self._left_s())
         if not stops_work or asyncio._get_running_loop() is not self._loop:
             self._leave_loop()
@@ -169,7 +174,7 @@ class Sentry:
             over.set_result(None)
 
         assert self._work is not None
-        self._work.end(ended, lost=not self._left_s(), gave_up=self._gave_up)
+        self._work.end(ended, self._reasons, lost=not self._left_s())
         waited = False
         try:
             if over.done() or not isinstance(error, GeneratorExit):
@@ -182,6 +187,7 @@ class Sentry:
 
     def _leave_loop(self) -> None:
         self._watches = False
+        self._reasons = []
         if self._work is not None:
             self._work.close()
         self._work = None
@@ -221,6 +227,8 @@ class Sentry:
         if self.ended or self._cancellations or task.done() or not hasattr(task, "_fut_waiter"):
             return
         awaited = getattr(task, "_fut_waiter", None)
+        if self._work is not None and woken_by is None and task.cancelling() <= self._earlier:
+            self._work.note_progress()
         if awaited is None or awaited.done():  # its step is queued, so this comes between that and the next
             task.get_loop().call_soon(self._precede)
             return

@@ -1,6 +1,7 @@
 """Locks in threads, on other event loops, and in entities, with a real node."""
 
 import asyncio
+import signal
 import subprocess
 import sys
 import threading
@@ -145,7 +146,7 @@ def test_a_cancelled_block_keeps_its_lock_until_its_thread_has_ended(place, join
 
 @pytest.mark.parametrize("error", [TimeoutError, KeyError])
 @pytest.mark.parametrize("stop_all_tasks", [False, True])
-def test_a_timeout_ends_the_command_of_a_shielded_task_only_if_all_tasks_stop(
+def test_a_timeout_ends_commands_that_nobody_awaits_only_if_all_tasks_stop(
     place, error, stop_all_tasks, caplog
 ):
     run, lock = place
@@ -164,10 +165,7 @@ def test_a_timeout_ends_the_command_of_a_shielded_task_only_if_all_tasks_stop(
 
     try:
         run(main())
-        assert [one.poll() is None for one in commands] == [
-            error is KeyError,
-            error is KeyError or not stop_all_tasks,
-        ]
+        assert [one.poll() is None for one in commands] == [error is KeyError or not stop_all_tasks] * 2
         assert ("go on" in caplog.text) == (error is TimeoutError and not stop_all_tasks)
     finally:
         for one in commands:
@@ -196,6 +194,116 @@ def test_a_timeout_ends_a_command_unless_it_takes_input(place, how):
         assert own.returncode < 0 and await shared.wait() == 0
 
     run(main())
+
+
+async def by_timeout(wait):
+    async with asyncio.timeout(0.01):
+        await wait
+
+
+async def by_wait_for(wait):
+    await asyncio.wait_for(wait, 0.01)
+
+
+async def in_a_group(wait):
+    async with asyncio.timeout(0.01), asyncio.TaskGroup() as group:
+        group.create_task(wait)
+
+
+async def in_a_branch(wait):
+    await asyncio.wait_for(asyncio.gather(asyncio.sleep(20), wait), 0.01)
+
+
+async def in_a_task(wait):
+    await asyncio.create_task(by_wait_for(wait))
+
+
+async def with_a_cleanup(wait):
+    try:
+        await by_wait_for(wait)
+    finally:
+        await asyncio.sleep(0.001)
+
+
+@pytest.mark.parametrize(
+    "limited", [by_timeout, by_wait_for, in_a_group, in_a_branch, in_a_task, with_a_cleanup]
+)
+def test_a_timeout_ends_the_awaited_command_and_leaves_a_tunnel(place, limited, caplog):
+    run, lock = place
+
+    async def main():
+        with suppress(TimeoutError):
+            async with lock("x"):
+                tunnel = await asyncio.create_subprocess_shell("echo; exec sleep 20", stdout=subprocess.PIPE)
+                await tunnel.stdout.readline()
+                with suppress(TimeoutError):  # it has not failed
+                    await limited(tunnel.wait())
+                dump = await asyncio.shield(
+                    asyncio.create_subprocess_exec("sleep", "20", stdin=subprocess.PIPE)
+                )
+                await limited(dump.wait())
+        tunnel.kill()
+        await tunnel.communicate()
+        dump.stdin.close()
+        await dump.wait()
+        assert (tunnel.returncode, dump.returncode) == (-signal.SIGKILL, -signal.SIGTERM)
+        assert f"go on, such as process {tunnel.pid}" in caplog.text
+
+    run(main())
+
+
+@pytest.mark.parametrize("how", ["wait", "communicate"])
+@pytest.mark.parametrize("started_by_the_thread", [False, True])
+def test_a_timeout_ends_the_command_that_a_thread_waits_for_and_leaves_a_tunnel(
+    patient, how, started_by_the_thread
+):
+    commands, timed_out = [], threading.Event()
+
+    def start():
+        commands.extend(subprocess.Popen(["sleep", "20"]) for _ in range(2))
+
+    async def main():
+        loop = asyncio.get_running_loop()
+
+        def work():
+            if started_by_the_thread:
+                start()
+            loop.call_soon_threadsafe(limit.reschedule, 0)
+            timed_out.wait()
+            getattr(commands[1], how)()
+
+        with suppress(TimeoutError):
+            async with patient.lock("x"), asyncio.timeout(None) as limit:
+                if not started_by_the_thread:
+                    await asyncio.to_thread(start)
+                try:
+                    await asyncio.to_thread(work)
+                finally:
+                    timed_out.set()
+
+    asyncio.run(main())
+    commands[0].kill()
+    assert [one.wait() for one in commands] == [-signal.SIGKILL, -signal.SIGTERM]
+
+
+def test_the_command_of_a_thread_that_outlasts_the_exit_deadline_is_killed(cluster):
+    commands = []
+
+    async def main():
+        loop = asyncio.get_running_loop()
+
+        def work():
+            commands.append(subprocess.Popen(["sleep", "20"], stdout=subprocess.PIPE))
+            loop.call_soon_threadsafe(limit.reschedule, 0)
+            with commands[0].stdout as output:
+                output.read()
+
+        with suppress(TimeoutError):
+            async with cluster.lock("x"), asyncio.timeout(None) as limit:
+                await asyncio.to_thread(work)
+
+    asyncio.run(main())
+    assert commands[0].wait() == -signal.SIGKILL
 
 
 def test_a_timeout_ends_a_command_that_is_being_fed(place):
