@@ -93,23 +93,44 @@ def table(parameters: list[Any]) -> str:
     return "\n".join(["| argument | meaning |", "|---|---|", *map(row, parameters)])
 
 
-def command_help(group: Any, prefix: str, common_rows: set[str]) -> Iterator[str]:
-    """The paragraphs about each command in the group, and about its subcommands."""
+def command_help(group: Any, prefix: str, common: dict[str, str]) -> Iterator[str]:
+    """The paragraphs about each command in the group, and about its subcommands.
+
+    `common` has the names of the common options by their rows. A row that the subcommands of one command share is printed once.
+    """
+    first_with: dict[str, str] = {}  # by a row, the subcommand that has printed it
     for name, command in sorted(getattr(group, "commands", {}).items()):
         if command.hidden:
             continue
-        yield f"### {prefix} {name}"
+        title = f"{prefix} {name}"
+        yield f"### {title}"
         yield from map(prose, command.help.split("\n\n"))
 
         shown = [one for one in command.params if not one.hidden]
         shown.sort(key=lambda one: one.param_type_name == "option")
-        own = [one for one in shown if row(one) not in common_rows]
-        common = [f"`{spelling(one)}`" for one in shown if one not in own]
-        if own:
-            yield table(own)
-        if common:
-            yield f"[Common options](#common-options): {', '.join(common)}."
-        yield from command_help(command, f"{prefix} {name}", common_rows)
+        own = [one for one in shown if row(one) not in common]
+        if new := [one for one in own if row(one) not in first_with]:
+            yield table(new)
+        shared: dict[str, list[str]] = {}
+        for one in own:
+            if one not in new:
+                shared.setdefault(first_with[row(one)], []).append(f"`{spelling(one)}`")
+        for other, names in shared.items():
+            yield f"As for [`{other}`](#{other.replace(' ', '-')}): {', '.join(names)}."
+        if prefix != "quorate":
+            first_with |= dict.fromkeys(map(row, new), title)
+
+        yield from common_options({row(one) for one in shown}, common)
+        yield from command_help(command, title, common)
+
+
+def common_options(rows: set[str], common: dict[str, str]) -> Iterator[str]:
+    """A line that says which common options are among a command's rows, if any are."""
+    taken = [f"`{name}`" for one, name in common.items() if one in rows]
+    if len(taken) == len(common):
+        yield "Takes all [common options](#common-options)."
+    elif taken:
+        yield f"[Common options](#common-options): {', '.join(taken)}."
 
 
 def page() -> str:
@@ -118,7 +139,7 @@ def page() -> str:
     return TEMPLATE.format(
         node="\n".join(node_options()),
         common=table(common),
-        commands="\n\n".join(command_help(root, "quorate", set(map(row, common)))),
+        commands="\n\n".join(command_help(root, "quorate", {row(one): spelling(one) for one in common})),
     )
 
 
