@@ -71,6 +71,16 @@ def is_abandoned(future: "asyncio.Future[Any]") -> bool:
     )
 
 
+def is_raced(future: "asyncio.Future[Any]") -> bool:
+    """Whether it is one of several in a `wait` for the first of them."""
+    for callback, _ in getattr(future, "_callbacks", None) or ():
+        if getattr(callback, "__qualname__", None) == "_wait.<locals>._on_completion":
+            wait = _closure(callback)
+            if wait.get("return_when") == asyncio.FIRST_COMPLETED and wait.get("counter") != 1:
+                return True
+    return False
+
+
 def _outers(
     future: "asyncio.Future[Any]", starter: object = None, *, endless: bool = False
 ) -> Iterator[object]:

@@ -7,6 +7,7 @@ A task is *joined* if the block has started it and waits for it at the interrupt
 A thread is taken if the block or a joined task waits for it, or if that wait has ended without it.
 A command is taken if such a thread waits for it, or if the interruption has cancelled a wait for it. A task that handles
 a cancellation and then awaits something else has only probed the command, unless that cancellation is a reason of the block's error.
+A task that is one of several in a wait for any, or that is cancelled while the block goes on, has only watched the command.
 
 * After a loss, a joined task resumes only for a cancellation. The others are held for some turns of the loop, so that a
   cancellation by the block's own cleanup, or by a task group of anyio, arrives before their next step.
@@ -20,7 +21,7 @@ from contextlib import suppress
 from typing import Any
 
 from quorate.core import Kernel
-from quorate.core.deadlocks.awaiters import tasks_awaiting
+from quorate.core.deadlocks.awaiters import is_raced, tasks_awaiting
 from quorate.core.runtime.ports import Timer
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.servers.offshoots import Offshoots, ThreadCall
@@ -204,6 +205,7 @@ class BlockWork:
         starter = child.starter or task
         if any(map(self._was_awaited, tasks_awaiting(task, starter=starter))):
             child.was_awaited = True
+            child.is_raced = is_raced(task)
             child.had_limit = not any(
                 map(self._was_awaited, tasks_awaiting(task, starter=starter, endless=True))
             )
@@ -232,9 +234,15 @@ class BlockWork:
         current = asyncio.current_task()
         if current is None:
             return
+        child.only_watches = child.is_raced or self._goes_on_without(current, child.starter)
         for task in child.started:
             if not self._is_joined(task) and current in tasks_awaiting(task, starter=current):
                 self._children[task].waiter.pass_to(child.waiter)
+
+    def _goes_on_without(self, task: "asyncio.Task[Any]", starter: "asyncio.Task[Any] | None") -> bool:
+        if starter is None or starter.cancelling() or self._then is not None:
+            return False
+        return not any(map(self._was_awaited, tasks_awaiting(task, starter=starter)))
 
     def _commands_left_by(self, task: "asyncio.Task[Any] | None") -> dict[Command, None]:
         if task is self._task:
@@ -249,17 +257,14 @@ class BlockWork:
                     self._add_part(errand)
 
     def _take_commands(self) -> None:
-        """At the exit deadline, a thread may be reading the output of any command that it has started."""
         threads: set[ThreadCall] = {call for part in self._parts for call in part.threads}
         taken, self._left_commands = self._left_commands, {}
         for task, child in self._children.items():
-            if self._is_joined(task):
+            if self._is_joined(task) and not child.only_watches:
                 taken |= child.left_commands
                 child.left_commands.clear()
         for one in self._errands:
-            if isinstance(one, Command) and (
-                threads.intersection(one.waiting_threads) or (self._overdue and one.starter in threads)
-            ):
+            if isinstance(one, Command) and threads.intersection(one.waiting_threads):
                 taken[one] = None
         for command in taken:
             self._errands.pop(command, None)
@@ -293,7 +298,9 @@ class BlockWork:
             if child.waiter.last_heir() is not self._waiter:
                 child.waiter.pass_to(self._waiter if starter is None else starter.waiter)
             self._adopt(child)
-            (self._left_commands if starter is None else starter.left_commands).update(child.left_commands)
+            if not child.only_watches:
+                heir = self._left_commands if starter is None else starter.left_commands
+                heir.update(child.left_commands)
         self._ending.discard(task)
         self.advance()
 
@@ -403,6 +410,8 @@ class _ChildSteps(Coroutine[Any, Any, Any]):
         self.waiter = Waiter()
         self.was_awaited = False  # by the block, at any time
         self.had_limit = False  # that wait had a timeout which cancels nothing
+        self.is_raced = False  # it was one of several in a wait for any
+        self.only_watches = False  # at its last interruption, so that makes no command the block's work
         self.left_commands: dict[Command, None] = {}  # whose wait was cancelled since it last went on
         self.offshoots: Offshoots | None = None  # until it is joined
         self.hold: asyncio.Future[None] | None = (
@@ -434,10 +443,17 @@ class _ChildSteps(Coroutine[Any, Any, Any]):
         hold, self.hold = self.hold, None
         if hold is not None and not hold.done() and not cancelled:
             return next(asyncio.shield(hold).__await__())  # the code's own future keeps its result or error
-        awaited = self._steps.send(None) if error is None else self._steps.throw(error)
+        try:
+            awaited = self._steps.send(None) if error is None else self._steps.throw(error)
+        except StopIteration:
+            self._note_progress()
+            raise
+        self._note_progress()
+        return awaited
+
+    def _note_progress(self) -> None:
         if self.left_commands and (task := asyncio.current_task()) is not None and not task.cancelling():
             self.left_commands.clear()
-        return awaited
 
     def close(self) -> None:
         self._steps.close()

@@ -76,7 +76,7 @@ class Errand(BlockOffshoots):
         self._block.loop.call_soon(self._note_wait)
 
     def home_of_command(self) -> Offshoots:
-        return Command(self._block, self.call)
+        return Command(self._block, in_thread=self.call is not None)
 
     def _note_wait(self) -> None:
         """`asyncio.wait` cancels nothing, and leaves no trace after it has returned."""
@@ -97,9 +97,9 @@ class Errand(BlockOffshoots):
 class Command(BlockOffshoots):
     """One command with its descendants."""
 
-    def __init__(self, block: _Block, starter: ThreadCall | None) -> None:
+    def __init__(self, block: _Block, *, in_thread: bool) -> None:
         super().__init__(block)
-        self.starter = starter  # None on the loop
+        self._in_thread = in_thread  # it was started there
         self.pid = 0
         self.waiting_threads: list[ThreadCall] = []
         self.cancellations: dict[str, BaseException] = {}  # the latest error of each kind of wait
@@ -109,10 +109,10 @@ class Command(BlockOffshoots):
         if command is not None:
             for name in _POPEN_WAITS:
                 setattr(command, name, partial(self._wait_in_thread, command, getattr(command, name)))
-        if self.starter is None:
-            self._block.keep(self)
-        else:
+        if self._in_thread:
             self._on_loop(self._block.keep, self)
+        else:
+            self._block.keep(self)
 
     def follow(self, transport: Any, protocol: object) -> Any:
         """Observe the waits of asyncio's `Process`. Returns the transport to give it."""
@@ -127,7 +127,13 @@ class Command(BlockOffshoots):
             source = getattr(protocol, stream)
             if (wait := getattr(source, method, None)) is not None:
                 setattr(source, method, partial(self._wait, stream, wait, takes_requests))
+            if (read := getattr(source, "read", None)) is not None:
+                source.read = partial(self._read, read)
         return _Transport(transport, partial(self._wait, "exit", transport._wait, lambda: False))
+
+    def _read(self, read: Callable[[int], Awaitable[bytes]], n: int = -1) -> Awaitable[bytes]:
+        """A read of the whole output waits for the command's end. `communicate` does that."""
+        return read(n) if n >= 0 else self._wait("exit", read, lambda: False, n)
 
     async def _wait(
         self, kind: str, wait: Callable[..., Awaitable[Any]], shared: Callable[[], bool], *args: Any

@@ -286,24 +286,94 @@ def test_a_timeout_ends_the_command_that_a_thread_waits_for_and_leaves_a_tunnel(
     assert [one.wait() for one in commands] == [-signal.SIGKILL, -signal.SIGTERM]
 
 
-def test_the_command_of_a_thread_that_outlasts_the_exit_deadline_is_killed(cluster):
-    commands = []
+def test_the_tunnel_of_a_thread_that_outlasts_the_exit_deadline_goes_on(cluster, caplog):
+    tunnels, done = [], threading.Event()
 
     async def main():
         loop = asyncio.get_running_loop()
 
         def work():
-            commands.append(subprocess.Popen(["sleep", "20"], stdout=subprocess.PIPE))
+            tunnels.append(subprocess.Popen(["cat"], stdin=subprocess.PIPE))
             loop.call_soon_threadsafe(limit.reschedule, 0)
-            with commands[0].stdout as output:
-                output.read()
+            done.wait()
 
         with suppress(TimeoutError):
             async with cluster.lock("x"), asyncio.timeout(None) as limit:
                 await asyncio.to_thread(work)
+        done.set()
 
     asyncio.run(main())
-    assert commands[0].wait() == -signal.SIGKILL
+    tunnels[0].communicate()
+    assert tunnels[0].returncode == 0 and "go on" in caplog.text
+
+
+async def probed_in_a_branch(tunnel, work):
+    async def probe():
+        with suppress(TimeoutError):
+            await by_wait_for(tunnel.wait())
+        probed.set()
+
+    async def later():
+        await probed.wait()
+        await work()
+
+    probed = asyncio.Event()
+    await asyncio.gather(probe(), later())
+
+
+async def ready_or_dead(tunnel, work):
+    exit_, line = asyncio.create_task(tunnel.wait()), asyncio.create_task(tunnel.stdout.readline())
+    await asyncio.wait([exit_, line], return_when=asyncio.FIRST_COMPLETED)
+    exit_.cancel()
+    await work()
+
+
+async def no_longer_watched(tunnel, work):
+    exit_ = asyncio.create_task(tunnel.wait())
+    await tunnel.stdout.readline()
+    exit_.cancel()
+    await work()
+
+
+async def watched(tunnel, work):
+    tasks = [asyncio.create_task(tunnel.wait()), asyncio.create_task(work())]
+    await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+
+
+@pytest.mark.parametrize("use", [probed_in_a_branch, ready_or_dead, no_longer_watched, watched])
+def test_a_timeout_leaves_a_tunnel_whose_exit_the_block_has_only_watched(place, use):
+    run, lock = place
+
+    async def main():
+        async def work():
+            limit.reschedule(asyncio.get_running_loop().time() + 0.01)
+            await asyncio.Event().wait()
+
+        with suppress(TimeoutError):
+            async with lock("x"), asyncio.timeout(None) as limit:
+                tunnel = await asyncio.create_subprocess_shell("echo; exec sleep 20", stdout=subprocess.PIPE)
+                await use(tunnel, work)
+        tunnel.kill()
+        await tunnel.communicate()
+        assert tunnel.returncode == -signal.SIGKILL
+
+    run(main())
+
+
+def test_a_timeout_ends_a_command_whose_whole_output_is_awaited(place):
+    run, lock = place
+
+    async def main():
+        with suppress(TimeoutError):
+            async with lock("x"):
+                command = await asyncio.create_subprocess_exec(
+                    "sleep", "20", stdin=subprocess.PIPE, stdout=subprocess.PIPE
+                )
+                await by_timeout(command.communicate())
+        command.stdin.close()
+        assert await command.wait() < 0
+
+    run(main())
 
 
 def test_a_timeout_ends_a_command_that_is_being_fed(place):
