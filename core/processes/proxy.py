@@ -7,6 +7,7 @@ calls answered. It never runs users' code, except by `Cell.serve` of another pro
 
 from collections.abc import Callable, Mapping
 from contextvars import Context
+from functools import lru_cache
 from types import MappingProxyType
 from typing import Any
 
@@ -20,6 +21,7 @@ from quorate.core.values.pid import Pid
 
 Accept = Callable[[object], object]
 _NO_HANDLERS: Mapping[type, Accept] = MappingProxyType({})
+_limits = lru_cache(maxsize=16)(MailboxLimit)  # thousands of proxies have the same
 
 
 class Proxy(Cell):
@@ -106,7 +108,7 @@ def start_proxy(
     or more (0: no limits), or `limit_bytes`, the proxy refuses messages as a full mailbox does, and calls raise `error`. Call
     `eased` when there are fewer.
     """
-    limits = MailboxLimit(limit, "refuse", limit_bytes) if limit else None
+    limits = _limits(limit, "refuse", limit_bytes) if limit else None
     cell = Proxy(kernel, kernel.new_pid(), accept, label, waiting, limits, error, waiting_bytes)
     kernel.adopt(cell)
     return cell

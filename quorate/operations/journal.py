@@ -106,7 +106,7 @@ class Journal:
         if change.node is not None:
             event.to[change.node] = None
         earlier = self._survey.directory.timeline.changes.get(name, ())[:-1]
-        if not any(one.at >= burst.began_at and _alike(one, change) for one in earlier):
+        if not (earlier and any(one.at >= burst.began_at and _alike(one, change) for one in earlier)):
             partitions = is_partition(name) and not holds_singletons(name)
             event.count += len(inside)
             event.partitions += partitions

@@ -1,12 +1,12 @@
 """What this node knows of the earlier owners of shards: their histories and checkpoints, and which of their nodes are there."""
 
 import asyncio
-from dataclasses import replace
 from math import inf
 
 from quorate.consensus import Compare, KeyValue, Put, StoreError, unchanged
 from quorate.core import Pid
 from quorate.registry.records.keys import CHECKPOINTS, HISTORIES
+from quorate.registry.records.recent import Recent
 from quorate.registry.records.singleton_records import (
     Checkpoint,
     History,
@@ -35,19 +35,19 @@ class Histories:
         self._sessions: asyncio.Task[set[str] | None] | None = None
         self._watched: dict[str, None] = {}
         self._dead: set[Pid] = set()
-        self._last: tuple[KeyValue | None, History] = None, History()
+        self._decode = Recent(decode_history)  # a start also reads it several times
 
     # Records
 
     def stored(self, name: bytes) -> History:
         item = self._store.peek(HISTORIES + name).value
-        if item is not self._last[0]:  # a start reads it several times
-            self._last = item, decode_history(self._site.codec, item)
-        return self._last[1]
+        return History() if item is None else self._decode(self._site.codec, item)
 
     def of(self, name: bytes) -> History:
         """The history without states that never existed. Otherwise, it would grow whenever an owner leaves nothing."""
         history = self.stored(name)
+        if not history.missing:
+            return history
         void = {state.fence for state in history.missing if self._never_existed(state)}
         return history.without(void) if void else history
 
@@ -65,9 +65,8 @@ class Histories:
 
     def put(self, name: bytes, history: History, fence: int, node: str | None) -> Put:
         """Write `history`, with `fence` as the last ownership (0: the one that begins now), which may leave a state on `node`."""
-        return Put(
-            HISTORIES + name, encode_history(self._site.codec, replace(history, fence=fence, node=node))
-        )
+        later = History(fence, node, history.missing, history.forgotten)
+        return Put(HISTORIES + name, encode_history(self._site.codec, later))
 
     def put_checkpoint(self, name: bytes, fence: int, data: bytes) -> Put:
         """Raises `TooLarge`."""

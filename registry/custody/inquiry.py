@@ -57,9 +57,13 @@ class Inquiry:
 
     def host_down(self, host: Pid) -> None:
         """There is no link to this host. If nothing listens there, a request need not wait for one any longer."""
-        no_link, problem = self._dialling.get(host), self._site.node.lowlevel.link_problem(host.node)
-        if no_link is not None and problem is not None and problem.refused and not no_link.done():
+        no_link = self._dialling.get(host)
+        if no_link is not None and not no_link.done() and self._refuses(host):
             no_link.set_result(None)
+
+    def _refuses(self, host: Pid) -> bool:
+        problem = self._site.node.lowlevel.link_problem(host.node)
+        return problem is not None and problem.refused
 
     async def _ask(self, missing: Missing) -> ParkedStateOffer | None:
         """Return what an earlier owner left on its node; None if that is nothing, or if the node is dead.
@@ -89,7 +93,7 @@ class Inquiry:
                     if reachable:
                         left_s = min(left_s, max(began + LINK_S - site.now(), LEAST_S))
             if not reachable and node not in site.directory.members and not await histories.has_session(node):
-                if there is not None and no_link.done():
+                if there is not None and (no_link.done() or self._refuses(there)):
                     histories.found_dead(there)
                 return answer.result() if answer.done() else None
             with suppress(TimeoutError):

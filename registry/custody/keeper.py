@@ -159,6 +159,10 @@ class Keeper:
 
     # Events
 
+    def has(self, name: bytes) -> bool:
+        """Whether a state of this shard is parked here, or was asked for."""
+        return name in self.parking.states or name in self._asked
+
     def changed(self, name: bytes) -> None:
         """A state was parked here, an ownership has ended here, or the shard has another owner."""
         if (ask := self._asked.pop(name, None)) is not None:
@@ -168,7 +172,7 @@ class Keeper:
             for state in self.deposits.of(name):
                 if self.parking.get(name, state.fence) is None:
                     self.parking.add(replace(state, since=self.site.clock.wall()))
-        if self.parking.of(name):
+        if name in self.parking.states:
             self._schedule(name, self.site.now(), FIRST_DELAY_S)
 
     def _deposited(self, events: Sequence[Event]) -> None:

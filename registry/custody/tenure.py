@@ -77,8 +77,10 @@ class Tenure:
 
     async def newest(self, found: Found | None) -> Found | None:
         """The newest state that is later than the checkpoint: on the node of an earlier owner, or the one `found` before."""
-        histories = self._keeper.histories
-        newer = newer_states(self.history(), histories.saved_by(self.record.last))
+        histories, history = self._keeper.histories, self.history()
+        if not history.missing:
+            return None
+        newer = newer_states(history, histories.saved_by(self.record.last))
         if found is not None and all(one.fence != found.fence for one in newer):
             found = None
         wanted = [one for one in newer if self._parks and (found is None or one.fence > found.fence)]
@@ -330,7 +332,9 @@ class Tenure:
 
     def expire(self) -> None:
         """Give up the missing states whose nodes are gone."""
-        on_nodes = self.history().without(self._keeper.deposits.fences(self.lease.name))
+        if not (history := self.history()).missing:
+            return
+        on_nodes = history.without(self._keeper.deposits.fences(self.lease.name))
         expired = self.custody.expire(on_nodes, self._keeper.histories.is_gone)
         for one in expired if self._parks else ():
             reachable("custody: a missing state has expired")

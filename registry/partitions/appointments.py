@@ -14,14 +14,14 @@ from contextlib import suppress
 
 from quorate.consensus import Store, StoreError
 from quorate.core import Backlog, Clock, DecodeError
-from quorate.registry.records.keys import (
-    OWNERS,
-)
+from quorate.registry.placement.chooser import Chooser
+from quorate.registry.records.keys import OWNERS
+from quorate.registry.records.singleton_records import partition_spec
 from quorate.registry.records.txn_groups import TxnGroups
 from quorate.registry.routing.probes import Probes
 from quorate.registry.routing.transport import SingletonTransport
 
-from .partition_machine import Chooser, PartitionMachine
+from .partition_machine import PartitionMachine
 
 ATTEMPTS = 2  # the leader's assignment may come between the first look and its transaction
 AT_A_TURN = 16  # of the loop. Each takes about half a millisecond, and a crowd of callers may need thousands
@@ -79,9 +79,12 @@ class Appointments:
         """Returns whether the transaction has given the partition an owner, or None if there was none."""
         if (vacancy := self._machine.vacancy(name)) is None:
             return None
-        with self._chooser.node_for(name, vacancy.assigned) as node:
-            candidate = self._machine.candidate(name, node)
+        chosen = self._chooser.choose(name, partition_spec(name), vacancy.assigned)
+        try:
+            candidate = self._machine.candidate(name, chosen.node)
             if candidate is None or not await self._probes.is_alive(candidate[0].host):
                 return None
             txn = self._machine.appointment(vacancy, *candidate)
             return (await self._groups.txn(self._store.session.id, *txn)).succeeded
+        finally:
+            self._chooser.forget(chosen)

@@ -14,14 +14,16 @@ from typing import Protocol
 
 from quorate.consensus import Store, StoreError
 from quorate.core import Backlog, Clock, sleep, slices
+from quorate.registry.placement.chooser import Chooser
 from quorate.registry.placement.controller import AT_ONCE
+from quorate.registry.records.singleton_records import partition_spec
 from quorate.registry.records.txn_groups import TxnGroups
 from quorate.registry.routing.transport import SingletonTransport
 from quorate.registry.shards.lease import RETRY_S
 from quorate.registry.shards.lifecycle import Stage
 from quorate.registry.shards.shard import Shard
 
-from .partition_machine import Chooser, PartitionMachine, WayOut, way_out
+from .partition_machine import PartitionMachine, WayOut, way_out
 from .releases import Releases
 
 STEP = 40  # partitions and entities that stop together
@@ -71,7 +73,7 @@ class Exodus:
             if name in self._waiting and _way_out(shard, busy=busy) is WayOut.MOVE:
                 del self._waiting[name]
                 self._send_on(shard)
-        elif self._machine.can_leave(name):
+        elif not shard.policy.alone and self._machine.can_leave(name):
             self._seen[name] = shard.lease.fence
             if (way := _way_out(shard, busy=busy or host.finishing or _works(shard))) is WayOut.MOVE:
                 self._send_on(shard)
@@ -139,9 +141,13 @@ class Exodus:
         lease, name = shard.lease, shard.lease.name
         await self._announced()
         while not shard.over and lease.valid() and self._machine.is_assigned_here(name):
-            with self._chooser.node_for(name, self._machine.me) as node, suppress(StoreError):
-                if txn := self._machine.departure(name, lease.fence, node):
-                    await self._groups.txn(lease.session, *txn)
+            chosen = self._chooser.choose(name, partition_spec(name), self._machine.me)
+            try:
+                with suppress(StoreError):
+                    if txn := self._machine.departure(name, lease.fence, chosen.node):
+                        await self._groups.txn(lease.session, *txn)
+            finally:
+                self._chooser.forget(chosen)
             await sleep(self._clock, RETRY_S)
 
 

@@ -20,9 +20,7 @@ The leader releases a partition whose node has left, if its next owner would fin
 leader knows that its class parks no states. The history stays, because the node may have had another version of the class.
 """
 
-from collections import Counter
-from collections.abc import Callable, Collection, Generator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Collection, Sequence
 from enum import Enum, auto
 from math import inf
 from typing import NamedTuple
@@ -30,7 +28,6 @@ from typing import NamedTuple
 from quorate.consensus import Compare, Delete, KeyValue, Op, Put, absent, unchanged
 from quorate.core import Codec, DecodeError, Pid
 from quorate.registry.custody.histories import Histories
-from quorate.registry.placement.choice import Choice, PlacementInput
 from quorate.registry.records import keys
 from quorate.registry.records import singleton_records as records
 from quorate.registry.records.capabilities import APPOINTMENTS
@@ -200,8 +197,7 @@ class PartitionMachine:
         if not want:
             guards.append(absent(keys.identity_key(part.kind)))
         if not (want and place):  # it is new, or released
-            spec = records.SingletonSpec(part.kind, part.number)
-            then.append(Put(WANTS + name, records.encode_spec(self._codec, spec)))
+            then.append(Put(WANTS + name, records.encode_spec(self._codec, records.partition_spec(name))))
         return guards, then
 
     # When it starts without a caller
@@ -227,38 +223,3 @@ class PartitionMachine:
         if want is None or self.directory.is_released_in_store(name):
             return None
         return [unchanged(want.key, want.mod_revision)], [Put(HAS_HINTS + name, FOUND)]
-
-
-class Chooser:
-    """Chooses the node for a partition by the leader's rules, so the leader finds no reason for a move."""
-
-    def __init__(self, directory: Directory) -> None:
-        self._directory = directory
-        self._members: dict[str, Member] = {}
-        self._choice = Choice({})
-        self._unwritten: dict[str, Counter[str | None]] = {}  # changes of the loads, by class
-
-    @contextmanager
-    def node_for(self, name: bytes, assigned: str | None) -> Generator[str | None]:
-        """Choose for a partition without a pin. Write the assignment within the block, because other choices count it so long."""
-        directory, part = self._directory, partition_named(name)
-        if self._members != directory.members:
-            self._members = dict(directory.members)
-            self._choice = Choice(self._members, self._choice)
-        loads, unwritten = (
-            directory.tally.partitions_of(part.kind),
-            self._unwritten.setdefault(part.kind, Counter()),
-        )
-        loads.update(unwritten)
-        wanted = PlacementInput(name, part.number, part.kind, assigned=assigned, partition=True)
-        change = Counter([node := self._choice.first_node(wanted, loads)])
-        if assigned is not None:
-            change[assigned] -= 1
-        unwritten.update(change)
-        try:
-            yield node
-        finally:
-            unwritten.subtract(change)
-            for one in change:
-                if not unwritten[one]:
-                    del unwritten[one]

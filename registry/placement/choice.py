@@ -25,8 +25,9 @@ from math import ceil
 
 from quorate.core import record
 from quorate.core.values.address import has_no_port
-from quorate.hashing import Key, Ring, hash64
+from quorate.hashing import Key, Ring, encode, hash64
 from quorate.registry.records.members import ANYWHERE, Member, Where
+from quorate.registry.records.tally import Sort
 
 FACTOR = 1.25
 WALK = 4  # nodes on the ring that are tried, before one of all that fit is picked
@@ -39,13 +40,13 @@ Pair = tuple[str, str]
 class PlacementInput:
     """A singleton, and everything that the store says about it.
 
-    `key` is what the ring hashes. `assigned` is the node that it has been assigned to since
+    `key` is its name as the user has given it. `assigned` is the node that it has been assigned to since
     `assigned_revision` (0: never), and `owner` the live node that owns it now. `excluded` are nodes on which
     it did not start (`exclusions.py`), the one to try again first at the front. Singletons with the same `apart` are siblings.
     """
 
     name: bytes
-    key: Key
+    key: object
     kind: str
     pin: str | None = None
     want_revision: int = 0
@@ -63,6 +64,17 @@ class PlacementInput:
         if self.owner is None or self.assigned is None or self.owner == self.assigned:
             return None
         return self.owner, self.assigned
+
+
+def placement_key(term: object, name: bytes) -> Key:
+    """What the ring hashes: the name itself if possible, so that users can predict the node; else its encoded form."""
+    if type(term) is str:
+        return term
+    try:
+        encode(term)  # type: ignore[arg-type]  # `encode` raises if it is not a key
+    except TypeError:
+        return name
+    return term  # type: ignore[return-value]  # it is a key
 
 
 @lru_cache(maxsize=1000)
@@ -89,6 +101,11 @@ class _Pool:
 
     def takes(self, wanted: PlacementInput, node: str | None) -> bool:
         return node in self.weights and node not in wanted.excluded
+
+    def keeps(self, wanted: PlacementInput) -> bool:
+        """Whether the singleton can run on the node that it is assigned to."""
+        node = wanted.assigned
+        return (node in self.weights or node in self.cordoned) and node not in wanted.excluded
 
 
 class _Group:
@@ -118,10 +135,10 @@ class Choice:
 
     def count(self, wanted: PlacementInput, node: str | None) -> list[str]:
         """Record where a singleton is assigned. Returns the groups of siblings that this has changed."""
-        key = self._group_key(wanted)
-        if self._counted.get(wanted.name) == key and self._groups[key].nodes[wanted.name] == node:
+        key, before = self._group_key(wanted), self._counted.get(wanted.name)
+        if before == key and self._groups[key].nodes[wanted.name] == node:
             return []
-        changed = self.forget(wanted.name)
+        changed = [] if before is None else self.forget(wanted.name)
         group = self._groups[key]
         self._counted[wanted.name], group.nodes[wanted.name] = key, node
         group.loads[node] += 1
@@ -148,14 +165,17 @@ class Choice:
 
     def may_stay(self, wanted: PlacementInput) -> bool:
         """Whether the singleton can run on the node that it is assigned to."""
-        pool, node = self._pool(wanted), wanted.assigned
-        return (node in pool.weights or node in pool.cordoned) and node not in wanted.excluded
+        return self._pool(wanted).keeps(wanted)
+
+    def share_a_pool(self, sort: Sort, other: Sort) -> bool:
+        pool = self._pool_of(sort.kind, sort.where, with_isolated=False)
+        return pool is self._pool_of(other.kind, other.where, with_isolated=False)
 
     def goal(self, wanted: PlacementInput, *, rebalance: bool) -> str | None:
         """The node where a singleton should run, or None if there is none. It must be counted where it is assigned."""
         pool = self._pool(wanted)
-        holder = wanted.assigned if self.may_stay(wanted) else None
-        if pool.takes(wanted, wanted.pin):
+        holder = wanted.assigned if pool.keeps(wanted) else None
+        if wanted.pin is not None and pool.takes(wanted, wanted.pin):
             return wanted.pin
         if holder is not None and (pool.mixed or holder in pool.cordoned):
             return holder
@@ -171,16 +191,25 @@ class Choice:
         if wanted.apart is not None:
             return self._apart(wanted, pool, group, nodes)
         if holder is None:
-            return self._arrival(wanted, pool, group.loads, _movable(pool, group), nodes)
+            return self._arrival(wanted, pool, group.loads.__getitem__, _movable(pool, group), nodes)
         return self._departure(wanted, pool, group, nodes, rebalance=rebalance) or holder
 
-    def first_node(self, wanted: PlacementInput, loads: Counter[str | None]) -> str | None:
-        """`goal` for a partition without an owner or a pin, if nothing is counted. `loads` has the assigned partitions of its class."""
+    def first_node(self, wanted: PlacementInput, loads: Sequence[Counter[str | None]]) -> str | None:
+        """`goal` for a shard without an owner or siblings, if nothing is counted. The sum of `loads` is that of its group.
+
+        Returns None also if it is pinned to a node that does not take it.
+        """
         pool = self._pool(wanted)
-        if self.may_stay(wanted):
+        if wanted.pin is not None:
+            return wanted.pin if pool.takes(wanted, wanted.pin) else None
+        if pool.keeps(wanted):
             return wanted.assigned
-        total = loads.total() + (wanted.assigned is None) - sum(loads[node] for node in pool.cordoned)
-        return self._arrival(wanted, pool, loads, total, pool.newest) if pool.newest else None
+
+        def load(node: str) -> int:
+            return sum([some.get(node, 0) for some in loads])
+
+        total = sum(map(Counter.total, loads)) + (wanted.assigned is None) - sum(map(load, pool.cordoned))
+        return self._arrival(wanted, pool, load, total, pool.newest) if pool.newest else None
 
     def _apart(
         self, wanted: PlacementInput, pool: _Pool, group: _Group, nodes: Collection[str]
@@ -207,17 +236,17 @@ class Choice:
         self,
         wanted: PlacementInput,
         pool: _Pool,
-        loads: Counter[str | None],
+        load: Callable[[str], int],
         total: int,
         nodes: Collection[str],
     ) -> str:
         """The node for a singleton that has none. A leave or a deploy fills nodes evenly, so that nothing has to move again."""
         weights = pool.weights
         limit = total / pool.weight * (FACTOR if wanted.assigned is None and not pool.mixed else 1)
-        node = self._pick(wanted, nodes, lambda node: loads[node] < limit * weights[node])
+        node = self._pick(wanted, nodes, lambda node: load(node) < limit * weights[node])
         if node is None:  # only nodes that are left out have room
             more = total / sum(weights[node] for node in nodes)
-            node = self._pick(wanted, nodes, lambda node: loads[node] < more * weights[node])
+            node = self._pick(wanted, nodes, lambda node: load(node) < more * weights[node])
         return node or next(iter(nodes))
 
     def _departure(
@@ -249,8 +278,9 @@ class Choice:
         self, wanted: PlacementInput, nodes: Collection[str], fits: Callable[[str], bool]
     ) -> str | None:
         """One of the nodes that fit. Different singletons pick different ones."""
+        key = placement_key(wanted.key, wanted.name)
         for count in (1, WALK):
-            for node in self._ring.owners(wanted.key, count):
+            for node in self._ring.owners(key, count):
                 if node in nodes and fits(node):
                     return node
         fitting = [node for node in nodes if fits(node)]
@@ -260,22 +290,22 @@ class Choice:
         pool = self._pool(wanted)
         if wanted.apart is not None:
             return wanted.apart
-        pinned = pool.takes(wanted, wanted.pin)
+        pinned = wanted.pin is not None and pool.takes(wanted, wanted.pin)
         return pool, pinned, wanted.kind if wanted.partition else None
 
     def _pool(self, wanted: PlacementInput) -> _Pool:
         """Isolated nodes are left out, unless the singleton would have no other."""
-        pool = self._pool_of(wanted, with_isolated=False)
+        pool = self._pool_of(wanted.kind, wanted.where, with_isolated=False)
         if wanted.excluded and all(node in wanted.excluded for node in pool.weights):
-            return self._pool_of(wanted, with_isolated=True)
+            return self._pool_of(wanted.kind, wanted.where, with_isolated=True)
         return pool
 
-    def _pool_of(self, wanted: PlacementInput, *, with_isolated: bool) -> _Pool:
-        pool = self._pools.get(key := (wanted.kind, wanted.where, with_isolated))
+    def _pool_of(self, kind: str, where: Where, *, with_isolated: bool) -> _Pool:
+        pool = self._pools.get(key := (kind, where, with_isolated))
         if pool is None:
-            suitable = [one for one in self._members.values() if one.suits(wanted.kind, wanted.where)]
-            reached = [one for one in suitable if with_isolated or not one.gives_up(wanted.kind)]
-            if any(one.takes(wanted.kind, wanted.where) and not has_no_port(one.node) for one in reached):
+            suitable = [one for one in self._members.values() if one.suits(kind, where)]
+            reached = [one for one in suitable if with_isolated or not one.gives_up(kind)]
+            if any(one.takes(kind, where) and not has_no_port(one.node) for one in reached):
                 suitable = reached
             nodes = frozenset(member.node for member in suitable)
             pool = self._shared.get(nodes) or _Pool(suitable)
@@ -285,4 +315,4 @@ class Choice:
 
 def _movable(pool: _Pool, group: _Group) -> int:
     """The number of singletons that the nodes of the pool share."""
-    return len(group.nodes) - sum(group.loads[node] for node in pool.cordoned)
+    return len(group.nodes) - sum(map(group.loads.__getitem__, pool.cordoned))

@@ -8,14 +8,13 @@ done if several controllers act concurrently, or if one does not know yet that a
 import asyncio
 import logging
 from collections import OrderedDict, defaultdict
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from typing import Any
 
 from quorate.consensus import Store, StoreError
 from quorate.core import ProcessNode, sleep
 from quorate.core.goals import reachable
 from quorate.core.runtime.window import Window
-from quorate.hashing import Key, encode
 from quorate.registry.records.capabilities import EXODUS
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import is_partition
@@ -186,25 +185,28 @@ class Controller:
         excluded = self._exclusions.of(name, want.revision, self._clock.monotonic())
         return PlacementInput(
             name=name,
-            key=placement_key(want.key, name),
+            key=want.key,
             kind=want.kind,
             pin=want.pin,
             want_revision=want.revision,
             assigned=node,
             assigned_revision=revision,
             owner=own.node if own is not None else None,
-            excluded=tuple(
-                node
-                for node, creation in excluded
-                if (m := directory.members.get(node)) and m.creation == creation
-            ),
+            excluded=self._alive(excluded) if excluded else (),
             where=want.where,
             apart=want.apart,
             partition=is_partition(name),
         )
 
+    def _alive(self, starts: Iterable[tuple[str, int]]) -> tuple[str, ...]:
+        """The nodes that have not started again since."""
+        members = self._directory.members
+        return tuple(
+            node for node, creation in starts if node in members and members[node].creation == creation
+        )
+
     def _run_soon(self) -> None:
-        if self._store.leads() and not self._running:
+        if not self._running and self._store.leads():
             self._running = True
             self._transport.task(self._run())
 
@@ -278,12 +280,3 @@ class Controller:
         finally:
             if self._writing.pop(name):
                 self.changed(name)
-
-
-def placement_key(term: object, name: bytes) -> Key:
-    """What the ring hashes: the name itself if possible, so that users can predict the node; else its encoded form."""
-    try:
-        encode(term)  # type: ignore[arg-type]  # `encode` raises if it is not a key
-    except TypeError:
-        return name
-    return term  # type: ignore[return-value]  # it is a key

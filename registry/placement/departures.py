@@ -16,7 +16,7 @@ from quorate.core.runtime.window import Window
 
 AT_ONCE = 300  # while this many entities wait to be stopped, no further partition begins to move
 LOOK_S = 0.01
-SLOTS = 32
+SLOTS = 120  # so that their commits fill some groups of transactions
 SLOT_S = 3.0  # a move that takes longer continues without its slot
 
 

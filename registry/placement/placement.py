@@ -15,7 +15,8 @@ immediately. Running ones move a few at a time:
 * Drains and pins come before moves for balance, which wait until no node has joined or left for `settle_s`.
 
 The planner considers only singletons for which something has changed. When the members have changed, it
-counts all of them and then considers all of them, a slice at a time.
+counts all of them, a slice at a time, and considers those that may have to move now. The others
+could only move for balance, so it considers them after `settle_s`.
 """
 
 from collections import Counter
@@ -67,6 +68,7 @@ class Planner:
         self._quiet_at = 0.0
         self._due: dict[bytes, None] = {}  # singletons to consider
         self._rest: list[bytes] = []  # those to consider because the members have changed
+        self._unbalanced: list[bytes] = []  # the same, from `_quiet_at` on
         self._uncounted: list[bytes] = []  # those that `_choice` does not know yet
         self._regrouped: dict[str, float] = {}  # when to consider groups of siblings again, in order
         self._moves: dict[bytes, Pair] = {}  # moves in progress
@@ -88,8 +90,8 @@ class Planner:
         names = list(names)
         if self._max_moves:
             self._move_limit = max(self._max_moves, len(names) // ONE_IN)
-        self._uncounted = names
-        self._rest = [*self._queued, *self._moves, *names]  # some may not be wanted any more
+        self._uncounted, self._unbalanced = names, names.copy()
+        self._rest = [*self._queued, *self._moves]  # some may not be wanted any more
 
     def changed(self, name: bytes) -> None:
         """The spec, the assignment or the owner of a singleton has changed, or an assignment was not written."""
@@ -105,6 +107,8 @@ class Planner:
         if self._uncounted:
             self._count_slice()
             return []
+        if self._unbalanced and now >= self._quiet_at:
+            self._rest, self._unbalanced = self._rest + self._unbalanced, []
         self._recall_siblings(now)
         due = list(islice(self._due, self._slice))
         for name in due:
@@ -125,7 +129,7 @@ class Planner:
         for _ in range(min(SLICE, len(self._uncounted))):
             if (wanted := self._look(self._uncounted.pop())) is not None:
                 choice.count(wanted, wanted.assigned)
-                if not choice.may_stay(wanted):
+                if wanted.pin is not None or wanted.owner != wanted.assigned or not choice.may_stay(wanted):
                     self._due[wanted.name] = None
             if choice.pools >= pools:
                 return
@@ -136,7 +140,8 @@ class Planner:
         """Consider one singleton. Returns its assignment, or None if it waits for its turn to move, or stays
         where it is. `room` is a move whose turn it is.
         """
-        self._unqueue(name)
+        if name in self._queued:
+            self._unqueue(name)
         wanted, choice = self._look(name), self._choice
         partition = wanted is not None and wanted.partition
         self._count(name, wanted.on_its_way if wanted is not None else None, now, partition=partition)
@@ -204,12 +209,11 @@ class Planner:
         self._open[pair] = None
 
     def _unqueue(self, name: bytes) -> None:
-        urgency, pair = self._queued.pop(name, (0, None))
-        if pair is not None:
-            waiting = self._waiting[urgency][pair]
-            del waiting[name]
-            if not waiting:
-                del self._waiting[urgency][pair]
+        urgency, pair = self._queued.pop(name)
+        waiting = self._waiting[urgency][pair]
+        del waiting[name]
+        if not waiting:
+            del self._waiting[urgency][pair]
 
     def _admit(self, now: float) -> list[Assign]:
         """Return the waiting moves that can begin now. Each is considered again, because earlier ones change the loads."""

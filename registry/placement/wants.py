@@ -6,11 +6,9 @@ from dataclasses import replace
 from typing import Any
 
 from quorate.consensus import (
-    Compare,
     Delete,
     Get,
     KeyValue,
-    Op,
     Put,
     Store,
     StoreError,
@@ -24,13 +22,6 @@ from quorate.registry.logs import log_about
 from quorate.registry.names.registration import Name, decode_entry, term_of
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import (
-    ASSIGNMENTS,
-    CHECKPOINTS,
-    DEPOSITS,
-    FAILURES,
-    HISTORIES,
-    IN_USE,
-    JOBS,
     MEMBERS,
     NAMES,
     OWNERS,
@@ -47,6 +38,7 @@ from quorate.registry.records.keys import (
 from quorate.registry.records.members import Member, decode_member, member_key
 from quorate.registry.records.renames import Renames
 from quorate.registry.records.singleton_records import (
+    Guarded,
     SingletonSpec,
     decode_owner,
     decode_spec,
@@ -55,6 +47,7 @@ from quorate.registry.records.singleton_records import (
 )
 
 from .class_check import CURE, is_unrelated
+from .creations import Creations, left_by
 
 RETRY_S = 0.2
 EXPORTED_S = 0.7  # until the record of a running node lists a class that it has just exported
@@ -66,18 +59,13 @@ STOPPING_S = 70.0  # for a removed singleton: its jobs may take 30 s, and then t
 PutState = Callable[[bytes, SingletonSpec], Put]  # given the encoded name of a new singleton, and its spec
 
 
-def left_by(name: bytes) -> list[Op]:
-    """Delete the records of a singleton that has no owner."""
-    return [
-        Delete(records + name)
-        for records in (ASSIGNMENTS, CHECKPOINTS, DEPOSITS, FAILURES, HISTORIES, IN_USE, JOBS)
-    ]
-
-
 class Wants:
     """Adds, changes and removes the specs of singletons and partitions."""
 
-    def __init__(self, node: ProcessNode, store: Store, directory: Directory, renames: Renames) -> None:
+    def __init__(
+        self, node: ProcessNode, store: Store, directory: Directory, renames: Renames, creations: Creations
+    ) -> None:
+        self._creations = creations
         self._renames = renames
         self._node = node
         self._store = store
@@ -111,8 +99,9 @@ class Wants:
             entity_key(partition, key)  # raises `TooLarge`
             if partition not in self._directory.wants:
                 await self._add_partition(partition, timeout_s)
+        recorded = self._renames.kind_to_record(key, want.kind)
         item = await self._create(
-            key, replace(want, kind=self._renames.kind_to_record(key, want.kind)), put_state, timeout_s
+            key, want if recorded == want.kind else replace(want, kind=recorded), put_state, timeout_s
         )
         if item is None:
             if not self._directory.is_exported(want.kind):
@@ -164,31 +153,24 @@ class Wants:
             (kind, exports.startable(kind)) if isinstance(kind, str) else (exports.known_as(kind), kind)
         )
         want = SingletonSpec(name, term, **settings)
-        return replace(want, partitioned=bool(getattr(known, "partitioned", False)) and not want.is_placed)
+        shares = getattr(known, "partitioned", False) and not want.is_placed
+        return replace(want, partitioned=True) if shares else want
 
     async def _create(
         self, key: bytes, want: SingletonSpec, put_state: PutState | None, timeout_s: float | None
     ) -> KeyValue | None:
         """Write the record of a new singleton. If there is a singleton of that name, return its record instead."""
-        term, put = want.key, Put(WANTS + key, encode_spec(self._codec, want))
-        records = left_by(key)
-        if put_state is not None:
-            state = put_state(key, want)
-            records = [state, *(one for one in records if one.key != state.key)]
+        term, state = want.key, None if put_state is None else put_state(key, want)
         else_ = [Get(WANTS + key), Get(NAMES + key), Get(OWNERS + key)]
         until = self._clock.monotonic() + (STOPPING_S if timeout_s is None else timeout_s)
-        free: Compare = absent(NAMES + key)
-        first: Op = Get(NAMES + key)
+        free: Guarded = [absent(NAMES + key)], []
+        appoints = True
         while True:
-            result = await self._store.txn(
-                [absent(WANTS + key), absent(OWNERS + key), free],
-                [first, put, *records],
-                else_,
-                timeout_s=timeout_s,
-            )
+            result = await self._creations.write(key, want, state, free, else_, timeout_s, appoints=appoints)
             if result.succeeded:
                 return None
             item, registered, owner_before = result.results
+            appoints = any(result.results)  # otherwise this node's record of the host was outdated
             known = None if item is None else decode_spec(self._codec, item)
             if known is not None and not known.removed:
                 return item
@@ -204,12 +186,12 @@ class Wants:
                         f"the singleton {term!r} was removed, and has not stopped yet{where}; nothing was changed"
                     )
                 await sleep(self._clock, RETRY_S)
-            free, first = absent(NAMES + key), Get(NAMES + key)
+            free = [absent(NAMES + key)], []
             if registered is not None:
                 owner = decode_entry(self._codec, registered)
                 if not self._node.kernel.has_ended(owner.pid):
                     raise NameTaken(term, owner.pid, owner.fence)
-                free, first = created_at(NAMES + key, owner.fence), Delete(NAMES + key)
+                free = [created_at(NAMES + key, owner.fence)], [Delete(NAMES + key)]
 
     async def exported(self, kind: str) -> str:
         """Return the name under which a running node exports the class `module.Class` or `module:Class`. Raises `NotASingleton`."""

@@ -11,11 +11,12 @@ STATE_MOVES = "move"  # it follows `quorate states move`
 DECLARATIONS = "declare"  # it records what it exports, so that renames are noticed
 COUNT_ATTEMPTS = "count"  # it can be told how often a message of an outbox has failed
 IMPORTS = "import"  # it imports the states of its entities
+CREATIONS = "create"  # it starts a singleton whose want and owner were written together
 
 UNSTATED = frozenset({APPOINTMENTS, EXODUS, ISOLATION, STATE_MOVES, DECLARATIONS})
 """The capabilities of 0.4.0, whose record has no list of them."""
 
-OWN = UNSTATED | {IMPORTS, COUNT_ATTEMPTS}
+OWN = UNSTATED | {IMPORTS, COUNT_ATTEMPTS, CREATIONS}
 REQUIRED = UNSTATED
 
 BARRED = "barred"

@@ -4,12 +4,16 @@ It is a cache; the store is the authority. It keeps nothing of a released partit
 
 Changes are applied in order, some in each turn of the loop. The end of a session can queue those of ten thousand partitions. Callers
 must not wait for all of them, so meanwhile the new owner of a partition without one is read ahead.
+
+A singleton can be created together with its assignment and its owner. The three watches report that in any order, so the first of
+these changes has all three records read ahead. Otherwise a host could learn of its ownership before it knows the class.
 """
 
 import logging
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import takewhile
+from math import inf
 from typing import Protocol, TypeVar
 
 from quorate.consensus import Event, KeyValue, Store, Watch
@@ -28,6 +32,7 @@ from .keys import (
     singletons_partition,
 )
 from .members import Member, decode_member, member_key
+from .recent import Recent
 from .singleton_records import (
     SingletonSpec,
     StartFailure,
@@ -50,6 +55,10 @@ FAILED_S = 600.0  # of failed starts, before a singleton has failed: longer than
 
 class DirectoryListener(Protocol):
     """Receives changes, after the directory has applied them."""
+
+    def added(self, name: bytes, own: OwnerRecord) -> None:
+        """A new singleton has its want, its assignment and its owner."""
+        ...
 
     def want_changed(self, name: bytes) -> None: ...
 
@@ -95,6 +104,8 @@ class Directory:
         self.version = 0  # rises with each change of the records
         self._store = store
         self._codec = codec
+        self._decode_owner = Recent(decode_owner)
+        self._decode_place = Recent(_decode_place)
         self._clock = clock
         self._listener: DirectoryListener | None = None
         self._next_known = 0
@@ -130,6 +141,7 @@ class Directory:
 
     def _follow(self, prefix: bytes, take: Callable[[bytes, KeyValue | None, int], None]) -> None:
         """Call `take(name, item, revision)` for each record with this prefix, and for each change."""
+        ahead, may_create = self._ahead, prefix in (WANTS, ASSIGNMENTS, OWNERS)
 
         def found(item: KeyValue) -> None:
             self.version += 1
@@ -137,11 +149,42 @@ class Directory:
 
         def changed(event: Event) -> None:
             self.version += 1
-            if event.revision > self._ahead.get(event.key, 0):
-                take(event.key.removeprefix(prefix), event.now, event.revision)
+            name = event.key.removeprefix(prefix)
+            if may_create and event.before is None and event.key not in ahead:
+                self._read_if_new(name)
+            if (read_to := ahead.get(event.key, 0)) <= event.revision:
+                ahead.pop(event.key, None)
+            if read_to < event.revision:
+                take(name, event.now, event.revision)
 
         self._backlog.add(found, self._store.peek_range(prefix).value)
         self._watches.append(self._store.watch(prefix, partial(self._backlog.add, changed)))
+
+    def _read_if_new(self, name: bytes) -> None:
+        """Read the records of a singleton that has an owner, unless its creation is known here."""
+        store, known = self._store, self.wants.get(name)
+        if is_partition(name) or (item := store.peek(WANTS + name).value) is None:
+            return
+        if known is not None and known.revision >= item.create_revision:
+            return
+        owner = store.peek(OWNERS + name).value
+        place = None if owner is None else store.peek(ASSIGNMENTS + name).value
+        if owner is None or place is None:
+            return
+        want, own = self._read(decode_spec, item), self._read(self._decode_owner, owner)
+        if want is None or own is None:
+            return
+        if known is not None or name in self.partitioned:  # a removed one of this name
+            self._want(name, None, item.create_revision)
+        for read in (item, owner, place):
+            self._ahead[read.key] = read.mod_revision
+        if name in self.places:
+            self._set_place(name, None)
+        self.wants[name] = want
+        self._set_place(name, place)
+        self._set_owner(name, own, released=False)
+        if self._listener is not None:
+            self._listener.added(name, own)
 
     def _overtake(self, events: Sequence[Event]) -> None:
         if self.far_behind and self._listener is not None:
@@ -305,7 +348,9 @@ class Directory:
 
     def rests_until(self, name: bytes) -> float:
         """The time before which no node tries to start a singleton, because it has failed."""
-        return self._failed_at[name] + self.failures[name].rest_s if self.has_failed(name) else float("-inf")
+        if name in self.failures and self.has_failed(name):
+            return self._failed_at[name] + self.failures[name].rest_s
+        return -inf
 
     def _read(self, decode: Callable[[Codec, KeyValue], T], item: KeyValue | None) -> T | None:
         if item is None:
@@ -333,6 +378,8 @@ class Directory:
                 self._count(name)
                 return
         _set(self.wants, name, None if partitioned else want)
+        if name in self.places:
+            self.tally.want_changed(name, self.places[name][0], before, self.wants.get(name))
         if want is None:
             self.timeline.removed(name)
         self._count(name)
@@ -354,28 +401,34 @@ class Directory:
             if self._listener is not None:
                 self._listener.partitioned_changed(partition, name)
 
+    def _set_place(self, name: bytes, item: KeyValue | None) -> None:
+        before, place = self.places.get(name), self._read(self._decode_place, item)
+        self.tally.place_changed(name, self.wants.get(name), before and before[0], place and place[0])
+        _set(self.places, name, place)
+
     def _place(self, name: bytes, item: KeyValue | None, revision: int) -> None:
-        node = self._read(decode_assignment, item)
-        self.tally.place_changed(name, self.places.get(name, (None, 0))[0], node)
-        _set(self.places, name, None if node is None or item is None else (node, item.mod_revision))
+        self._set_place(name, item)
         want = self.wants.get(name)
         if (want is None or want.released is not None) and is_partition(name):
             self._want(name, None, revision)
         if self._listener is not None:
             self._listener.place_changed(name)
 
-    def _owner(self, name: bytes, item: KeyValue | None, revision: int) -> None:
-        own = self._read(decode_owner, item)
-        if own is not None and name not in self.wants and is_partition(name):
-            self._want(name, None, revision)  # one transaction may have written both
-        released = own is None and self._was_released(name, revision)
+    def _set_owner(self, name: bytes, own: OwnerRecord | None, *, released: bool) -> None:
+        before, want = self.owners.get(name), self.spec(name)
         if self._listener is None or released:
             self.timeline.found(name, own)
         else:
-            self.timeline.owner_changed(name, self.owners.get(name), own)
-        self.tally.owner_changed(name, None if released else self.spec(name), self.owners.get(name), own)
+            self.timeline.owner_changed(name, before, own)
+        self.tally.owner_changed(name, None if released else want, before, own)
         _set(self.owners, name, own)
-        self._count(name)
+        self.tally.update(name, want, owned=own is not None, failing=name in self.failures)
+
+    def _owner(self, name: bytes, item: KeyValue | None, revision: int) -> None:
+        own = None if item is None else self._read(self._decode_owner, item)
+        if own is not None and name not in self.wants and is_partition(name):
+            self._want(name, None, revision)  # one transaction may have written both
+        self._set_owner(name, own, released=own is None and self._was_released(name, revision))
         if self._listener is not None:
             self._listener.owner_changed(name, own, revision)
 
@@ -412,6 +465,10 @@ class Directory:
         if (before and before.host) != (now and now.host):
             names = [placed for placed, (where, _) in self.places.items() if where == node]
             self._backlog.add(self._listener.place_changed, names)
+
+
+def _decode_place(codec: Codec, item: KeyValue) -> tuple[str, int]:
+    return decode_assignment(codec, item), item.mod_revision
 
 
 K = TypeVar("K")

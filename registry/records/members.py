@@ -4,7 +4,7 @@ A node writes only its own record, in its session. When the session ends, the re
 """
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from quorate.consensus import KeyValue
 from quorate.core import Codec, ConfigError, DecodeError, Pid
@@ -47,10 +47,10 @@ class Where:
         zones: Collection[str] = (),
         tags: Mapping[str, str] | None = None,
     ) -> None:
-        for field, texts in (("roles", roles), ("zones", zones)):
+        for name, texts in (("roles", roles), ("zones", zones)):
             if isinstance(texts, str) or not isinstance(texts, Collection) or not _are_texts(texts):
-                raise ConfigError(f"{field} must be a list of str, not {texts!r:.200}")
-            object.__setattr__(self, field, tuple(sorted(set(texts))))
+                raise ConfigError(f"{name} must be a list of str, not {texts!r:.200}")
+            object.__setattr__(self, name, tuple(sorted(set(texts))))
         tags = {} if tags is None else tags
         if not isinstance(tags, Mapping) or not _are_texts([*tags, *tags.values()]):
             raise ConfigError(f"tags must be a dict of str, not {tags!r:.200}")
@@ -59,14 +59,14 @@ class Where:
     def admits(self, labels: Labels) -> bool:
         """Whether a node with these labels meets the conditions."""
         return (
-            all(role in labels.roles for role in self.roles)
-            and all(tag in labels.tags for tag in self.tags)
+            all(map(labels.roles.__contains__, self.roles))
+            and all(map(labels.tags.__contains__, self.tags))
             and (not self.zones or labels.zone in self.zones)
         )
 
     def __repr__(self) -> str:
         parts = {"roles": list(self.roles), "zones": list(self.zones), "tags": dict(self.tags)}
-        return f"Where({', '.join(f'{field}={value}' for field, value in parts.items() if value)})"
+        return f"Where({', '.join(f'{name}={value}' for name, value in parts.items() if value)})"
 
 
 def _are_texts(values: Collection[object]) -> bool:
@@ -130,6 +130,7 @@ class Member:
     hostname: str = ""
     process_id: int = 0
     class_versions: frozenset[tuple[str, int]] = frozenset()
+    revision: int = field(default=0, compare=False)  # of its record
 
     def can(self, capability: str) -> bool:
         return capability in self.capabilities
@@ -247,5 +248,6 @@ def decode_member(codec: Codec, item: KeyValue) -> Member:
                 more[16] if len(more) > 16 and type(more[16]) is str else "",
                 more[17] if len(more) > 17 and type(more[17]) is int else 0,
                 frozenset((str(kind), one) for kind, one in versions.items() if type(one) is int),
+                item.mod_revision,
             )
     raise DecodeError(f"{item.key!r} does not hold a member record")

@@ -167,7 +167,7 @@ class Parking:
     """The parked states of one node. Without a disk, they are kept only in memory."""
 
     def __init__(self, disk: Disk | None) -> None:
-        self._states: dict[bytes, dict[int, ParkedState]] = {}
+        self.states: dict[bytes, dict[int, ParkedState]] = {}  # by name and fence; for reading
         self._count = 0
         self._large: dict[Key, ParkedState] = {}  # the states with files
         # Those on disk. Each stays there until the state that replaces it is on disk too.
@@ -201,14 +201,14 @@ class Parking:
 
     def of(self, name: bytes) -> list[ParkedState]:
         """The parked states of a singleton, the oldest first."""
-        return sorted(self._states.get(name, {}).values(), key=lambda state: state.fence)
+        return sorted(self.states.get(name, {}).values(), key=lambda state: state.fence)
 
     def get(self, name: bytes, fence: int) -> ParkedState | None:
-        return self._states.get(name, {}).get(fence)
+        return self.states.get(name, {}).get(fence)
 
     def names(self) -> list[bytes]:
         """The names of singletons with parked states, in the order in which they were parked."""
-        return list(self._states)
+        return list(self.states)
 
     def interim(self) -> list[ParkedState]:
         """The interim states."""
@@ -223,7 +223,7 @@ class Parking:
 
     def add(self, state: ParkedState) -> None:
         """Keep a state, in place of another one of that ownership. It is on disk when `written` returns."""
-        states = self._states.setdefault(state.name, {})
+        states = self.states.setdefault(state.name, {})
         if state.fence in states:
             self._forget(states[state.fence])
         self._count += 1
@@ -235,12 +235,12 @@ class Parking:
 
     def remove(self, name: bytes, fence: int) -> None:
         """Delete a state. The deletion is on disk when `written` returns."""
-        states = self._states.get(name, {})
+        states = self.states.get(name, {})
         state = states.pop(fence, None)
         if state is None:
             return
         if not states:
-            del self._states[name]
+            del self.states[name]
         self._forget(state)
         self._recorded.pop((name, fence), None)
         self._recording.pop((name, fence), None)
@@ -290,7 +290,7 @@ class Parking:
         self._unwritten += self._left_out.values()
         self._left_out, self._recording = {}, {}
         try:
-            if not self._states:
+            if not self.states:
                 await self._remove(folder)
             elif self._file is None or self._waste_bytes > WASTE_BYTES:
                 await self._rewrite(folder)

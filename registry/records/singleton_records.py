@@ -7,6 +7,7 @@ nodes of this version are running.
 
 from collections.abc import Collection, Container, Sequence
 from dataclasses import dataclass, replace
+from sys import intern
 
 from quorate.consensus import VALUE_LIMIT_BYTES, Compare, KeyValue, Op, Put, unchanged
 from quorate.core import Codec, ConfigError, DecodeError, Pid, TooLarge, record
@@ -20,6 +21,7 @@ from .keys import (
     decode_name,
     holds_singletons,
     is_partition,
+    partition_named,
     singletons_partition,
 )
 from .members import ANYWHERE, Where
@@ -148,17 +150,19 @@ class History:
         if self.node is None:
             return self
         before = tuple([one.fence for one in self.missing])
-        return replace(self.lacking(Missing(self.fence, self.node, base, before)), node=None)
+        without_node = History(self.fence, None, self.missing, self.forgotten)
+        return without_node.lacking(Missing(self.fence, self.node, base, before))
 
     def lacking(self, state: Missing) -> "History":
         """The history with one more state that no later owner has received."""
         missing = (*self.missing, state)
         dropped, kept = missing[:-MISSING_LIMIT], missing[-MISSING_LIMIT:]
-        return replace(self, missing=kept, forgotten=max(self.forgotten, *[one.fence for one in dropped], 0))
+        return History(self.fence, self.node, kept, max(self.forgotten, *[one.fence for one in dropped], 0))
 
     def without(self, fences: Container[int]) -> "History":
         """The history after an owner has received the states of these ownerships."""
-        return replace(self, missing=tuple([one for one in self.missing if one.fence not in fences]))
+        missing = tuple([one for one in self.missing if one.fence not in fences])
+        return History(self.fence, self.node, missing, self.forgotten)
 
     def expired(self, fences: Collection[int]) -> "History":
         """The history after an owner has given up the states of these ownerships. Their nodes will set them aside."""
@@ -196,6 +200,12 @@ class StartFailure:
     def rest_s(self) -> float:
         """The time between two tries of a singleton that has failed. It prolongs an outage by a tenth at most."""
         return min(self.failing_s / 10, LONGEST_REST_S)
+
+
+def partition_spec(name: bytes) -> SingletonSpec:
+    """That of a partition without a pin."""
+    part = partition_named(name)
+    return SingletonSpec(part.kind, part.number)
 
 
 def is_on_demand(name: bytes, want: SingletonSpec) -> bool:
@@ -237,6 +247,8 @@ def released_in(codec: Codec, item: KeyValue | None) -> bytes | None:
 def decode_spec(codec: Codec, item: KeyValue) -> SingletonSpec:
     """Raises `DecodeError`."""
     match codec.decode(item.value):
+        case [str(kind), key, None, False]:
+            return SingletonSpec(intern(kind), key, None, item.mod_revision)
         case [str(kind), key, True, bool(paused), bool(removed), *later]:
             return SingletonSpec(
                 kind,
@@ -269,7 +281,11 @@ def assignment(
     """The only way to assign a shard. The numbers are the revisions of the assignment, spec and owner that the choice relies on (0: absent)."""
     seen = (WANTS, want), (OWNERS, fence), (ASSIGNMENTS, replaces)
     guards = [unchanged(prefix + name, revision) for prefix, revision in seen if revision is not None]
-    return guards, [Put(ASSIGNMENTS + name, codec.encode([node]))]
+    return guards, [Put(ASSIGNMENTS + name, encode_assignment(codec, node))]
+
+
+def encode_assignment(codec: Codec, node: str) -> bytes:
+    return codec.encode([node])
 
 
 def decode_assignment(codec: Codec, item: KeyValue) -> str:
@@ -323,7 +339,7 @@ def decode_history(codec: Codec, item: KeyValue | None) -> History:
         return History()
     match codec.decode(item.value):
         case [int(fence), (str() | None) as node, list(missing), int(forgotten), *_]:
-            found = tuple(_decode_missing(one, item) for one in missing)
+            found = tuple([_decode_missing(one, item) for one in missing])
             return History(fence or item.mod_revision, node, found, forgotten)
     raise _bad(item)
 

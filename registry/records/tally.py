@@ -2,9 +2,43 @@
 
 from collections import Counter
 from collections.abc import Collection
+from typing import NamedTuple
 
 from .keys import is_partition, partition_named
+from .members import ANYWHERE, Where
 from .singleton_records import OwnerRecord, SingletonSpec
+
+
+class Sort(NamedTuple):
+    """Shards that may run on the same nodes: the partitions of a class, or those of its singletons that have the same conditions."""
+
+    kind: str
+    where: Where
+    partitions: bool
+
+
+Loads = dict[Sort, Counter[str | None]]
+"""How many shards are assigned to each node. There are no zeros."""
+
+
+def sort_of(name: bytes, want: SingletonSpec | None) -> Sort | None:
+    """None for a singleton that does not count for the balance of others."""
+    if is_partition(name):
+        return Sort(partition_named(name).kind, ANYWHERE, True)
+    if want is None or want.pin is not None or want.apart is not None:
+        return None
+    return Sort(want.kind, want.where, False)
+
+
+def count(table: Loads, sort: Sort | None, node: str | None, by: int) -> None:
+    if sort is None or node is None:
+        return
+    loads = table.get(sort) or table.setdefault(sort, Counter())
+    loads[node] = load = loads.get(node, 0) + by
+    if not load:
+        loads.pop(node)
+        if not loads:
+            del table[sort]
 
 
 class Tally:
@@ -20,27 +54,26 @@ class Tally:
         self.failing: set[bytes] = set()  # their last start has failed
         self.ownerships_ended = 0  # of singletons that should still run
         self.job_runs: Counter[str] = Counter()  # that have ended on this node, by result; their owners count
+        self.loads: Loads = {}
         self._owned: dict[str, set[bytes]] = {}  # by node
-        self._assigned: dict[str, Counter[str | None]] = {}  # see `partitions_of`
 
     def owned_by(self, node: str) -> Collection[bytes]:
         return self._owned.get(node, ())
 
-    def partitions_of(self, kind: str) -> Counter[str | None]:
-        """How many partitions of a class are assigned to each node."""
-        return Counter(self._assigned.get(kind, ()))
-
-    def place_changed(self, name: bytes, before: str | None, now: str | None) -> None:
-        if not is_partition(name):
-            return
-        if (loads := self._assigned.get(kind := partition_named(name).kind)) is None:
-            loads = self._assigned[kind] = Counter()
-        if now is not None:
-            loads[now] += 1
+    def place_changed(
+        self, name: bytes, want: SingletonSpec | None, before: str | None, now: str | None
+    ) -> None:
+        sort = sort_of(name, want)
         if before is not None:
-            loads[before] -= 1
-            if not loads[before]:
-                del loads[before]
+            count(self.loads, sort, before, -1)
+        count(self.loads, sort, now, 1)
+
+    def want_changed(
+        self, name: bytes, node: str, before: SingletonSpec | None, now: SingletonSpec | None
+    ) -> None:
+        """For a shard that is assigned to `node`."""
+        count(self.loads, sort_of(name, before), node, -1)
+        count(self.loads, sort_of(name, now), node, 1)
 
     def update(self, name: bytes, want: SingletonSpec | None, *, owned: bool, failing: bool) -> None:
         """A record of this name has changed."""

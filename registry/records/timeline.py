@@ -62,6 +62,7 @@ class Timeline:
         self.changes: dict[bytes, tuple[Change, ...]] = {}
         self.on_change: Callable[[bytes, Change], object] = lambda name, change: None
         self.on_member: Callable[[str, Member | None, Member | None], object] = lambda node, before, now: None
+        self._firsts: dict[str, tuple[Change]] = {}  # by node
         self._store = store
         self._clock = clock
         self._wants = wants
@@ -76,6 +77,9 @@ class Timeline:
 
     def owner_changed(self, name: bytes, before: OwnerRecord | None, own: OwnerRecord | None) -> None:
         earlier = self.changes.get(name, ())
+        if own is not None and before is None and not earlier:
+            self._first_owner(name, own)
+            return
         last = earlier[-1] if earlier else None
         restarts = last.restarts if last is not None else 0
         if own is None:
@@ -93,6 +97,16 @@ class Timeline:
         else:
             self.changes[name] = (*earlier[1 - CHANGES_LIMIT :], change)
         self.on_change(name, change)
+
+    def _first_owner(self, name: bytes, own: OwnerRecord) -> None:
+        """Singletons that one transaction has given to one node share their changes."""
+        first = self._firsts.get(own.node)
+        if first is None or first[0].fence != own.fence:
+            first = (Change(self._clock.wall(), own.node, own.fence, Reason.NEW, None, 0),)
+            self._firsts = {node: one for node, one in self._firsts.items() if one[0].fence == own.fence}
+            self._firsts[own.node] = first
+        self.changes[name] = first
+        self.on_change(name, first[0])
 
     def removed(self, name: bytes) -> None:
         """A singleton is no longer wanted."""

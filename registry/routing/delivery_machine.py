@@ -15,7 +15,6 @@ once, and never after a later one of the same sender. If a message may be lost, 
 Every method returns the effects to perform, in order.
 """
 
-from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from operator import attrgetter
@@ -139,7 +138,7 @@ class Delivery:
         self.owned = 0  # the fence of the ownership that this host has, or 0
         self._revision = 0  # the host knows all owners up to this revision of the store
         # This host's ownerships, by fence: the present one, and those that have moved.
-        self._ownerships: OrderedDict[int, _Ownership] = OrderedDict()
+        self._ownerships: dict[int, _Ownership] = {}
         # Items addressed to ownerships that this host does not know yet.
         self.waiting: list[Envelope | Flush] = []
         # By host: the last sequence that was forwarded for each (router, fence) ...
@@ -302,7 +301,8 @@ class Delivery:
         self.owned = fence
         self._ownerships[fence] = _Ownership()
         while len(self._ownerships) > OWNERSHIPS_LIMIT:
-            past, _ = self._ownerships.popitem(last=False)
+            past = next(iter(self._ownerships))
+            del self._ownerships[past]
             for host, sent in self._forwarded.items():
                 self._forwarded[host] = {key: last for key, last in sent.items() if key[1] != past}
         return self.caught_up_to(fence)

@@ -6,11 +6,14 @@ Links keep the order, so when it has their replies, it has answered or returned 
 """
 
 import asyncio
+from collections import deque
 from collections.abc import Iterable
 from contextlib import suppress
 from itertools import count
+from typing import NamedTuple
 
 from quorate.core import Clock, Pid, timeout
+from quorate.registry.records.batcher import Batcher
 
 from .messages import Probe, ProbeReply
 from .transport import SingletonTransport
@@ -18,6 +21,22 @@ from .transport import SingletonTransport
 REPLY_S = 1.0
 TOGETHER_S = 0.05
 LEAVE_S = 2.0
+
+
+class _Question(NamedTuple):
+    host: Pid
+    limit_s: float
+    is_alive: "asyncio.Future[bool]"
+
+    def answer(self, probe: "asyncio.Future[bool]") -> None:
+        if not self.is_alive.done():
+            self.is_alive.set_result(probe.done() and not probe.cancelled() and probe.result())
+
+
+def _take_all(waiting: deque[_Question]) -> list[_Question]:
+    questions = list(waiting)
+    waiting.clear()
+    return questions
 
 
 class Probes:
@@ -28,28 +47,32 @@ class Probes:
         self._transport = transport
         self._numbers = count()
         self._open: dict[int, tuple[Pid, asyncio.Future[bool]]] = {}
-        self._round: tuple[dict[Pid, asyncio.Task[bool]], asyncio.Task[None]] | None = None
+        self._rounds = Batcher(clock, transport.task, _take_all, self._ask_round)
 
-    async def is_alive(self, host: Pid) -> bool:
-        """Whether a host replies soon.
+    def is_alive(self, host: Pid, limit_s: float = REPLY_S) -> "asyncio.Future[bool]":
+        """Whether a host replies within about `limit_s`, which is at most `REPLY_S`.
 
-        The callers of one turn share their probes, and continue in order unless a reply is late. If their appointments were written
+        Concurrent callers share their probes, and continue in order unless a reply is late. If their appointments were written
         node by node, the leader would see an imbalance, and begin moves.
         """
-        if self._round is None:
-            self._round = {}, self._transport.task(self._end_round())
-        probes, ended = self._round
-        if host not in probes:
-            probes[host] = self._transport.task(self._ask(host, REPLY_S, leaves=False))
-        await asyncio.shield(ended)
-        return await asyncio.shield(probes[host])
+        answer: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+        self._rounds.add(_Question(host, limit_s, answer))
+        return answer
 
-    async def _end_round(self) -> None:
-        assert self._round is not None
-        (probes, _), self._round = self._round, None
-        with suppress(TimeoutError):
-            async with timeout(self._clock, TOGETHER_S):
-                await asyncio.wait(probes.values())
+    async def _ask_round(self, questions: list[_Question]) -> None:
+        hosts = dict.fromkeys([one.host for one in questions])
+        probes = {host: self._transport.task(self._ask(host, REPLY_S, leaves=False)) for host in hosts}
+        try:
+            with suppress(TimeoutError):
+                async with timeout(self._clock, TOGETHER_S):
+                    await asyncio.wait(probes.values())
+        finally:
+            for question in questions:
+                if (probe := probes[question.host]).done():
+                    question.answer(probe)
+                else:
+                    probe.add_done_callback(question.answer)
+                    self._clock.call_later(question.limit_s, question.answer, probe)
 
     async def leave(self, routers: Iterable[Pid]) -> None:
         """Have these routers send no further message to this host."""

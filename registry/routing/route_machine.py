@@ -20,7 +20,7 @@ the former host a flush for `NO_FENCE`, which that host answers itself. If its l
 Every method returns the effects to perform, in order.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from enum import Enum
 from typing import Any
 
@@ -256,6 +256,10 @@ class Route:
 
     # Events from links
 
+    def depends_on(self, hosts: Collection[Pid]) -> bool:
+        """Whether `host_down` may change anything."""
+        return bool(self._former) or (self.label is not None and self.label.host in hosts)
+
     def host_down(self, *hosts: Pid) -> list[Effect]:
         """The links to these hosts are lost. Messages to them, and their replies, may be lost."""
         effects: list[Effect] = []
@@ -378,4 +382,5 @@ class Route:
             return []
         self.label = owner
         self._enter(Phase.DIRECT)
-        return [self._send(message.body, message.call) for message in self._take_waiting()]
+        waiting = self._take_waiting() if self._held or self._bounced else ()
+        return [self._send(message.body, message.call) for message in waiting]

@@ -293,14 +293,16 @@ class EntityTarget:
 
 
 class SingletonProxy:
-    """The route of one name, and its proxy process."""
+    """The route of one name, and its proxy process. There may be tens of thousands, so each has few objects."""
+
+    __slots__ = ("__weakref__", "freed", "instead", "kind", "name", "process", "route", "router", "term")
 
     def __init__(self, router: "Router", name: bytes) -> None:
         self.router = router
         self.name = name
         self.term = decode_name(name)
         self.kind = self.term.kind if isinstance(self.term, PartitionName) else ""
-        self.route = Route(router.linked, router.last_number, router.weigh)
+        self.route = router.new_route(after=router.last_number)
         self.freed = False
         # Gets all messages, because the class of this partition has another identity.
         self.instead: SingletonProxy | None = None
@@ -308,12 +310,18 @@ class SingletonProxy:
             router.node.kernel,
             self._accept,
             f"singleton {self.term!r}",
-            waiting=lambda: (self.instead or self).route.waiting,
+            waiting=self._waiting,
             limit=HELD_LIMIT,
             error=SingletonOverloaded,
-            waiting_bytes=lambda: (self.instead or self).route.waiting_bytes,
+            waiting_bytes=self._waiting_bytes,
             limit_bytes=HELD_LIMIT_BYTES,
         )
+
+    def _waiting(self) -> int:
+        return (self.instead or self).route.waiting
+
+    def _waiting_bytes(self) -> int:
+        return (self.instead or self).route.waiting_bytes
 
     def __str__(self) -> str:
         """What a `CallTimeout` names as the target, at the end of that time."""
@@ -482,7 +490,8 @@ class SingletonProxy:
 
     def report_lost_links(self) -> None:
         """Notify the route of links that were lost. This must come before any other event, but need not be at once."""
-        if lost := self.router.lost_links.take(self.name):
+        lost_links = self.router.lost_links
+        if self.name in lost_links.unaware and self.route.depends_on(lost := lost_links.take(self.name)):
             self.perform(self.route.host_down(*lost))
 
     def tell(self, event: Callable[..., list[Effect]], *args: object) -> None:
@@ -543,10 +552,12 @@ class SingletonProxy:
             self.router.unsettled[self.name] = self
         else:
             self.router.unsettled.pop(self.name, None)
-        for effect in self._refusals() if self.route.waiting else ():
-            self._fail(effect)
+        if waiting := self.route.waiting:
+            for effect in self._refusals():
+                self._fail(effect)
+            waiting = self.route.waiting
         self.process.eased()
-        self.router.demand.changed(self.name, self.route.waiting)
+        self.router.demand.changed(self.name, waiting)
 
     def _refusals(self) -> list[Fail]:
         """Take from the route the messages that would wait in vain."""
@@ -660,13 +671,14 @@ class Router:
         self.local_arguments = local_arguments
         self.failures = failures
         self.encoding = partial(Encoding, self.codec)
-        self._proxies: dict[bytes, SingletonProxy] = {}
+        self.new_route = partial(Route, self.linked, weigh=self.weigh)
+        self.proxies: dict[bytes, SingletonProxy] = {}
         self.removed: dict[bytes, float] = {}  # removed singletons with a proxy, and when to free it
         self.last_number = 0  # of the routes that were freed; hosts may still remember it
         self._unsure: dict[bytes, float] = {}
         """Names that this node did not know, or not for certain, when they got a proxy; and that time."""
         self.unsettled: dict[bytes, SingletonProxy] = {}  # by name: those whose route is in such a phase
-        self.lost_links = LostLinks(self.clock, transport.submit, self._proxies)
+        self.lost_links = LostLinks(self.clock, transport.submit, self.proxies)
         self.demand = Demand(self.clock, directory, transport, add_partition, self._free_released)
         self.closed = False
         self._backlog = Backlog(self.clock)
@@ -682,7 +694,7 @@ class Router:
 
     def entity(self, name: bytes, key: bytes) -> EntityRef[Any]:
         """A reference to the entity with that encoded key, in the partition `name`."""
-        proxy = self._proxies.get(name) or self.proxy(name)
+        proxy = self.proxies.get(name) or self.proxy(name)
         return EntityRef(proxy.instead or proxy, self.kernel.config.call_timeout_s, key)
 
     def _received_entity(self, plain: object) -> EntityRef[Any]:
@@ -700,13 +712,13 @@ class Router:
 
     def proxy(self, name: bytes) -> SingletonProxy:
         """The proxy of a name, created when it is first needed."""
-        proxy = self._proxies.get(name)
+        proxy = self.proxies.get(name)
         if proxy is None:
             proxy = SingletonProxy(self, name)
             if self.closed:
                 self.kernel.stop_process(proxy.process.pid, "shutdown")
                 return proxy
-            self._proxies[name] = proxy
+            self.proxies[name] = proxy
             wanted = self.directory.is_wanted(name)
             if not self.directory.current or not wanted:
                 self._unsure[name] = self.clock.monotonic()
@@ -724,12 +736,12 @@ class Router:
             self.transport.submit(proxy.give_way, self.proxy(name))
 
     def owner_changed(self, name: bytes, own: OwnerRecord | None, revision: int) -> None:
-        if (proxy := self._proxies.get(name)) is not None:
+        if (proxy := self.proxies.get(name)) is not None:
             proxy.owner_changed(own, revision)
 
     def want_changed(self, name: bytes) -> None:
         """A singleton was added, changed or removed."""
-        proxy = self._proxies.get(name)
+        proxy = self.proxies.get(name)
         if self.directory.is_wanted(name):
             self.removed.pop(name, None)
             if proxy is not None:
@@ -741,13 +753,13 @@ class Router:
             self.transport.task(self._need_partition(proxy))
 
     def failure_changed(self, name: bytes) -> None:
-        if (proxy := self._proxies.get(name)) is not None:
+        if (proxy := self.proxies.get(name)) is not None:
             proxy.perform([])
 
     def message_arrived(self, name: bytes, item: object) -> None:
         if isinstance(item, list):
             self._answered(item)
-        elif (proxy := self._proxies.get(name)) is not None:
+        elif (proxy := self.proxies.get(name)) is not None:
             proxy.message_arrived(item)
 
     def _answered(self, answer: Answer) -> None:
@@ -755,7 +767,7 @@ class Router:
             log.warning("%s dropped an invalid answer", self.transport.pid)
             return
         name, sequence, kind, body = answer[:4]
-        proxy = self._proxies.get(name)
+        proxy = self.proxies.get(name)
         if proxy is not None and name in self.lost_links.unaware:
             self.transport.submit(proxy.report_lost_links)
             self.transport.submit(self._answered, answer)
@@ -763,12 +775,12 @@ class Router:
             give_answer(self.codec, call.caller, kind, body)
 
     def _caller_of(self, ticket: Ticket) -> Caller | None:
-        proxy = self._proxies.get(ticket.key)
+        proxy = self.proxies.get(ticket.key)
         call: PendingMessage | None = None if proxy is None else proxy.route.sent(ticket.number)
         return None if call is None else call.caller
 
     def not_sent(self, host: Pid, name: bytes) -> None:
-        if (proxy := self._proxies.get(name)) is not None:
+        if (proxy := self.proxies.get(name)) is not None:
             proxy.tell(proxy.route.host_down, host)
 
     def node_up(self, node: str, creation: int) -> None:
@@ -799,24 +811,24 @@ class Router:
 
     def _free(self, name: bytes) -> None:
         """Stop the proxy of a removed singleton, unless it is still in use."""
-        proxy = self._proxies.get(name)
+        proxy = self.proxies.get(name)
         if name in self.removed and proxy is not None and proxy.route.is_empty:
             del self.removed[name]
             self._stop(proxy)
 
     def _free_released(self, name: bytes) -> bool:
         """See `Demand`. Its entities still exist, so no monitor may see the proxy exit."""
-        proxy = self._proxies.get(name)
+        proxy = self.proxies.get(name)
         if (
             proxy is not None
             and proxy.route.is_empty
             and not (proxy.process.monitored_by or proxy.process.links)
         ):
             self._stop(proxy)
-        return name not in self._proxies
+        return name not in self.proxies
 
     def _stop(self, proxy: SingletonProxy) -> None:
-        del self._proxies[proxy.name]
+        del self.proxies[proxy.name]
         self.last_number, proxy.freed = max(self.last_number, proxy.route.last_number), True
         self.kernel.stop_process(proxy.process.pid, "normal")
 
@@ -837,9 +849,9 @@ class Router:
         """Stop the proxies, and fail the calls that wait."""
         self.closed = True
         self.kernel.announce_stop()
-        while self._proxies:
-            for name in list(islice(self._proxies, CLOSED_AT_ONCE)):
-                proxy = self._proxies.pop(name)
+        while self.proxies:
+            for name in list(islice(self.proxies, CLOSED_AT_ONCE)):
+                proxy = self.proxies.pop(name)
                 self.kernel.stop_process(proxy.process.pid, "shutdown")
                 proxy.close()
             await asyncio.sleep(0)

@@ -27,7 +27,7 @@ from quorate.registry.records.failures import Failures
 from quorate.registry.records.job_watch import JobWatch
 from quorate.registry.records.keys import decode_name, is_partition, noun_of, partition_named
 from quorate.registry.records.renames import Renames
-from quorate.registry.records.singleton_records import SingletonSpec
+from quorate.registry.records.singleton_records import partition_spec
 from quorate.registry.records.txn_groups import TxnGroups
 from quorate.registry.routing.transport import SingletonTransport
 from quorate.registry.states.owned import Stores
@@ -195,8 +195,7 @@ class Site:
         """The class of the objects in a shard, if it is `runnable`."""
         spec = self.directory.wants.get(name)
         if spec is None and is_partition(name):  # a reply may report an appointment before the directory does
-            part = partition_named(name)
-            spec = SingletonSpec(part.kind, part.number)
+            spec = partition_spec(name)
         return None if spec is None else self.runnable(self.renames.kind_for(name, spec))
 
     def encode_state(self, state: object, what: str) -> bytes:

@@ -105,21 +105,18 @@ class Host:
 
     # Events
 
+    def follows(self, name: bytes, node: str | None) -> bool:
+        """Whether this host has to hear of a changed record of a shard. `node` is the one that the record names."""
+        return name in self.owners or node == self.site.pid.node or self.keeper.has(name)
+
     def owner(self, name: bytes) -> ShardOwner:
         """A new one is brought up to date first."""
         owner, directory = self.owners.get(name), self.site.directory
         if owner is None:
             owner = self.owners[name] = ShardOwner(self, name)
-            own = directory.owners.get(name)
             if self._closing:
                 owner.close()
-            owner.owner_changed(own, own.fence if own is not None else 0)
-            owner.caught_up_to(directory.known_revision)
-            owner.place_changed()
-            if directory.current:
-                owner.want_changed()
-            if self._session:
-                owner.session_opened(self._session)
+            owner.catch_up(self._session)
             if name not in directory.wants and not self._frees_later(name):
                 self._waiting[name] = self.site.now()
         return owner

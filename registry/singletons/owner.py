@@ -91,6 +91,8 @@ DISMANTLE_S = 30.0  # after a release, when no task of its shard is left
 SAVE_S = 1.0  # for the checkpoint before `terminate`
 REMOVED = "removed"  # an exit reason
 
+_LOG = logging.getLogger(LOGGER)
+
 
 class Home(Protocol):
     """The host, as its owners see it."""
@@ -189,6 +191,19 @@ class ShardOwner:
 
     # -- events ------------------------------------------------------------------------------------------------
 
+    def catch_up(self, session: int) -> None:
+        """Tell a new machine all that the directory knows. It has no effects before it hears of the session."""
+        directory, machine, now = self._site.directory, self.machine, self._site.now()
+        own = directory.owners.get(self.name)
+        fence = 0 if own is None else own.fence
+        machine.owner_changed(own, fence, now)
+        machine.assigned(*self._place(), now, rests_until=directory.rests_until(self.name))
+        if directory.current:
+            machine.want_changed(now, wanted=directory.is_wanted(self.name), paused=self._is_paused())
+        self.caught_up_to(max(fence, directory.known_revision))
+        if session:
+            self._perform(machine.session_opened(session, now))
+
     def owner_changed(self, own: OwnerRecord | None, revision: int) -> None:
         if own is not None and own.host != self._site.pid:
             self._failed = 0  # the store keeps the number of failures
@@ -202,24 +217,29 @@ class ShardOwner:
                 self._offers = ()
 
     def want_changed(self) -> None:
-        spec, wanted = self._site.directory.wants.get(self.name), self._site.directory.is_wanted(self.name)
-        paused = spec is not None and spec.paused
+        wanted = self._site.directory.is_wanted(self.name)
         if not wanted:
             self._failed, self._error, self._log_try = 0, "", 1
-        self._perform(self.machine.want_changed(self._site.now(), wanted=wanted, paused=paused))
+        self._perform(self.machine.want_changed(self._site.now(), wanted=wanted, paused=self._is_paused()))
         self._limit_start(lambda: self.machine.paused)
 
+    def _is_paused(self) -> bool:
+        spec = self._site.directory.wants.get(self.name)
+        return spec is not None and spec.paused
+
     def place_changed(self) -> None:
-        directory, machine = self._site.directory, self.machine
-        where, revision = directory.place(self.name)
-        if where is not None and where.host != machine.me and self._site.is_stopping(where.node):
-            where = Target(where.node)  # it was assigned before that node began to stop
-        elif where is None and is_partition(self.name):
-            revision = machine.where_revision  # a release has deleted the assignment
-        self._perform(
-            machine.assigned(where, revision, self._site.now(), rests_until=directory.rests_until(self.name))
-        )
+        machine, rests_until = self.machine, self._site.directory.rests_until(self.name)
+        self._perform(machine.assigned(*self._place(), self._site.now(), rests_until=rests_until))
         self._limit_start(lambda: machine.where is not None and machine.where.host not in (None, machine.me))
+
+    def _place(self) -> tuple[Target | None, int]:
+        where, revision = self._site.directory.place(self.name)
+        if where is None:
+            # A release has deleted the assignment of a partition.
+            return None, self.machine.where_revision if is_partition(self.name) else revision
+        if self._site.is_stopping(where.node) and where.host != self.machine.me:
+            return Target(where.node), revision  # it was assigned before that node began to stop
+        return where, revision
 
     def session_opened(self, session: int) -> None:
         self._perform(self.machine.session_opened(session, self._site.now()))
@@ -380,7 +400,8 @@ class ShardOwner:
             return
         self._prepared = self._found = None
         self._offers = ()
-        self.log.debug("the %s %r runs here with fence %d", self._noun, self.term, tenure.lease.fence)
+        if _LOG.isEnabledFor(logging.DEBUG):
+            self.log.debug("the %s %r runs here with fence %d", self._noun, self.term, tenure.lease.fence)
         self._report(f"{site.node.name} runs %s", logging.INFO)
         if (
             (self._failed or self.name in site.directory.failures)
@@ -392,7 +413,7 @@ class ShardOwner:
             self._started_well(tenure)
         # A caller may appoint a node that closes, which might not be there long enough to save what a message changes.
         own = self.machine.own
-        too_late = self.machine.closing and not shard.policy.alone and own is not None and not own.after
+        too_late = self.machine.closing and own is not None and not own.after
         if self.machine.phase is Phase.RUNNING and not too_late:
             for offer in offers:
                 self._offered(tenure, offer)
@@ -680,9 +701,9 @@ class ShardOwner:
 
     def _depart(self, effect: o.Depart, tenure: Tenure) -> None:
         target = self.moved_to = effect.to.host.node
-        self.log.debug(
-            "the %s %r has moved to %s with fence %d", self._noun, self.term, target, effect.to.fence
-        )
+        if _LOG.isEnabledFor(logging.DEBUG):
+            text = "the %s %r has moved to %s with fence %d"
+            self.log.debug(text, self._noun, self.term, target, effect.to.fence)
         self._report(f"{self._site.node.name} has moved %s to {target}", logging.INFO)
         self.inbox.left(None if self._goes_by_store(effect.to.host) else effect.to, MOVED)
         self._unreached = None
@@ -854,7 +875,7 @@ class ShardOwner:
             EncodeError
         ) as error:  # the last resort: log the state itself. So this record is never summarised
             self._site.reports.count_drop((self.name, b""), Drop.UNSAVABLE)
-            logging.getLogger(LOGGER).error(
+            _LOG.error(
                 "the state of the %s %r (fence %d) since its last checkpoint is lost: %s. The state was %.10000r",
                 self._noun,
                 self.term,

@@ -442,7 +442,7 @@ class Ownership:
     def _next(self, now: float) -> list[Effect]:
         """Return the next step, from everything that is known."""
         if self.phase is Phase.IDLE:
-            return self._from_idle(now)
+            return self._from_idle(now) if self.session else []
         if self.phase not in _HAS_PROCESS or self.own_revision < self.fence:
             return []
         if self.own is None or self.own.fence != self.fence:
@@ -458,8 +458,6 @@ class Ownership:
 
     def _from_idle(self, now: float) -> list[Effect]:
         own = self.own
-        if not self.session:
-            return []
         if own is not None:
             if own.host != self.me or own.session != self.session:
                 return []

@@ -26,6 +26,7 @@ from quorate.registry.outbox.entrance import Entrance
 from quorate.registry.partitions.alarms import HintSearch, Released
 from quorate.registry.partitions.appointments import Appointments
 from quorate.registry.placement.controller import Controller
+from quorate.registry.placement.creations import Creations
 from quorate.registry.placement.identities import identity_of
 from quorate.registry.placement.wants import Wants
 from quorate.registry.records.directory import Directory
@@ -92,11 +93,12 @@ class Parts:
         transport = self.transport = SingletonTransport(node, self)
         directory = self.directory = Directory(store, node.exports, node.kernel.codec, self._clock)
         renames = self._renames = Renames(store, directory, node.exports, transport.task)
-        self.wants = Wants(node, store, directory, renames)
+        self._probes = Probes(self._clock, transport)
+        creations = Creations(store, directory, node.kernel.codec, self._clock, transport, self._probes)
+        self.wants = Wants(node, store, directory, renames, creations)
         site = Site(node, store, directory, renames, transport, config, self._ref, states)
         self.host = Host(site, Parking(disk), start := self.wants.add_partition)
         partitions = self.host.partitions
-        self._probes = Probes(self._clock, transport)
         self._appointments = Appointments(partitions, store, self._clock, transport, self._probes, start)
         self.router = Router(
             node,
@@ -218,21 +220,38 @@ class Parts:
     def node_up(self, node: str, creation: int) -> None:
         self.router.node_up(node, creation)
 
+    # Most changes concern neither the host nor the router of this node. If one of them needs a name later, it reads the directory.
+
+    def added(self, name: bytes, own: OwnerRecord) -> None:
+        if name in self.host.owners or name in self.router.proxies:
+            self.want_changed(name)
+            self.owner_changed(name, own, own.fence)
+            self.place_changed(name)
+            return
+        if self.host.follows(name, own.node):
+            self.transport.submit(self.host.owner_changed, name, own, own.fence)
+        self.controller.changed(name)
+
     def want_changed(self, name: bytes) -> None:
-        self.transport.submit(self.host.want_changed, name)
-        self.transport.submit(self.router.want_changed, name)
+        if self.host.follows(name, None):
+            self.transport.submit(self.host.want_changed, name)
+        if name in self.router.proxies:
+            self.transport.submit(self.router.want_changed, name)
         self.controller.changed(name)
 
     def partitioned_changed(self, partition: bytes, name: bytes) -> None:
         self.transport.submit(self.host.partitioned_changed, partition, name)
 
     def place_changed(self, name: bytes) -> None:
-        self.transport.submit(self.host.place_changed, name)
+        if self.host.follows(name, self.directory.places.get(name, (None, 0))[0]):
+            self.transport.submit(self.host.place_changed, name)
         self.controller.changed(name)
 
     def owner_changed(self, name: bytes, own: OwnerRecord | None, revision: int) -> None:
-        self.transport.submit(self.host.owner_changed, name, own, revision)
-        self.transport.submit(self.router.owner_changed, name, own, revision)
+        if self.host.follows(name, None if own is None else own.node):
+            self.transport.submit(self.host.owner_changed, name, own, revision)
+        if name in self.router.proxies:
+            self.transport.submit(self.router.owner_changed, name, own, revision)
         self.controller.changed(name)
 
     def failure_changed(self, name: bytes) -> None:

@@ -14,7 +14,6 @@ from quorate.consensus import (
     Op,
     Put,
     Store,
-    TxnResult,
     absent,
     session_alive,
     unchanged,
@@ -23,7 +22,7 @@ from quorate.core import Codec, Pid
 from quorate.registry.custody.keeper import Keeper
 from quorate.registry.custody.machine import after_release
 from quorate.registry.custody.tenure import Tenure
-from quorate.registry.records.keys import ASSIGNMENTS, CHECKPOINTS, FAILURES, HISTORIES, OWNERS, is_partition
+from quorate.registry.records.keys import ASSIGNMENTS, CHECKPOINTS, FAILURES, HISTORIES, OWNERS
 from quorate.registry.records.singleton_records import (
     CHECKPOINT_BYTES,
     Guarded,
@@ -109,7 +108,9 @@ class Transactions:
             if not tenure.awaits_state():
                 then.append(histories.put_checkpoint(name, fence, data))
             else_: list[Op] = [Get(OWNERS + name), Get(HISTORIES + name)]
-            result = await self._txn(name, [unchanged(OWNERS + name, fence)], then, else_)
+            result = await self._groups.txn(
+                self._store.session.id, [unchanged(OWNERS + name, fence)], then, else_
+            )
         if result.succeeded:
             return True, None, result.revision
         history = decode_history(self._codec, result.results[1])
@@ -141,17 +142,11 @@ class Transactions:
     async def _as_owner(self, name: bytes, fence: int, guards: list[Compare], then: Sequence[Op]) -> Answer:
         """Run a transaction whose first operation is on the owner's record."""
         key = OWNERS + name
-        result = await self._txn(name, [unchanged(key, fence), *guards], then, [Get(key)])
+        result = await self._groups.txn(
+            self._store.session.id, [unchanged(key, fence), *guards], then, [Get(key)]
+        )
         deleted = result.succeeded and isinstance(then[0], Delete)
         return None if deleted else self._read(result.results[0]), result.revision
-
-    async def _txn(
-        self, name: bytes, guards: list[Compare], then: Sequence[Op], else_: list[Op]
-    ) -> TxnResult:
-        """Partitions leave by the thousand, so they share their transactions."""
-        if is_partition(name):
-            return await self._groups.txn(self._store.session.id, guards, then, else_)
-        return await self._store.txn(guards, then, else_, urgent=True)
 
     def _read(self, item: KeyValue | None) -> OwnerRecord | None:
         return None if item is None else decode_owner(self._codec, item)

@@ -97,8 +97,8 @@ MUTANTS = (
     Mutant(
         "the state of a lost owner not listed as missing",
         "records/singleton_records.py",
-        "replace(self.lacking(Missing(self.fence, self.node, base, before)), node=None)",
-        "replace(self, node=None)",
+        "without_node.lacking(Missing(self.fence, self.node, base, before))",
+        "without_node",
         first="singletons/test_cut_off.py::test_what_a_cut_off_owner_knew_is_reconciled_with_the_living_owner_after_the_heal",
     ),
     Mutant(

@@ -15,6 +15,7 @@ import quorate
 from quorate.integrations.otel import instrument
 
 KEYS = 2  # objects of each kind
+CREATED = 12  # singletons for one order
 
 
 class Words(quorate.Singleton, name="words"):
@@ -136,8 +137,24 @@ class Caller:
             await asyncio.sleep(0.2)
 
 
+async def create(node, prefix):
+    """Each singleton gets its own name as its only word. Returns the names."""
+
+    async def one(key):
+        ref = await node.singletons.get(quorate.Name(Words, key), timeout_s=60)
+        await ref.within(60).call(Words.add, key)
+        return key
+
+    return await asyncio.gather(*(one(f"new {prefix}/{number}") for number in range(CREATED)))
+
+
 async def obey(node, refs, callers, order, target=None):
     match order:
+        case "create":
+            return await create(node, target)
+        case "created":
+            names = [one.name for one in node.singletons.status(prefix="new ")]
+            return {name: await node.singletons.ref_of(name).within(60).call(Words.read) for name in names}
         case "progress":  # returns when each object has acknowledged further calls
             before = {label: len(caller.acknowledged) for label, caller in callers.items()}
             while any(len(callers[label].acknowledged) < count + 2 for label, count in before.items()):  # noqa: ASYNC110

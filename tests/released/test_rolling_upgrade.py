@@ -1,8 +1,9 @@
-"""Three real nodes of the last release are upgraded one by one, while all call objects of each kind."""
+"""Three real nodes of the last release are upgraded one by one, while all create singletons, and call objects of each kind."""
 
 import json
 import shutil
 from collections import defaultdict
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -17,7 +18,7 @@ from .code import LAST, ROOT, Running, node_names, source_of
 def test_nothing_that_was_acknowledged_is_lost_or_repeated(tmp_path, tmp_path_factory):
     shutil.copy(Path(__file__).with_name("rolling.py"), tmp_path / "program.py")
     names = node_names("abc")
-    nodes, acknowledged = {}, defaultdict(set)
+    nodes, acknowledged, created = {}, defaultdict(set), []
 
     def start(source, *some):
         for name in some:
@@ -38,6 +39,9 @@ def test_nothing_that_was_acknowledged_is_lost_or_repeated(tmp_path, tmp_path_fa
             finish(nodes[name])
             nodes[name].stop()
             start(ROOT, name)
+            with ThreadPoolExecutor(len(nodes)) as threads:
+                orders = [threads.submit(node.ask, f"create {name}/{by}") for by, node in nodes.items()]
+            created += [key for order in orders for key in json.loads(order.result())]
             other = names[names.index(name) - 1]
             for target in (name, other):
                 assert json.loads(nodes[other].ask(f"move {target}")) == target
@@ -45,6 +49,7 @@ def test_nothing_that_was_acknowledged_is_lost_or_repeated(tmp_path, tmp_path_fa
         for node in nodes.values():
             finish(node)
         found = json.loads(nodes[names[0]].ask("read"))
+        assert json.loads(nodes[names[0]].ask("created")) == {key: [key] for key in created}
 
     assert found.keys() == acknowledged.keys()
     for label, words in found.items():

@@ -63,7 +63,7 @@ class World:
         while True:
             due = not self.planner.looked_at_all()
             actions = self.planner.next(self.now)
-            if not actions and not due:
+            if not actions and not due and self.planner.looked_at_all():
                 return assigned
             self._check(actions)
             for action in actions:

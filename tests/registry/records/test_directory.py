@@ -1,8 +1,11 @@
-"""A node's cache of the store, while the end of a session has queued more changes than callers can wait for."""
+"""A node's cache of the store, where it reads ahead: for a new singleton, and while the end of a session has queued thousands of changes."""
+
+from itertools import permutations
+from types import SimpleNamespace
 
 import pytest
 
-from quorate.consensus import Put
+from quorate.consensus import Delete, Put
 from quorate.consensus.engines.memory.store import MemoryBackend
 from quorate.consensus.store import Timing
 from quorate.core import Pid
@@ -80,3 +83,48 @@ def test_a_new_owner_does_not_wait_for_the_end_of_thousands_of_others():
             await sim.start("n1", steps(sim.node("n1")))
 
     simulate(main)
+
+
+@pytest.mark.parametrize("order", list(permutations(range(3))))
+@pytest.mark.parametrize("was_removed", [False, True])
+def test_the_listener_hears_of_a_new_owner_only_with_the_class_and_the_assignment(order, was_removed):
+    name, heard = encode_name("x"), []
+
+    async def steps(node):
+        codec, runtime = node.kernel.codec, node.runtime
+        store = MemoryBackend(Timing.lan(), runtime.entropy).connect("host", 1, runtime.clock)
+        await turns_until(lambda: store.session.id)
+        records = owned(codec, name, store)
+        if was_removed:
+            await store.txn([], [Put(WANTS + name, encode_spec(codec, SingletonSpec("old", 0)))])
+        watches = {}
+        copy = SimpleNamespace(
+            peek=store.peek,
+            peek_range=store.peek_range,
+            watch=lambda key, tell: watches.setdefault(key, tell),
+        )
+        directory, listener = Directory(copy, node.exports, codec, runtime.clock), Listener()
+        directory.open()
+        directory.listen(listener)
+        await turns_until(lambda: directory.up_to_date)
+        listener.added = listener.owner_changed = lambda name, *_: heard.append(
+            (directory.wants[name].kind, directory.places[name][0])
+        )
+
+        events = []
+        store.watch(b"s", events.extend)
+        await store.txn([], [Delete(WANTS + name)])
+        await store.txn([], records)
+        await turns_until(lambda: len(events) == 3 + was_removed)
+        for key in (records[number].key for number in order):
+            watches[key[:3]]([event for event in events if event.key == key])
+        await turns_until(lambda: directory.up_to_date)
+        await store.close()
+        assert directory.wants[name].kind == "a"
+
+    async def main():
+        async with Simulation(nodes=1) as sim:
+            await sim.start("n1", steps(await sim.up("n1")))
+
+    simulate(main)
+    assert heard == [("a", "host")]

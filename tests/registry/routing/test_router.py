@@ -31,7 +31,7 @@ def test_unsettled_routes_take_turns_to_repeat_their_flush(
                 await ref.call(Ledger.add, 1)
             monkeypatch.setattr(SingletonTransport, "send", sent)  # no flush is answered from now on
             routes = singles["a"]._router
-            for proxy in routes._proxies.values():
+            for proxy in routes.proxies.values():
                 proxy.perform(proxy.route.owner_seen(None, singles.backend.machine.revision))
             flushed.clear()
             for _ in range(3):
@@ -66,7 +66,7 @@ def test_calls_find_the_next_owner_if_one_dies_just_after_it_has_received_the_si
     async def main() -> None:
         async with Singles("abcde") as singles:
             ref = await called(singles)
-            [proxy] = singles["c"]._router._proxies.values()
+            [proxy] = singles["c"]._router.proxies.values()
             await singles["c"].move("x", singles.full("b"))
             steps = 0
             while proxy.route.phase is not Phase.SWITCHING:  # stop there, before the new owner has replied
@@ -139,7 +139,7 @@ def test_a_call_that_has_moved_with_its_singleton_fails_if_the_link_to_the_new_o
             calls = [asyncio.ensure_future(ref.within(None).call(Slow.work, 2.0)) for _ in range(2)]
             await turns(5)
             await singles["c"].move("x", singles.full("b"))
-            [proxy] = singles["d"]._router._proxies.values()
+            [proxy] = singles["d"]._router.proxies.values()
             owner = next(one.host for one in singles["b"].members() if one.node == singles.full("b"))
             await singles.until(lambda: proxy.route.phase is Phase.DIRECT and label_of(proxy) == owner)
             singles.wire.cut(singles.full("b"), singles.full("d"))

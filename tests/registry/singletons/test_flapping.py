@@ -17,7 +17,7 @@ from quorate.registry.records.keys import (
 )
 from quorate.registry.records.singleton_records import Missing, OwnerRecord, decode_history, encode_history
 from quorate.registry.routing.messages import ParkedStateRequest
-from quorate.registry.routing.router import Router
+from quorate.registry.singletons.parts import Parts
 from tests.registry.support import (
     Messages,
     next_write,
@@ -237,11 +237,11 @@ def test_a_state_that_only_its_new_owner_has_is_not_given_up() -> None:
 def test_a_node_that_starts_hears_nothing_of_the_owners_in_its_log(monkeypatch: pytest.MonkeyPatch) -> None:
     """It would send messages to them, and the last of them may be many seconds away."""
     heard: list[tuple[str, str | None]] = []
-    owner_changed = Router.owner_changed
+    owner_changed = Parts.owner_changed
 
-    def listen(router: Router, name: bytes, own: OwnerRecord | None, revision: int) -> None:
-        heard.append((router.node.name, own.node if own is not None else None))
-        owner_changed(router, name, own, revision)
+    def listen(parts: Parts, name: bytes, own: OwnerRecord | None, revision: int) -> None:
+        heard.append((parts.router.node.name, own.node if own is not None else None))
+        owner_changed(parts, name, own, revision)
 
     async def main() -> None:
         async with Simulation(seed=3, nodes=3, exports=[Tally]) as sim:
@@ -249,7 +249,7 @@ def test_a_node_that_starts_hears_nothing_of_the_owners_in_its_log(monkeypatch: 
             for short in ("n1", "n2", "n1", "n2"):
                 await moved(sim, short)
             sim.kill("n3")
-            monkeypatch.setattr(Router, "owner_changed", listen)
+            monkeypatch.setattr(Parts, "owner_changed", listen)
             sim.restart("n3")
             await sim.up("n3")
             await sim.run_for(2)

@@ -121,7 +121,11 @@ def test_whoever_sends_more_than_can_wait_for_an_owner_is_told_and_nothing_is_lo
     async def main() -> None:
         Ledger.log.clear()
         async with Singles() as singles:
+            for node in singles.nodes:
+                singles[node].draining = True
+            await singles.until(lambda: all(one.draining for one in singles["a"].members()))
             ref = await ledger(singles, "a")
+            singles["a"].draining = False
             sent = 0
             with pytest.raises(Busy, match="billing/ledger"):
                 while True:  # it has no owner yet

@@ -1,0 +1,136 @@
+"""A new singleton is written with its assignment and its owner, by the leader's rules."""
+
+import asyncio
+from collections import Counter
+from dataclasses import replace
+from math import ceil
+
+import pytest
+
+from quorate import Name, Where
+from quorate.jepsen_like import Simulation, simulate
+from quorate.registry.placement.choice import FACTOR
+from quorate.registry.records.capabilities import CREATIONS
+from quorate.registry.records.keys import ASSIGNMENTS, OWNERS, WANTS, encode_name
+from quorate.registry.singletons.member_record import MemberRecord
+
+from .test_clusters import Tally, no_starts, places, start  # noqa: F401 -- a fixture
+
+NODES = ("n1", "n2", "n3")
+
+
+class Other(Tally):
+    pass
+
+
+def transactions(sim, key):
+    store = sim.node("n1").store
+    records = [store.peek(prefix + encode_name(key)).value for prefix in (WANTS, ASSIGNMENTS, OWNERS)]
+    return len({item.create_revision for item in records})
+
+
+async def link_all(sim):
+    for short in NODES:
+        for other in NODES:
+            sim.node(short).lowlevel.reaches(sim.full(other), sim.node(other).creation)
+    await sim.run_for(1)
+
+
+async def started(sim, **settings):
+    await start(sim, **{short: settings.get(short, {}) for short in NODES})
+    await link_all(sim)
+
+
+@pytest.mark.parametrize("store", ["raft", "sql"])
+def test_a_singleton_with_a_state_a_pin_or_conditions_takes_one_transaction(store):
+    async def main():
+        async with Simulation(seed=1, nodes=3, exports=[Tally], store=store, start=False) as sim:
+            await started(sim, n3={"zone": "far"})
+            singletons = sim.node("n1").singletons
+            assert await singletons.create(Name(Tally, "plain"), 41)
+            refs = [
+                await singletons.get(Name(Tally, "plain")),
+                await singletons.get(Name(Tally, "pinned"), pin=sim.full("n2")),
+                await singletons.ensure(Name(Tally, "zoned"), where=Where(zones=["far"])),
+            ]
+            assert (await places(sim, refs))[1:] == ["n2", "n3"]
+            assert await refs[0].call(Tally.add) == 42
+            assert [transactions(sim, key) for key in ("plain", "pinned", "zoned")] == [1, 1, 1]
+
+    simulate(main)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("each", [1, 4, 60])
+def test_nodes_that_create_together_keep_the_balance_and_the_siblings_apart(each):
+    async def create(short):
+        singletons = sim.node(short).singletons
+        names = [Name((Tally, Other)[number % 2], f"{short}/{number}") for number in range(each)]
+        sibling = singletons.ensure(Name(Tally, f"sibling of {short}"), apart="siblings")
+        await asyncio.gather(sibling, *map(singletons.get, names))
+
+    async def main():
+        async with sim:
+            await started(sim, n3={"weight": 2})
+            await sim.run_for(5)
+            await asyncio.gather(*(sim.start(short, create(short)) for short in NODES))
+            await sim.run_for(10)
+            owners = {one.name: sim.short(one.owner) for one in sim.node("n1").singletons.status()}
+            loads = Counter(node for name, node in owners.items() if "/" in name)
+            for short, share in zip(NODES, (0.25, 0.25, 0.5), strict=True):
+                assert loads[short] <= ceil(FACTOR * share * 3 * each)
+            assert {node for name, node in owners.items() if "sibling" in name} == set(NODES)
+            assert len(Tally.starts) - len(owners) < len(NODES)  # at most one too many by each other creator
+
+    sim = Simulation(seed=2, nodes=3, exports=[Tally, Other], start=False)
+    simulate(main)
+
+
+@pytest.mark.parametrize("fault", ["kill", "pause"])
+def test_a_host_that_has_just_gone_is_not_appointed_so_no_call_is_in_doubt(fault):
+    async def main():
+        async with Simulation(seed=1, nodes=3, exports=[Tally], start=False) as sim:
+            await started(sim)
+            victim = next(short for short in ("n2", "n3") if short != sim.leader())
+            getattr(sim, fault)(victim)
+            ref = await sim.node("n1").singletons.get(Name(Tally, "x"), pin=sim.full(victim))
+            assert await ref.within(20).call(Tally.add) == 1
+            assert transactions(sim, "x") == 3
+
+    simulate(main)
+
+
+def test_a_host_of_an_earlier_release_is_left_to_the_leader(monkeypatch):
+    member = MemberRecord._member
+
+    def without_creations(record):
+        return replace(one := member(record), capabilities=one.capabilities - {CREATIONS})
+
+    monkeypatch.setattr(MemberRecord, "_member", without_creations)
+
+    async def main():
+        async with Simulation(seed=1, nodes=3, exports=[Tally], start=False) as sim:
+            await started(sim)
+            assert await (await sim.node("n1").singleton(Name(Tally, "x"))).call(Tally.add) == 1
+            await sim.run_for(1)
+            assert transactions(sim, "x") == 3
+
+    simulate(main)
+
+
+def test_a_name_that_is_created_again_starts_its_new_class_without_the_old_state():
+    async def main():
+        async with Simulation(seed=1, nodes=3, exports=[Tally, Other], start=False) as sim:
+            await started(sim)
+            singletons = sim.node("n1").singletons
+            for kind, short in ((Tally, "n2"), (Other, "n2"), (Tally, "n3")):
+                ref = await singletons.get(Name(kind, "x"), pin=sim.full(short))
+                assert await ref.call(Tally.add) == 1
+                assert transactions(sim, "x") == 1
+                await singletons.move("x", sim.full("n1"))  # this saves a checkpoint
+                await sim.run_for(1)
+                await singletons.remove("x")
+            await sim.run_for(1)
+            assert not any(sim.node(short).singletons.tally.loads for short in NODES)
+
+    simulate(main)
