@@ -96,9 +96,9 @@ class Standbys:
         self._replacer_of = replacer_of
         self._queues: dict[bytes, OrderedDict[bytes, KeyValue]] = {}  # without withdrawn tickets of this node
         self._own: dict[bytes, tuple[bytes, Doubt[RegistrationRequest]]] = {}  # with the key of the name
-        self._writes = TxnGroups(store, kernel.clock, tasks.start, urgent=False)
+        self._writes = TxnGroups(store, kernel.clock, urgent=False)
         self._gathering: asyncio.Event | None = None
-        self._servings = TxnGroups(store, kernel.clock, tasks.start, urgent=False)
+        self._servings = TxnGroups(store, kernel.clock, urgent=False)
         self._removals = Removals(store, kernel.clock, tasks)
 
     async def register(

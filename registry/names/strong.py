@@ -104,9 +104,9 @@ class StrongNames:
         self._tasks = tasks
         self._clock = node.runtime.clock
         self._turns = Turns(self._clock)  # of the operations on each name
-        self._groups = TxnGroups(store, self._clock, tasks.start, urgent=False, results_at_once=GROUP)
+        self._groups = TxnGroups(store, self._clock, urgent=False, results_at_once=GROUP)
         # Apart from registrations, so that none of those waits behind a flood.
-        self._deletions = TxnGroups(store, self._clock, tasks.start, urgent=False, results_at_once=SLICE)
+        self._deletions = TxnGroups(store, self._clock, urgent=False, results_at_once=SLICE)
         self.lost_count = 0
         self._held: dict[bytes, Held] = {}
         self._doubts: Doubts[RegistrationRequest] = Doubts()

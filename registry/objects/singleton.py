@@ -345,8 +345,7 @@ class Singleton(GenServer, Generic[State]):
 
         A state cannot be merged if this method raises errors of its own for 10 minutes, or if two owners may have merged it and their common base
         is unknown. A singleton then writes the state to a file, which the log names. An entity or a partitioned singleton
-        only logs it. Its parked state
-        and the base may have 1 MiB together.
+        logs it, and keeps up to 32 refused states in the store for its next owner. Its parked state and the base may have 1 MiB together.
 
         The next owner of a class with `hand_over` waits up to 10 s for living nodes that may have a parked state.
         """

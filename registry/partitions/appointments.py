@@ -42,7 +42,7 @@ class Appointments:
         self._machine, self._store, self._transport = machine, store, transport
         self._probes = probes
         self._add_want = add_want
-        self._groups = TxnGroups(store, clock, transport.task)  # those of the shards may have a long queue
+        self._groups = TxnGroups(store, clock)  # those of the shards may have a long queue
         self._chooser = Chooser(machine.directory)
         self._turns = Backlog(clock, AT_A_TURN)
         self._expected = 0  # see `expect`

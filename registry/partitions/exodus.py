@@ -60,7 +60,7 @@ class Exodus:
         self._store, self._clock, self._transport = store, clock, transport
         self._stops, self._drains = stops, drains
         self._chooser = Chooser(self._machine.directory)
-        self._groups = TxnGroups(store, clock, transport.task)  # so that no save waits behind them
+        self._groups = TxnGroups(store, clock)  # so that no save waits behind them
         self._seen: dict[bytes, int] = {}  # fences
         self._waiting: OrderedDict[bytes, Shard] = OrderedDict()
         self._moving: list[Shard] = []  # that have had their turn, but could not be released

@@ -27,7 +27,7 @@ from quorate.core import record
 from quorate.core.values.address import has_no_port
 from quorate.hashing import Key, Ring, encode, hash64
 from quorate.registry.records.members import ANYWHERE, Member, Where
-from quorate.registry.records.tally import Sort
+from quorate.registry.records.tally import Cohort
 
 FACTOR = 1.25
 WALK = 4  # nodes on the ring that are tried, before one of all that fit is picked
@@ -167,8 +167,8 @@ class Choice:
         """Whether the singleton can run on the node that it is assigned to."""
         return self._pool(wanted).keeps(wanted)
 
-    def share_a_pool(self, sort: Sort, other: Sort) -> bool:
-        pool = self._pool_of(sort.kind, sort.where, with_isolated=False)
+    def share_a_pool(self, cohort: Cohort, other: Cohort) -> bool:
+        pool = self._pool_of(cohort.kind, cohort.where, with_isolated=False)
         return pool is self._pool_of(other.kind, other.where, with_isolated=False)
 
     def goal(self, wanted: PlacementInput, *, rebalance: bool) -> str | None:

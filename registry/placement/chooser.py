@@ -1,7 +1,7 @@
 """Lets any node choose the first node of a shard by the leader's rules, so that the leader finds no reason for a move.
 
 The node counts the assignments that it knows, and those that it is writing. It cannot know what other nodes are writing at the same
-time. If they overfill a node together, the leader moves the excess, as it does after any other change.
+time. If they overfill a node together, and further shards do not even that out, the leader moves the excess.
 """
 
 from collections import Counter
@@ -10,17 +10,17 @@ from typing import NamedTuple
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.members import Member
 from quorate.registry.records.singleton_records import SingletonSpec
-from quorate.registry.records.tally import Loads, Sort, count, sort_of
+from quorate.registry.records.tally import Cohort, Loads, cohort_of, count
 
 from .choice import Choice, PlacementInput
 
 
 class Chosen(NamedTuple):
-    """A shard goes to `node`, from the one to which it was assigned `before`. `node` is None if the leader has to choose."""
+    """`node` is None if the leader has to choose. A partition may still be `assigned` to the node that it leaves."""
 
     node: str | None
-    before: str | None
-    sort: Sort | None
+    assigned: str | None
+    cohort: Cohort | None
 
 
 class Chooser:
@@ -37,15 +37,15 @@ class Chooser:
         """
         if want.apart is not None:
             return Chosen(None, assigned, None)
-        directory, sort = self._directory, sort_of(name, want)
+        directory, cohort = self._directory, cohort_of(name, want)
         if self._members != directory.members:
             self._members = dict(directory.members)
             self._choice = Choice(self._members, self._choice)
-        is_partition = sort is not None and sort.partitions
+        is_partition = cohort is not None and cohort.partitions
         wanted = PlacementInput(
             name, want.key, want.kind, want.pin, assigned=assigned, where=want.where, partition=is_partition
         )
-        chosen = Chosen(self._choice.first_node(wanted, self._loads(sort)), assigned, sort)
+        chosen = Chosen(self._choice.first_node(wanted, self._loads(cohort)), assigned, cohort)
         self._count(chosen, 1)
         return chosen
 
@@ -53,18 +53,20 @@ class Chooser:
         self._count(chosen, -1)
 
     def _count(self, chosen: Chosen, by: int) -> None:
-        count(self._unwritten, chosen.sort, chosen.node, by)
-        if chosen.before is not None:
-            count(self._unwritten, chosen.sort, chosen.before, -by)
+        count(self._unwritten, chosen.cohort, chosen.node, by)
+        if chosen.assigned is not None:
+            count(self._unwritten, chosen.cohort, chosen.assigned, -by)
 
-    def _loads(self, sort: Sort | None) -> list[Counter[str | None]]:
-        """Those of all shards that are balanced together with this sort."""
+    def _loads(self, cohort: Cohort | None) -> list[Counter[str | None]]:
+        """Those of all shards that are balanced together with this cohort."""
         tables = self._directory.tally.loads, self._unwritten
-        if sort is None or sort.partitions:
-            return [table[sort] for table in tables if sort is not None and sort in table]
+        if cohort is None:
+            return []
+        if cohort.partitions:  # each class has its own balance
+            return [table[cohort] for table in tables if cohort in table]
         return [
             loads
             for table in tables
             for other, loads in table.items()
-            if other == sort or (not other.partitions and self._choice.share_a_pool(sort, other))
+            if not other.partitions and (other == cohort or self._choice.share_a_pool(cohort, other))
         ]

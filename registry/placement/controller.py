@@ -116,7 +116,7 @@ class Controller:
         self._takeovers = Takeovers(self._applies)
         self._behind = True  # the planner has missed changes, because this node did not lead
         self._running = False
-        self._groups = TxnGroups(store, self._clock, transport.task)
+        self._groups = TxnGroups(store, self._clock)
         # Names whose assignment is under way, and whether to consider them again afterwards.
         self._writing: dict[bytes, bool] = {}
         self._failed: dict[bytes, None] = {}  # names whose assignment was not written

@@ -3,23 +3,25 @@
 Otherwise three nodes would write in turn, and every node would react to each of them: the creator, the leader and the host.
 The transaction does only what those three could have done. The host learns of its ownership from the store, as after a move.
 
-If no owner can be appointed, the transaction has only the want, and the leader assigns it. That is so for siblings, for a host
-of an earlier release, and for one that does not reply to a probe: a call that was sent to a dead host would fail instead of waiting.
-A host without a link is not probed, because a node that creates a singleton may never call it.
+In these cases, the transaction has only the want, and the leader assigns it:
+
+* The `Chooser` leaves the choice to the leader, or the chosen host runs an earlier release.
+* The host does not reply to a probe. A call that was sent to a dead host would fail instead of waiting.
+* There is no link for a probe, or the caller's time limit is too short for one. A node may never call what it creates, so it makes no link.
 """
 
-from collections.abc import Sequence
 from functools import lru_cache, partial
 
 from quorate.consensus import (
-    Compare,
     Delete,
+    Get,
     Op,
     Put,
     SessionLost,
     Store,
     TxnResult,
     absent,
+    created_at,
     unchanged,
 )
 from quorate.core import Clock, Codec, Pid
@@ -45,9 +47,10 @@ from .chooser import Chooser
 
 PROBE_S = 0.2  # for a host to reply. `get` must not wait long for one that is paused
 PROBED_FROM_S = 1.0  # a shorter time limit has no room for a probe
+SILENT_S = 1.0  # for which a host that has not replied is not probed again
 KNOWN_HOSTS = 256  # whose records are kept encoded
 
-_LEFT = (
+_LEFTOVERS = (
     keys.ASSIGNMENTS,
     keys.CHECKPOINTS,
     keys.DEPOSITS,
@@ -60,7 +63,7 @@ _LEFT = (
 
 def left_by(name: bytes) -> list[Op]:
     """Delete the records of a singleton that has no owner."""
-    return [Delete(records + name) for records in _LEFT]
+    return [Delete(records + name) for records in _LEFTOVERS]
 
 
 class Creation:
@@ -70,9 +73,13 @@ class Creation:
         self._codec = codec
         self._encoded = lru_cache(KNOWN_HOSTS)(partial(_first_records, codec))
 
-    def txn(self, name: bytes, want: SingletonSpec, state: Put | None, owner: Member | None) -> Guarded:
-        """It replaces or deletes all that a removed singleton of this name has left."""
+    def txn(
+        self, name: bytes, want: SingletonSpec, state: Put | None, owner: Member | None, dead_claim: int = 0
+    ) -> Guarded:
+        """It replaces or deletes the records of a removed namesake. `dead_claim` is the fence of an ended process that has the name."""
+        claim = keys.NAMES + name
         guards = [absent(keys.WANTS + name), absent(keys.OWNERS + name)]
+        guards.append(created_at(claim, dead_claim) if dead_claim else absent(claim))
         puts = [Put(keys.WANTS + name, encode_spec(self._codec, want))]
         if state is not None:
             puts.append(state)
@@ -83,7 +90,10 @@ class Creation:
             puts.append(Put(keys.ASSIGNMENTS + name, assignment))
             puts.append(Put(keys.HISTORIES + name, history))
         written = {put.key for put in puts}
-        return guards, [*puts, *[Delete(key) for records in _LEFT if (key := records + name) not in written]]
+        deletes = [Delete(key) for records in _LEFTOVERS if (key := records + name) not in written]
+        if dead_claim:
+            deletes.append(Delete(claim))
+        return guards, [*puts, *deletes]
 
 
 def _first_records(codec: Codec, host: Pid) -> tuple[bytes, bytes, bytes]:
@@ -110,47 +120,46 @@ class Creations:
         self._transport = transport
         self._creation = Creation(codec)
         self._chooser = Chooser(directory)
-        self._groups = TxnGroups(store, clock, transport.task, urgent=False, results_at_once=TAKEN_AT_ONCE)
+        self._clock = clock
+        self._silent_until: dict[Pid, float] = {}
+        self._groups = TxnGroups(store, clock, urgent=False, results_at_once=TAKEN_AT_ONCE)
 
     async def write(
-        self,
-        name: bytes,
-        want: SingletonSpec,
-        state: Put | None,
-        also: Guarded,
-        else_: Sequence[Op],
-        timeout_s: float | None,
-        *,
-        appoints: bool,
+        self, name: bytes, want: SingletonSpec, state: Put | None, dead_claim: int, timeout_s: float | None
     ) -> TxnResult:
-        """Create a singleton, on `also`'s conditions and with its operations. Raises as `Store.txn` does.
-
-        If it `appoints`, it may also fail because the record of the chosen host has changed.
-        """
-        appoints = appoints and self._directory.current and not want.partitioned
-        if not appoints or (timeout_s is not None and timeout_s < PROBED_FROM_S):
-            return await self._txn(self._creation.txn(name, want, state, None), also, else_, timeout_s)
-        chosen = self._chooser.choose(name, want)
-        try:
-            owner = self._candidate(chosen.node)
-            if owner is not None and not await self._probes.is_alive(owner.host, PROBE_S):
-                owner = None
-            return await self._txn(self._creation.txn(name, want, state, owner), also, else_, timeout_s)
-        finally:
-            self._chooser.forget(chosen)
+        """See `Creation.txn`. If it fails, the results are the name's want, claim and owner. Raises as `Store.txn` does."""
+        has_time = timeout_s is None or timeout_s >= PROBED_FROM_S
+        if has_time and self._directory.current and not want.partitioned:
+            chosen = self._chooser.choose(name, want)
+            try:
+                owner = self._candidate(chosen.node)
+                if owner is not None and not await self._probes.is_alive(owner.host, PROBE_S):
+                    self._note_silence(owner.host)
+                    owner, timeout_s = None, timeout_s and timeout_s - PROBE_S
+                result = await self._txn(
+                    name, self._creation.txn(name, want, state, owner, dead_claim), timeout_s
+                )
+            finally:
+                self._chooser.forget(chosen)
+            if result.succeeded or any(result.results):  # otherwise the host's record has changed
+                return result
+        return await self._txn(name, self._creation.txn(name, want, state, None, dead_claim), timeout_s)
 
     def _candidate(self, node: str | None) -> Member | None:
         member = None if node is None else self._directory.members[node]
-        if member is not None and member.can(CREATIONS) and self._transport.linked(member.host):
-            return member
-        return None
+        if member is None or not member.can(CREATIONS) or not self._transport.linked(member.host):
+            return None
+        is_silent = self._silent_until and self._clock.monotonic() < self._silent_until.get(member.host, 0)
+        return None if is_silent else member
 
-    async def _txn(
-        self, txn: Guarded, also: Guarded, else_: Sequence[Op], timeout_s: float | None
-    ) -> TxnResult:
-        guards: list[Compare] = txn[0] + also[0]
-        then = txn[1] + also[1]
+    def _note_silence(self, host: Pid) -> None:
+        now = self._clock.monotonic()
+        self._silent_until = {one: until for one, until in self._silent_until.items() if until > now}
+        self._silent_until[host] = now + SILENT_S
+
+    async def _txn(self, name: bytes, txn: Guarded, timeout_s: float | None) -> TxnResult:
+        else_ = [Get(keys.WANTS + name), Get(keys.NAMES + name), Get(keys.OWNERS + name)]
         try:
-            return await self._groups.txn(self._store.session.id, guards, then, else_, timeout_s=timeout_s)
+            return await self._groups.txn(self._store.session.id, *txn, else_, timeout_s=timeout_s)
         except SessionLost:  # nothing happened, and the store can wait for the next session
-            return await self._store.txn(guards, then, else_, timeout_s=timeout_s)
+            return await self._store.txn(*txn, else_, timeout_s=timeout_s)

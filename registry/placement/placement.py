@@ -13,6 +13,7 @@ immediately. Running ones move a few at a time:
 * A node that stops has a deadline, so all its singletons are assigned immediately. It paces their moves itself (`departures.py`),
   because only it knows which of them are busy.
 * Drains and pins come before moves for balance, which wait until no node has joined or left for `settle_s`.
+  They also wait that long if nodes that create singletons together have overfilled one, because further singletons often even that out.
 
 The planner considers only singletons for which something has changed. When the members have changed, it
 counts all of them, a slice at a time, and considers those that may have to move now. The others
@@ -154,6 +155,8 @@ class Planner:
         if holder is not None and (may_stay or wanted.owner == holder.node):
             pair = wanted.owner or holder.node, goal
             urgent = goal == wanted.pin or not may_stay
+            if not (urgent or rebalance or self._waiting[1]):  # a new excess, which may be gone soon
+                self._quiet_at = max(self._quiet_at, now + self._settle_s)
             if not holder.stopping and (pair != room or not (urgent or now >= self._quiet_at)):
                 self._queue(name, 0 if urgent else 1, pair)
                 return None

@@ -23,7 +23,6 @@ from quorate.registry.names.registration import Name, decode_entry, term_of
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import (
     MEMBERS,
-    NAMES,
     OWNERS,
     WANTS,
     PartitionName,
@@ -38,7 +37,6 @@ from quorate.registry.records.keys import (
 from quorate.registry.records.members import Member, decode_member, member_key
 from quorate.registry.records.renames import Renames
 from quorate.registry.records.singleton_records import (
-    Guarded,
     SingletonSpec,
     decode_owner,
     decode_spec,
@@ -161,16 +159,13 @@ class Wants:
     ) -> KeyValue | None:
         """Write the record of a new singleton. If there is a singleton of that name, return its record instead."""
         term, state = want.key, None if put_state is None else put_state(key, want)
-        else_ = [Get(WANTS + key), Get(NAMES + key), Get(OWNERS + key)]
         until = self._clock.monotonic() + (STOPPING_S if timeout_s is None else timeout_s)
-        free: Guarded = [absent(NAMES + key)], []
-        appoints = True
+        dead_claim = 0
         while True:
-            result = await self._creations.write(key, want, state, free, else_, timeout_s, appoints=appoints)
+            result = await self._creations.write(key, want, state, dead_claim, timeout_s)
             if result.succeeded:
                 return None
             item, registered, owner_before = result.results
-            appoints = any(result.results)  # otherwise this node's record of the host was outdated
             known = None if item is None else decode_spec(self._codec, item)
             if known is not None and not known.removed:
                 return item
@@ -186,12 +181,12 @@ class Wants:
                         f"the singleton {term!r} was removed, and has not stopped yet{where}; nothing was changed"
                     )
                 await sleep(self._clock, RETRY_S)
-            free = [absent(NAMES + key)], []
+            dead_claim = 0
             if registered is not None:
                 owner = decode_entry(self._codec, registered)
                 if not self._node.kernel.has_ended(owner.pid):
                     raise NameTaken(term, owner.pid, owner.fence)
-                free = [created_at(NAMES + key, owner.fence)], [Delete(NAMES + key)]
+                dead_claim = owner.fence
 
     async def exported(self, kind: str) -> str:
         """Return the name under which a running node exports the class `module.Class` or `module:Class`. Raises `NotASingleton`."""

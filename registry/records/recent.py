@@ -10,7 +10,10 @@ T = TypeVar("T")
 
 
 class Recent(Generic[T]):
-    """A function that decodes records. It returns the same object for equal ones, so that must not depend on the key, or be changed."""
+    """Wraps a decoder, and keeps its results for the latest revision that it was given.
+
+    Records with different keys share one result. So the result must not contain the key, and nobody may change it.
+    """
 
     def __init__(self, decode: Callable[[Codec, KeyValue], T]) -> None:
         self._decode = decode

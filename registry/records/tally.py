@@ -9,7 +9,7 @@ from .members import ANYWHERE, Where
 from .singleton_records import OwnerRecord, SingletonSpec
 
 
-class Sort(NamedTuple):
+class Cohort(NamedTuple):
     """Shards that may run on the same nodes: the partitions of a class, or those of its singletons that have the same conditions."""
 
     kind: str
@@ -17,28 +17,28 @@ class Sort(NamedTuple):
     partitions: bool
 
 
-Loads = dict[Sort, Counter[str | None]]
+Loads = dict[Cohort, Counter[str | None]]
 """How many shards are assigned to each node. There are no zeros."""
 
 
-def sort_of(name: bytes, want: SingletonSpec | None) -> Sort | None:
+def cohort_of(name: bytes, want: SingletonSpec | None) -> Cohort | None:
     """None for a singleton that does not count for the balance of others."""
     if is_partition(name):
-        return Sort(partition_named(name).kind, ANYWHERE, True)
+        return Cohort(partition_named(name).kind, ANYWHERE, True)
     if want is None or want.pin is not None or want.apart is not None:
         return None
-    return Sort(want.kind, want.where, False)
+    return Cohort(want.kind, want.where, False)
 
 
-def count(table: Loads, sort: Sort | None, node: str | None, by: int) -> None:
-    if sort is None or node is None:
+def count(table: Loads, cohort: Cohort | None, node: str | None, by: int) -> None:
+    if cohort is None or node is None:
         return
-    loads = table.get(sort) or table.setdefault(sort, Counter())
+    loads = table.get(cohort) or table.setdefault(cohort, Counter())
     loads[node] = load = loads.get(node, 0) + by
     if not load:
         loads.pop(node)
         if not loads:
-            del table[sort]
+            del table[cohort]
 
 
 class Tally:
@@ -63,17 +63,17 @@ class Tally:
     def place_changed(
         self, name: bytes, want: SingletonSpec | None, before: str | None, now: str | None
     ) -> None:
-        sort = sort_of(name, want)
+        cohort = cohort_of(name, want)
         if before is not None:
-            count(self.loads, sort, before, -1)
-        count(self.loads, sort, now, 1)
+            count(self.loads, cohort, before, -1)
+        count(self.loads, cohort, now, 1)
 
     def want_changed(
         self, name: bytes, node: str, before: SingletonSpec | None, now: SingletonSpec | None
     ) -> None:
         """For a shard that is assigned to `node`."""
-        count(self.loads, sort_of(name, before), node, -1)
-        count(self.loads, sort_of(name, now), node, 1)
+        count(self.loads, cohort_of(name, before), node, -1)
+        count(self.loads, cohort_of(name, now), node, 1)
 
     def update(self, name: bytes, want: SingletonSpec | None, *, owned: bool, failing: bool) -> None:
         """A record of this name has changed."""

@@ -5,15 +5,14 @@ When a node has died, thousands of singletons need new assignments and new owner
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from math import inf
-from typing import Any
 
 from quorate.consensus import OPS_LIMIT, Compare, Delete, Get, Op, Put, SessionLost, Store, TxnResult
-from quorate.core import Backlog, Clock, EncodeError, TooLarge
+from quorate.core import BackgroundTasks, Backlog, Clock, EncodeError, TooLarge
 
 from .batcher import UNDER_WAY, Batcher
 
@@ -36,21 +35,21 @@ class TxnGroups:
     """Groups the transactions of one part of a node. Those with the same time limit go together, in order of arrival.
 
     While no other is under way, a transaction is sent in its caller's turn. If a guard of a group fails, its transactions are
-    repeated one by one. `start` runs a coroutine as a task, and `urgent` is that of `Store.txn`.
+    repeated one by one. `urgent` is that of `Store.txn`.
+
+    Nobody cancels the tasks that send the groups, because the program's own tasks may wait for them. They end when the store closes.
     """
 
     def __init__(
         self,
         store: Store,
         clock: Clock,
-        start: Callable[[Coroutine[Any, Any, None]], object],
         *,
         urgent: bool = True,
         results_at_once: int = RESULTS_AT_ONCE,
     ) -> None:
         self._store = store
         self._clock = clock
-        self._start = start
         self._urgent = urgent
         self._batchers: dict[float | None, Batcher[_Txn, list[_Txn]]] = {}
         self._unfinished = 0  # transactions
@@ -86,7 +85,8 @@ class TxnGroups:
             self._batchers = {limit_s: one for limit_s, one in self._batchers.items() if one.senders}
         # Urgent groups overtake other requests, so only some are under way. The others wait in the store, within their time.
         under_way = UNDER_WAY if self._urgent else inf
-        batcher = Batcher(self._clock, self._start, self._next, partial(self._send, timeout_s), under_way)
+        start = BackgroundTasks(asyncio.get_running_loop()).start
+        batcher = Batcher(self._clock, start, self._next, partial(self._send, timeout_s), under_way)
         return self._batchers.setdefault(timeout_s, batcher)
 
     def _next(self, waiting: deque[_Txn]) -> list[_Txn]:

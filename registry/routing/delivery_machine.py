@@ -240,6 +240,10 @@ class Delivery:
         self.waiting = [item for item in self.waiting if item.fence <= revision]
         return effects
 
+    def refuse_unknown(self) -> list[Effect]:
+        """Refuse what is addressed to ownerships that this host does not know. It will never run them."""
+        return self.refuse_beyond(self._revision)
+
     def known_routers(self) -> list[Pid]:
         return list(self._routers.values())
 

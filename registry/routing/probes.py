@@ -6,13 +6,13 @@ Links keep the order, so when it has their replies, it has answered or returned 
 """
 
 import asyncio
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Iterable
 from contextlib import suppress
 from itertools import count
 from typing import NamedTuple
 
-from quorate.core import Clock, Pid, timeout
+from quorate.core import BackgroundTasks, Clock, Pid, timeout
 from quorate.registry.records.batcher import Batcher
 
 from .messages import Probe, ProbeReply
@@ -21,6 +21,7 @@ from .transport import SingletonTransport
 REPLY_S = 1.0
 TOGETHER_S = 0.05
 LEAVE_S = 2.0
+APPOINTS_S = 1.0  # after a reply, for which a caller may still be appointing this host
 
 
 class _Question(NamedTuple):
@@ -47,7 +48,11 @@ class Probes:
         self._transport = transport
         self._numbers = count()
         self._open: dict[int, tuple[Pid, asyncio.Future[bool]]] = {}
-        self._rounds = Batcher(clock, transport.task, _take_all, self._ask_round)
+        # A round outlasts the transport, so that each question gets an answer.
+        start = BackgroundTasks(asyncio.get_running_loop()).start
+        self._rounds = Batcher(clock, start, _take_all, self._ask_round)
+        self._replied_at: OrderedDict[Pid, float] = OrderedDict()  # to callers, the earliest first
+        self._leaves = False
 
     def is_alive(self, host: Pid, limit_s: float = REPLY_S) -> "asyncio.Future[bool]":
         """Whether a host replies within about `limit_s`, which is at most `REPLY_S`.
@@ -74,8 +79,19 @@ class Probes:
                     probe.add_done_callback(question.answer)
                     self._clock.call_later(question.limit_s, question.answer, probe)
 
+    def appointers(self) -> list[Pid]:
+        """The callers that may have appointed this host just now."""
+        self._forget_appointers()
+        return list(self._replied_at)
+
+    def _forget_appointers(self) -> None:
+        since = self._clock.monotonic() - APPOINTS_S
+        while self._replied_at and next(iter(self._replied_at.values())) < since:
+            self._replied_at.popitem(last=False)
+
     async def leave(self, routers: Iterable[Pid]) -> None:
-        """Have these routers send no further message to this host."""
+        """Have these routers send no further message to this host, and let no other appoint it."""
+        self._leaves = True
         await asyncio.gather(*(self._ask(router, LEAVE_S, leaves=True) for router in routers))
 
     async def _ask(self, host: Pid, limit_s: float, *, leaves: bool) -> bool:
@@ -98,6 +114,12 @@ class Probes:
         if isinstance(item, Probe):
             if item.leaves:
                 self._transport.avoid(item.host)
+            elif self._leaves:
+                return
+            else:
+                self._replied_at[item.host] = self._clock.monotonic()
+                self._replied_at.move_to_end(item.host)
+                self._forget_appointers()
             self._transport.send(item.host, b"", ProbeReply(item.number))
         elif item.number in self._open and not (reply := self._open[item.number][1]).done():
             reply.set_result(True)

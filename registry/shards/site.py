@@ -111,7 +111,7 @@ class Site:
         self.pacer = Pacer(node, self.stops)
         self.partitions: Counter[type] = Counter()  # that run here, by the class of their entities
         self.children: WeakSet[Children] = WeakSet()  # of the activations that have any
-        self.groups = TxnGroups(store, self.clock, transport.task)
+        self.groups = TxnGroups(store, self.clock)
         self.job_watch = JobWatch(store)
         self.stores = Stores(
             store,

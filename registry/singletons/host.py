@@ -3,6 +3,7 @@
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine
+from functools import partial
 from itertools import islice
 from typing import Any
 
@@ -70,6 +71,7 @@ class Host:
         self._searches_at = site.now() + FORGET_S
         self._session = 0
         self._closing = False
+        self._has_left = False
         self._backlog = Backlog(site.clock, OWNERS_AT_A_TIME)
 
     def runs(self, name: bytes, shard: Shard | None) -> None:
@@ -160,6 +162,24 @@ class Host:
         self._session = session if opened else 0
         self.keeper.histories.session_changed(opened=opened)
         self._for_all(ShardOwner.session_opened if opened else ShardOwner.session_lost, session)
+        if not opened:
+            self._return_all_waiting()
+
+    def leave(self) -> None:
+        """The node follows the store no more."""
+        self._has_left = True
+        self._return_all_waiting()
+
+    def _return_all_waiting(self) -> None:
+        self._backlog.add(partial(self.site.transport.submit, self._return_waiting), self._waiting)
+
+    def _return_waiting(self, name: bytes) -> None:
+        """Return the messages for ownerships that this host has not heard of, if it can never have them.
+
+        A caller may have appointed it. If the caller learned only of the session's end, the outcome of its call would be unknown.
+        """
+        if (self._has_left or not self._session) and (owner := self.owners.get(name)) is not None:
+            owner.inbox.perform(owner.inbox.machine.refuse_unknown())
 
     def host_down(self, host: Pid) -> None:
         self.keeper.bulk.host_down(host)
@@ -193,6 +213,7 @@ class Host:
             unknown = name not in self.site.directory.wants and not self._frees_later(name)
             if unknown or owner.inbox.machine.waiting:
                 self._waiting[name] = self.site.now()
+                self._return_waiting(name)
                 if len(self._waiting) > WAITING_LIMIT:
                     self._check_waiting(2)
 

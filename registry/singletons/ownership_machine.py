@@ -461,7 +461,8 @@ class Ownership:
         if own is not None:
             if own.host != self.me or own.session != self.session:
                 return []
-            if own.fence <= self._done or not self.wanted:
+            too_late = self.closing and not own.after  # no state was handed over
+            if own.fence <= self._done or not self.wanted or too_late:
                 self.fence = own.fence
                 return self._release()
             self.phase, self.fence, self.started = Phase.RUNNING, own.fence, False

@@ -181,12 +181,16 @@ class Parts:
         await self.host.site.stores.homes.close()
 
     async def _leave_routers(self) -> None:
-        """Routers may still take this node for the owner of the partitions that its stop has released (`partitions/releases.py`)."""
+        """Routers may take this node for an owner: of a shard for which it was appointed too late, or of a partition that its stop has
+        released (`partitions/releases.py`). Their calls would be in doubt.
+        """
         transport, releases = self.transport, self.host.releases
+        transport.submit(self.host.leave)
+        routers = list(filter(transport.linked, self._probes.appointers()))
         if releases.deferred:
             members = [one.host for one in self.directory.members.values()]
-            routers = dict.fromkeys([*members, *transport.peers()])
-            await self._probes.leave(one for one in routers if releases or transport.linked(one))
+            routers += [one for one in (*members, *transport.peers()) if releases or transport.linked(one)]
+        await self._probes.leave(dict.fromkeys(routers))
 
     def loop_delay_s(self) -> float:
         return max(0.0, self._clock.monotonic() - self._due, *self._late_s)

@@ -155,7 +155,7 @@ class VoterStates:
         self._node, self._store = replicas.node, replicas.store
         self._clock = replicas.node.runtime.clock
         self._tasks = BackgroundTasks(replicas.node.kernel.loop)
-        self._groups = TxnGroups(self._store, self._clock, self._tasks.start)
+        self._groups = TxnGroups(self._store, self._clock)
         self._progress = Progress(0, False)  # of this node's replica
         self._problem = ""  # of the last attempt to keep it up
         self.why_restart = ""  # that problem, if only a restart can cure it

@@ -3,13 +3,15 @@
 import asyncio
 from collections import Counter
 from dataclasses import replace
+from itertools import count
 from math import ceil
 
 import pytest
 
-from quorate import Name, Where
+from quorate import GenServer, Name, QuorateError, Where
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.placement.choice import FACTOR
+from quorate.registry.placement.creations import PROBE_S
 from quorate.registry.records.capabilities import CREATIONS
 from quorate.registry.records.keys import ASSIGNMENTS, OWNERS, WANTS, encode_name
 from quorate.registry.singletons.member_record import MemberRecord
@@ -133,4 +135,97 @@ def test_a_name_that_is_created_again_starts_its_new_class_without_the_old_state
             await sim.run_for(1)
             assert not any(sim.node(short).singletons.tally.loads for short in NODES)
 
+    simulate(main)
+
+
+async def create(node, key):
+    await node.singletons.get(Name(Tally, key))
+
+
+async def register(node, key):
+    await node.registry.register(key, await node.start(GenServer))
+
+
+@pytest.mark.parametrize("store", ["raft", "sql"])
+@pytest.mark.parametrize("work", [create, register])
+def test_requests_that_share_transactions_end_with_an_error_when_their_node_closes(store, work):
+    async def repeat(node, client):
+        with pytest.raises((RuntimeError, QuorateError)):
+            for number in count():
+                await work(node, f"{client}/{number}")
+
+    async def close_meanwhile(node):
+        clients = [asyncio.create_task(repeat(node, client)) for client in range(4)]
+        await asyncio.sleep(0.02)
+        await node.close()
+        await asyncio.wait_for(asyncio.gather(*clients), 10)
+
+    async def main():
+        async with Simulation(seed=1, nodes=3, exports=[Tally], store=store, start=False) as sim:
+            await started(sim)
+            await sim.start("n1", close_meanwhile(sim.node("n1")))
+
+    simulate(main)
+
+
+def test_a_host_that_never_learns_of_its_ownership_returns_the_call():
+    async def main():
+        async with Simulation(seed=1, nodes=3, exports=[Tally], store="sql", start=False) as sim:
+            await started(sim)
+            sim.database.trouble("silent", nodes=["n3"])
+            ref = await sim.node("n1").singletons.get(Name(Tally, "x"), pin=sim.full("n3"))
+            assert transactions(sim, "x") == 1
+            assert await ref.within(20).call(Tally.add) == 1
+
+    simulate(main)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("store", ["raft", "sql"])
+@pytest.mark.parametrize("delay_ms", [2, 7, 12])
+def test_a_host_that_closes_without_a_drain_leaves_no_first_call_in_doubt(store, delay_ms):
+    async def create_and_call(node, number):
+        await asyncio.sleep(number / 1000)
+        ref = await node.singletons.get(Name(Tally, f"x{number}"))
+        return await ref.within(20).call(Tally.add)
+
+    async def main():
+        async with Simulation(seed=1, nodes=3, exports=[Tally], store=store, start=False) as sim:
+            await started(sim)
+            calls = [sim.start("n1", create_and_call(sim.node("n1"), number)) for number in range(30)]
+            await sim.run_for(delay_ms / 1000)
+            await sim.stop("n3", drain_s=None)
+            assert await asyncio.gather(*calls) == [1] * 30
+
+    simulate(main)
+
+
+def test_a_paused_host_delays_one_creation_and_not_each():
+    async def main():
+        async with Simulation(seed=1, nodes=3, exports=[Tally], store="sql", start=False) as sim:
+            await started(sim)
+            sim.pause("n3")
+            began = sim.now
+            for number in range(10):
+                await sim.node("n1").singletons.get(Name(Tally, f"x{number}"), pin=sim.full("n3"))
+            assert sim.now - began < 2 * PROBE_S
+
+    simulate(main)
+
+
+@pytest.mark.long
+def test_an_excess_that_further_creations_even_out_moves_nothing():
+    async def create(short):
+        for number in range(20):
+            await sim.node(short).singletons.get(Name(Tally, f"{short}/{number}"))
+
+    async def main():
+        async with sim:
+            await started(sim)
+            await sim.run_for(6)
+            await asyncio.gather(*(sim.start(short, create(short)) for short in NODES))
+            await sim.run_for(10)
+            assert len(Tally.starts) == 60
+
+    sim = Simulation(seed=1, nodes=3, exports=[Tally], start=False)
     simulate(main)

@@ -50,7 +50,7 @@ class Groups:
 
         monkeypatch.setattr(store, "txn", counted)
         self.store = store
-        self.groups = TxnGroups(store, ManualClock(), asyncio.ensure_future)
+        self.groups = TxnGroups(store, ManualClock())
 
     async def put(
         self, key: bytes, revision: int = 0, session: int | None = None, value: bytes = b"new"
