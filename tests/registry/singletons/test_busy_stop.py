@@ -118,8 +118,8 @@ def test_a_node_keeps_its_session_until_the_store_has_all_its_states(
 
     async def main() -> None:
         async with Simulation(nodes=3, exports=[kind]) as sim:
-            for short in ("n1", "n2", "n3"):
-                await sim.up(short)
+            for short in sim.names:
+                await sim.node(short).ready()
             await sim.run_for(2)
             assert await add_to_all(sim, kind) == {1: COUNT}
             assert sim.node("n2").singletons.running() > COUNT / 5
