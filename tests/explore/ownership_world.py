@@ -229,6 +229,7 @@ class Replay:
         self._call, self._replies = call, list(call.replies)
         self.pid, self.node, self.codec = call.host, SimpleNamespace(name=call.host.node), CODEC
         self.site = self.store = cast(Any, self)
+        self.session = SimpleNamespace(id=0)  # only passed to `groups`
         self.groups = SimpleNamespace(txn=lambda session, *txn, **options: self.txn(*txn))
         self.directory = SimpleNamespace(members={}, wants={NAME: SingletonSpec("kind", 0)})
         self.shard = SimpleNamespace(idle_s=lambda: inf, last_marks=list, keys=SimpleNamespace(rest_s=float))
