@@ -21,6 +21,7 @@ from quorate.core.values.pid import Pid
 
 Accept = Callable[[object], object]
 _NO_HANDLERS: Mapping[type, Accept] = MappingProxyType({})
+_NO_VALUES = Context()  # all proxies share it, because no code runs in it
 _limits = lru_cache(maxsize=16)(MailboxLimit)  # thousands of proxies have the same
 
 
@@ -44,7 +45,7 @@ class Proxy(Cell):
         error: type[MailboxFull],
         waiting_bytes: Callable[[], int],
     ) -> None:
-        super().__init__(kernel, pid, Context(), label)
+        super().__init__(kernel, pid, _NO_VALUES, label)
         self._accept = accept
         self.handlers: Mapping[type, Callable[[Any], object]] = _NO_HANDLERS
         self._waiting = waiting

@@ -97,6 +97,29 @@ class Route:
     `weigh(body)` is the size of a message that has to wait.
     """
 
+    __slots__ = (
+        "_bounced",
+        "_dead",
+        "_flushes",
+        "_former",
+        "_held",
+        "_in_flight",
+        "_linked",
+        "_lost_up_to",
+        "_owner",
+        "_owner_revision",
+        "_sequence",
+        "_settled_at",
+        "_token",
+        "_weigh",
+        "direct_to",
+        "label",
+        "phase",
+        "steady",
+        "strays",
+        "waiting_bytes",
+    )
+
     def __init__(
         self, linked: Callable[[Pid], bool], after: int = 0, weigh: Callable[[Any], int] = lambda _: 0
     ) -> None:
@@ -194,7 +217,10 @@ class Route:
         """The reply to a call arrived. Returns the body of the call, or None if it was given up before."""
         if sequence > self._settled_at and self.phase is Phase.DIRECT:
             self.steady, self.strays = True, False
-        return self._in_flight.pop(sequence, None)
+        body = self._in_flight.pop(sequence, None)
+        if not self._in_flight:
+            self._in_flight.clear()  # frees its table: most of thousands of routes are idle
+        return body
 
     def withdraw(self, sequence: int) -> None:
         """The message with this sequence could not be sent."""
