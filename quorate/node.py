@@ -388,6 +388,7 @@ class Node(ProcessNode):
     # -- start and stop ------------------------------------------------------------------------------------
 
     async def open(self) -> None:
+        """Start the node, as `async with` does. `ready` then waits for the cluster. A node can be opened only once."""
         if self._failure is not None:
             raise RuntimeError(
                 f"{self.name} was opened before; nothing was changed. Create a new Node to start it again"
@@ -492,6 +493,7 @@ class Node(ProcessNode):
     async def drain(self, deadline_s: float = 30.0) -> DrainReport:
         """Hand over leadership and singletons to the other nodes. No new singletons are placed here.
 
+        The singletons and entities get `deadline_s` seconds to finish their messages and move. A missed deadline raises no error.
         If the cluster chooses its voters, a learner that is up to date gets this node's vote.
 
         The report lists the singletons that could not be handed over in time. Their state is saved in the store, or on this

@@ -247,6 +247,7 @@ class Simulation:
         return boot is not None and boot.ready
 
     def paused(self, name: str) -> bool:
+        """Return whether the node is paused."""
         boot = self._machine(name).boot
         return boot is not None and boot.group.paused
 
@@ -589,6 +590,7 @@ class Simulation:
         return self.trace.hexdigest()
 
     def stats(self) -> SimStats:
+        """Return the counts of events, messages, bytes and connections so far."""
         return SimStats(self.loop.events, self.network.messages, self.network.bytes, self.network.connections)
 
     # -- inside --------------------------------------------------------------------------------------------

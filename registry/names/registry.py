@@ -279,6 +279,8 @@ class Registry:
     ) -> "quorate.Lock":
         """`async with registry.lock(name) as claim:` holds a strong name for the length of the block.
 
+        `metadata` is a value that `lookup` shows on every node while the lock is held, such as who holds it.
+
         It waits as a standby of `register` does, by default without a limit, and raises the same errors. If the task holds the
         lock already, or the block that holds it has started this task and waits for it, it raises `RuntimeError`.
 

@@ -77,8 +77,9 @@ class Parked(Generic[State]):
     None if there was none. The difference between `state` and `base` is what the cut-off owner did since.
 
     A state is not offered if it contains nothing but that checkpoint. Nor is it offered if the living owner
-    has done nothing yet; then the singleton restarts, and takes over that state. It may be offered more than
-    once if the owner dies right after `reconcile`; `fence` and `node` say whether it was seen before.
+    has done nothing yet; then the singleton restarts, and takes over that state. It is offered again if
+    `reconcile` raises, or if the owner is lost before the merge is saved. A state whose merge was saved is not offered again.
+    If `reconcile` has effects outside of the object's state, recognize a repeat by `fence` and `node`.
 
     If it was `interrupted`, the owner was stopped in the middle of a message, or by a failure of the cluster. So the state may have
     half of that message's changes, besides all that were acknowledged.
@@ -344,8 +345,9 @@ class Singleton(GenServer, Generic[State]):
         A `Durable`, or a class without `hand_over`, handles this like any other message.
 
         A state cannot be merged if this method raises errors of its own for 10 minutes, or if two owners may have merged it and their common base
-        is unknown. A singleton then writes the state to a file, which the log names. An entity or a partitioned singleton
-        logs it, and keeps up to 32 refused states in the store for its next owner. Its parked state and the base may have 1 MiB together.
+        is unknown. A singleton then writes the state to a file, which the log names. An entity, or a singleton whose class sets
+        `partitioned`, logs it, and keeps up to 32 refused states in the store for its next owner.
+        Its parked state and the base may have 1 MiB together.
 
         The next owner of a class with `hand_over` waits up to 10 s for living nodes that may have a parked state.
         """

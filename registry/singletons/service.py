@@ -174,8 +174,11 @@ class Singletons:
         This returns before the singleton runs; `Registry.whereis` finds it from now on. After `OutcomeUnknown`, call again:
         False may then mean that the first call has created it.
 
-        Raises as `get` does, and `EncodeError`, `TooLarge` (about 1 MiB). A state raises `ConfigError` if the class is a `Durable`,
-        or has no `take_over`.
+        `timeout_s` limits the wait for the store, in seconds (default: the store's).
+
+        Raises `SingletonConflict` (the name is used for another class), `NameTaken` (a registered process has the name),
+        `NotASingleton`, `NoQuorum`, `OutcomeUnknown`, `EncodeError`, `TooLarge` (about 1 MiB). A state raises `ConfigError` if the
+        class is a `Durable`, or has no `take_over`.
         """
         kind, key = self._checked(name)
         put_state = None if state is None else FirstState(self._host.site, kind, state).put

@@ -38,6 +38,7 @@ class Fence(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> "Fence":
+        """Return the fence from the result of its `text`."""
         return cls(*map(int, text.split(".")))
 
 
@@ -113,7 +114,8 @@ class StateStore(Protocol):
         """Delete all states of an owner. Earlier owners still cannot change them. Raises `StaleFence`."""
         ...
 
-    async def close(self) -> None: ...
+    async def close(self) -> None:
+        """Release the connections and files of this store."""
 
 
 class RowRefused(TooLarge):

@@ -63,8 +63,8 @@ def test_the_example_of_the_readme_survives_the_kill_of_each_owner(tmp_path: Pat
     kinds = {"loop", "cron", "entity"}
 
     def owners(log: str) -> dict[str, str]:
-        """The latest process of each kind."""
-        return dict(re.findall(r"^(\w+) .* in process (\d+)$", log, re.MULTILINE))
+        """The latest worker of each kind."""
+        return dict(re.findall(r"^(\w+) .* in worker (\d+)$", log, re.MULTILINE))
 
     with reading(str(page), tmp_path) as reader:
         reader.type("uvicorn app:app --workers 4")
@@ -122,7 +122,7 @@ class Terminals:
             pid, line = self._lines.get(timeout=60)
             if found := re.match(r"balance (\d+)", line):
                 self.balances.append(int(found[1]))
-            if found := re.match(r"THE LEDGER RUNS HERE: process (\d+), fence (\d+)", line):
+            if found := re.match(r"THE LEDGER RUNS HERE: OS process (\d+), fence (\d+)", line):
                 self.owners[int(found[2])] = int(found[1])
             if text in line and (not pids or pid in pids):
                 return
@@ -176,6 +176,12 @@ def test_the_ledger_of_the_tutorial_loses_no_acknowledged_posting(tmp_path: Path
         nodes.until("balance", *map(nodes.start, starts.splitlines()))
         assert nodes.balances[-1] > before
         assert len(set(nodes.balances)) == len(nodes.balances)
+
+
+def test_a_node_can_import_the_ledger_of_the_tutorial(tmp_path: Path) -> None:
+    """`deploy.md` passes it to `quorate node --export`."""
+    save_program((DOCS / "tutorial.md").read_text(), "ledger.py", tmp_path)
+    assert run("python -c 'from ledger import Ledger'", tmp_path) == (0, "")
 
 
 def test_the_program_of_the_skill_prints_what_it_says(tmp_path: Path) -> None:
