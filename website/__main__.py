@@ -5,6 +5,7 @@ only the site needs:
 
 * a page for each file outside of `docs/` that a page links to, such as an example or a test;
 * the API reference, from the docstrings of the names that `reference.md` lists;
+* a link from each mention of such a name to its entry;
 * `llms.txt`, and each page as Markdown beside its HTML.
 """
 
@@ -18,7 +19,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from .api import api_pages, link_docstrings, with_linked_tables
+from .api import api_pages, with_linked_tables
+from .links import link_names, qualify_search
 
 ROOT = Path(__file__).resolve().parents[1]
 DOCS, HERE, BUILD = ROOT / "docs", ROOT / "website", ROOT / "build"
@@ -134,7 +136,8 @@ def main() -> None:
     command = [sys.executable, "-m", "zensical", "build", "--clean", "--strict"]
     if code := subprocess.run(command, cwd=BUILD, check=False).returncode:
         sys.exit(code)
-    link_docstrings(SITE)
+    link_names(SITE)
+    qualify_search(SITE)
     for page, text in markdown.items():
         (SITE / page).write_text(text.removeprefix(NOT_SEARCHED))
     (SITE / "llms.txt").write_text(llms_txt(project))

@@ -9,7 +9,6 @@ import json
 import pkgutil
 import re
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import quorate
@@ -20,9 +19,8 @@ NAME = re.compile(r"`([\w.]+)`")
 TOPIC_ROW = re.compile(r"^\| (?P<topic>[A-Z][\w ]+) \| (?P<names>`.*`) \|$", re.MULTILINE)
 MAIN_CELL = re.compile(r"^\| `.*?` \|", re.MULTILINE)
 AFTER_NAMES = "\n## Settings\n"
-ENTRY = re.compile(r'<h\d id="quorate\.([\w.]+)"')
-# Headings, links and blocks of code match as a whole, so that the code in them is left alone.
-INLINE_CODE = re.compile(r"<(h\d|a|pre)\b.*?</\1>|<code>(?P<text>[\w./]+)(?:\(\))?</code>", re.DOTALL)
+# `Node` inherits dozens of members for processes, which would come before those that every program needs.
+FIRST_OF_NODE = "open ready drain close failed singleton entity named registry groups singletons jobs members name exports"
 
 
 def resolve(name: str) -> Any:
@@ -85,12 +83,20 @@ def class_options(name: str, shown: list[object]) -> dict[str, object]:
     }
 
 
+def members_of_node() -> list[str]:
+    annotated = [name for kind in quorate.Node.__mro__ for name in inspect.get_annotations(kind)]
+    names = dict.fromkeys([*FIRST_OF_NODE.split(), *sorted([*dir(quorate.Node), *annotated])])
+    return [name for name in names if not name.startswith("_") and name not in internal_members("Node")]
+
+
 def directive(name: str, shown: list[object]) -> str:
     options: dict[str, object] = {"heading": name, "toc_label": name}
     if inspect.ismodule(resolve(name)):
         options["members"] = False  # they have directives of their own
     elif inspect.isclass(resolve(name)):
         options |= class_options(name, shown)
+    if name == "Node":
+        options |= {"members": members_of_node(), "group_by_category": False}
     return f"::: quorate.{name}\n    options: {json.dumps(options)}\n"
 
 
@@ -119,25 +125,3 @@ def with_linked_tables(reference: str) -> str:
     tables, heading, rest = reference.partition(AFTER_NAMES)
     tables = MAIN_CELL.sub(lambda cell: linked(cell[0]), tables)
     return TOPIC_ROW.sub(linked_row, tables) + heading + rest
-
-
-def link_docstrings(site: Path) -> None:
-    """In the built pages, link the names and the pages of the manual that docstrings mention.
-
-    Docstrings are also read with `help`, so they contain no markup for links.
-    """
-    pages = {page: page.read_text() for page in sorted(site.glob("api/*.html"))}
-    targets = {f"docs/{page.stem}.md": f"../{page.name}" for page in site.glob("*.html")}
-    for page, html in pages.items():
-        for name in ENTRY.findall(html):
-            target = f"{page.name}#quorate.{name}"
-            targets[f"quorate.{name}"] = target
-            if name[0].isupper():  # a bare `run` or `start` may be any method or argument
-                targets[name] = target
-
-    def linked(code: re.Match[str]) -> str:
-        target = targets.get(code["text"])
-        return f'<a href="{target}">{code[0]}</a>' if target else code[0]
-
-    for page, html in pages.items():
-        page.write_text(INLINE_CODE.sub(linked, html))

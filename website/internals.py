@@ -17,19 +17,20 @@ CONSTRUCTORS = """
 MEMBERS = {
     "Changes": "outdate prefix push",
     "ChildSpec": "deadline_s is_server is_supervisor rule",
-    "Claim": "end ended key leaving of_block session_id",
+    "Claim": "end ended forced key leaving of_block session_id",
     "Entry": "attempt session",
     "Exports": """
         class_named conversion declared_types examined factory_of follow_renames function infer is_explicit is_guess is_inferred
         is_renamed is_transient known_as message_name message_type names_of places_of raised_as registration revision servers
         startable
     """,
+    "GenEvent": "handle_down handle_exit handle_info",
     "Groups": "close in_namespace",
     "Jobs": "described",
     "NameRef": "address",
     "Node": """
-        admin admin_client application_failed attach client handlers kernel link_down link_up lowlevel managed_pools needs
-        not_reached
+        admin admin_client application_failed attach client creation handlers kernel link_down link_up lowlevel managed_pools
+        needs not_reached runtime
     """,
     "QuorateError": "with_outcome",
     "Registry": "close groups in_namespace lost_count row_count",
@@ -37,9 +38,13 @@ MEMBERS = {
         access begin catalog change confirmed_identity ensure_exported entities_named give_up is_known loop_delay_s start states_move
         states_probed stop store_to_accept stories survey tally why_no_states why_not_listed why_restart
     """,
+    "Supervisor": "handle_info",
     "Sys": "serve",
     "TLS": "context use_for",
     "Tasks": "serve",
+    "discovery.Multicast": "datagram_received error_received",
+    "jepsen_like.Nemesis": "held",
+    "jepsen_like.Simulation": "founders has_database tape voters_change",
     "pools": "Orders",
 }
 
