@@ -13,6 +13,7 @@ ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
 README = ROOT / "README.md"
 SKILL = ROOT / "quorate/.agents/skills/quorate/SKILL.md"
+MORE_PROGRAMS = ROOT / "tests/docs/more_programs.md"
 PAGES = [README, SKILL, *sorted(DOCS.glob("*.md"))]
 FENCED = re.compile(r"^```(\w*)\n(.*?)^```", re.MULTILINE | re.DOTALL)
 

@@ -24,6 +24,7 @@ from tests.core.links.support import free_port
 from tests.servers import program, serving
 from tests.support import run
 
+from .pages import MORE_PROGRAMS, save_program
 from .reader import blocks, programs
 
 pytestmark = pytest.mark.long
@@ -228,10 +229,11 @@ def test_s3_refuses_an_owner_that_pauses_between_its_read_and_its_write(tmp_path
         assert fenced(client, "bucket", "key", 12, lambda data: data) == b""
 
 
-def test_the_example_prints_what_the_page_says(tmp_path: Path) -> None:
+def test_the_late_thread_of_a_former_owner_is_refused(tmp_path: Path) -> None:
+    save_program(MORE_PROGRAMS.read_text(), "late.py", tmp_path)
     for name, text in programs("fences.md").items():
         (tmp_path / name).write_text(text)
     ran = subprocess.run(
         [sys.executable, "late.py"], cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False
     )
-    assert (ran.stdout, ran.stderr, ran.returncode) == (blocks("fences.md")[-1][1], "", 0)
+    assert (ran.stdout, ran.stderr, ran.returncode) == (blocks(str(MORE_PROGRAMS))[-1][1], "", 0)

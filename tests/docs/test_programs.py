@@ -10,12 +10,12 @@ import pytest
 
 from tests.quorate.node_in_thread import free_port
 
-from .pages import DOCS
+from .pages import DOCS, MORE_PROGRAMS
 
 MARK = "<!-- tests/docs/test_programs.py runs this as printed -->\n"
 PROGRAMS = [
     pytest.param(part, id=f"{page.stem}-{number}")
-    for page in sorted(DOCS.glob("*.md"))
+    for page in [*sorted(DOCS.glob("*.md")), MORE_PROGRAMS]
     for number, part in enumerate(page.read_text().split(MARK)[1:], 1)
 ]
 

@@ -1,4 +1,4 @@
-"""The recipes work as printed, including their kills."""
+"""The recipes of the manual and of `more_recipes.md` work as printed, including their kills."""
 
 import re
 from collections.abc import Iterator
@@ -18,6 +18,7 @@ pytestmark = pytest.mark.long
 def recipe(heading: str, folder: Path) -> Iterator[Reader]:
     """Read one recipe, between the set-up and the last section, which all recipes share."""
     _, set_up, *recipes, end = (DOCS / "recipes.md").read_text().split("\n## ")
+    recipes += Path(__file__).with_name("more_recipes.md").read_text().split("\n## ")[1:]
     (section,) = [text for text in recipes if text.startswith(heading)]
     page = folder / "page.md"
     page.write_text(set_up + section + end)

@@ -17,10 +17,10 @@ EXAMPLE = ROOT / "examples/thumbnails.py"
 PAGE = (DOCS / "pools.md").read_text()
 
 
-def test_the_example_is_short_and_the_page_shows_its_code() -> None:
+def test_the_example_is_short_and_the_page_shows_lines_of_it() -> None:
     code = EXAMPLE.read_text()
     assert len(code.splitlines()) < 60
-    assert blocks(PAGE, "python")[0] == "# thumbnails.py\n" + code.partition('"""\n\n')[2]
+    assert set(blocks(PAGE, "python")[0].splitlines()) <= {*code.splitlines(), "    ..."}
 
 
 def post_all(port: int, files: list[bytes]) -> list[tuple[int, bytes]]:
