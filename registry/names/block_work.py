@@ -316,7 +316,7 @@ class BlockWork:
         if others:
             log.warning(
                 "%s %s, but %d of the tasks that it has started go on, such as %s, because it was not awaiting "
-                "them. If they need the lock, start them in an asyncio.TaskGroup, or pass stop_all_tasks=True [notice]",
+                "them. If they need the lock, start them in an asyncio.TaskGroup, or pass stop_all_tasks=True [advice]",
                 self._who,
                 "has lost its claim" if self._lost else "was interrupted",
                 len(others),
