@@ -36,6 +36,7 @@ KILLED, MILLION, STOP = (
     "30 classes of 1,024 running entities",
 )
 NEARBY = "within one machine or container"  # only there does a lock file prove a death
+ALL_ANSWER = f"until all answer after `kill -9`, {NEARBY}"
 MANY, ONE_KEY, ONE = "Writes, 64 clients on 64 keys", "Writes, 64 clients on one key", "Writes, 1 client"
 TRANSFERS, SERVED = "Transfers, 64 clients", "PostgreSQL, behind HTTP"
 LINES = (
@@ -47,6 +48,12 @@ LINES = (
     Line("owner-killed-leader", "Raft", f"{KILLED} of the leader, {NEARBY}"),
     Line("owner-lost", "Raft", "Takeover from a lost machine or container"),
     Line("owner-killed-watchdog", "Raft", f"{KILLED}, with the watchdog"),
+    Line("some-singletons", "Raft", "Starts of 3,000 singletons"),
+    Line("some-singletons", "Raft", f"3,000 singletons: {ALL_ANSWER}", figure=1),
+    Line("many-singletons", "Raft", "Starts of 30,000 singletons"),
+    Line("many-singletons", "Raft", f"30,000 singletons: {ALL_ANSWER}", figure=1),
+    Line("many-singletons", "Raft", "30,000 singletons: memory of the largest node", figure=2),
+    Line("singletons-drain", "Raft", "30,000 singletons: the drain of one node"),
     Line("postgres-takeover", "PostgreSQL", f"{KILLED}, {NEARBY}"),
     Line("postgres-takeover", "PostgreSQL", "Takeover after SIGTERM", figure=1),
     Line("sqlite-takeover", "SQLite", f"{KILLED}, {NEARBY}"),
@@ -81,15 +88,19 @@ LINES = (
     Line("pool-cold", "Raft", "First call on an empty pool"),
 )
 ROWS = list(dict.fromkeys(line.row for line in LINES))
-ALONE = ("million-postgres", "classes-running")  # their peer is Quorate itself, and would take minutes
+# Their peer is Quorate itself, and would take minutes.
+ALONE = ("many-singletons", "million-postgres", "classes-running")
 
 # The README shows the first line of each of these rows.
 CHARTED = (
-    *("register", "register-one"),
+    *("register", "register-one", "some-singletons"),
     *("postgres-writes", "postgres-one-key", "postgres-writes-one", "transfers"),
     *("http-writes", "http-writes-one", "sqlite-writes", "sqlite-writes-one"),
 )
-QUOTED = ("owner-killed", "owner-lost", "postgres-takeover", "sqlite-takeover", *ALONE)
+QUOTED = (
+    *("owner-killed", "owner-lost", "postgres-takeover", "sqlite-takeover"),
+    *("million-postgres", "classes-running"),
+)
 
 
 class Cells(NamedTuple):
