@@ -204,12 +204,16 @@ class Choice:
             return wanted.pin if pool.takes(wanted, wanted.pin) else None
         if pool.keeps(wanted):
             return wanted.assigned
-
-        def load(node: str) -> int:
-            return sum([some.get(node, 0) for some in loads])
-
-        total = sum(map(Counter.total, loads)) + (wanted.assigned is None) - sum(map(load, pool.cordoned))
+        load, total = _summed(pool, loads)
+        total += wanted.assigned is None
         return self._arrival(wanted, pool, load, total, pool.newest) if pool.newest else None
+
+    def relief(self, wanted: PlacementInput, loads: Sequence[Counter[str | None]]) -> str | None:
+        """Another node for a shard without a pin or siblings, if its own has too many. `loads` is as for `first_node`."""
+        pool = self._pool(wanted)
+        if pool.mixed or wanted.assigned not in pool.weights:
+            return None
+        return self._overflow(wanted, pool, *_summed(pool, loads), pool.newest)
 
     def _apart(
         self, wanted: PlacementInput, pool: _Pool, group: _Group, nodes: Collection[str]
@@ -270,9 +274,22 @@ class Choice:
             node = self._pick(
                 wanted, group.to_fill, lambda node: node in nodes and loads[node] + 1 <= share(node)
             )
-        if node is None and loads[wanted.assigned] > ceil(FACTOR * share(wanted.assigned)):
-            node = self._pick(wanted, nodes, lambda node: loads[node] < share(node))
-        return node
+        return node or self._overflow(wanted, pool, loads.__getitem__, total, nodes)
+
+    def _overflow(
+        self,
+        wanted: PlacementInput,
+        pool: _Pool,
+        load: Callable[[str], int],
+        total: int,
+        nodes: Collection[str],
+    ) -> str | None:
+        """A node with less than its share, if the singleton's own has more than `FACTOR` times its share."""
+        assert wanted.assigned is not None
+        weights = pool.weights
+        if load(wanted.assigned) <= ceil(FACTOR * (total * weights[wanted.assigned] / pool.weight)):
+            return None
+        return self._pick(wanted, nodes, lambda node: load(node) < total * weights[node] / pool.weight)
 
     def _pick(
         self, wanted: PlacementInput, nodes: Collection[str], fits: Callable[[str], bool]
@@ -311,6 +328,15 @@ class Choice:
             pool = self._shared.get(nodes) or _Pool(suitable)
             self._pools[key] = self._shared[nodes] = pool
         return pool
+
+
+def _summed(pool: _Pool, loads: Sequence[Counter[str | None]]) -> tuple[Callable[[str], int], int]:
+    """The load of each node, and the number of singletons that the nodes of the pool share."""
+
+    def load(node: str) -> int:
+        return sum([some.get(node, 0) for some in loads])
+
+    return load, sum(map(Counter.total, loads)) - sum(map(load, pool.cordoned))
 
 
 def _movable(pool: _Pool, group: _Group) -> int:

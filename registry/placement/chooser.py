@@ -1,7 +1,7 @@
 """Lets any node choose the first node of a shard by the leader's rules, so that the leader finds no reason for a move.
 
 The node counts the assignments that it knows, and those that it is writing. It cannot know what other nodes are writing at the same
-time. If they overfill a node together, and further shards do not even that out, the leader moves the excess.
+time. If they overfill a node together, that node passes new singletons on (`referrals.py`). The leader moves an excess of partitions.
 """
 
 from collections import Counter
@@ -16,7 +16,7 @@ from .choice import Choice, PlacementInput
 
 
 class Chosen(NamedTuple):
-    """`node` is None if the leader has to choose. A partition may still be `assigned` to the node that it leaves."""
+    """`node` is None if the leader has to choose. A shard may still be `assigned` to the node that it leaves."""
 
     node: str | None
     assigned: str | None
@@ -37,20 +37,31 @@ class Chooser:
         """
         if want.apart is not None:
             return Chosen(None, assigned, None)
-        directory, cohort = self._directory, cohort_of(name, want)
-        if self._members != directory.members:
-            self._members = dict(directory.members)
-            self._choice = Choice(self._members, self._choice)
-        is_partition = cohort is not None and cohort.partitions
-        wanted = PlacementInput(
-            name, want.key, want.kind, want.pin, assigned=assigned, where=want.where, partition=is_partition
-        )
-        chosen = Chosen(self._choice.first_node(wanted, self._loads(cohort)), assigned, cohort)
+        cohort = cohort_of(name, want)
+        node = self._rules().first_node(_input(name, want, assigned, cohort), self._loads(cohort))
+        chosen = Chosen(node, assigned, cohort)
+        self._count(chosen, 1)
+        return chosen
+
+    def relieve(self, name: bytes, want: SingletonSpec, assigned: str) -> Chosen | None:
+        """Like `choose`, if the node to which the shard is `assigned` has too many. Otherwise None."""
+        if (cohort := cohort_of(name, want)) is None:
+            return None
+        node = self._rules().relief(_input(name, want, assigned, cohort), self._loads(cohort))
+        if node is None:
+            return None
+        chosen = Chosen(node, assigned, cohort)
         self._count(chosen, 1)
         return chosen
 
     def forget(self, chosen: Chosen) -> None:
         self._count(chosen, -1)
+
+    def _rules(self) -> Choice:
+        if self._members != self._directory.members:
+            self._members = dict(self._directory.members)
+            self._choice = Choice(self._members, self._choice)
+        return self._choice
 
     def _count(self, chosen: Chosen, by: int) -> None:
         count(self._unwritten, chosen.cohort, chosen.node, by)
@@ -70,3 +81,10 @@ class Chooser:
             for other, loads in table.items()
             if not other.partitions and (other == cohort or self._choice.share_a_pool(cohort, other))
         ]
+
+
+def _input(name: bytes, want: SingletonSpec, assigned: str | None, cohort: Cohort | None) -> PlacementInput:
+    is_partition = cohort is not None and cohort.partitions
+    return PlacementInput(
+        name, want.key, want.kind, want.pin, assigned=assigned, where=want.where, partition=is_partition
+    )

@@ -13,7 +13,7 @@ immediately. Running ones move a few at a time:
 * A node that stops has a deadline, so all its singletons are assigned immediately. It paces their moves itself (`departures.py`),
   because only it knows which of them are busy.
 * Drains and pins come before moves for balance, which wait until no node has joined or left for `settle_s`.
-  They also wait that long if nodes that create singletons together have overfilled one, because further singletons often even that out.
+  They also wait that long after a node has become too full, because it passes new singletons on by itself (`referrals.py`).
 
 The planner considers only singletons for which something has changed. When the members have changed, it
 counts all of them, a slice at a time, and considers those that may have to move now. The others
@@ -79,6 +79,7 @@ class Planner:
         # Moves that wait, by urgency: first those for drains and pins, then those for balance.
         self._waiting: tuple[dict[Pair, dict[bytes, None]], ...] = ({}, {})
         self._queued: dict[bytes, tuple[int, Pair]] = {}  # where in `_waiting` a singleton is
+        self._excess: set[bytes] = set()  # of those, the ones that move only if their node stays too full
         self._open: dict[Pair, None] = {}  # pairs that may have room for a waiting move
         self._admits = False  # whether `_admit` has changed the queues, so that it may find more
 
@@ -115,7 +116,7 @@ class Planner:
         for name in due:
             del self._due[name]
         cut = max(0, len(self._rest) - self._slice + len(due))
-        rebalance = {name: name in self._queued for name in due} | dict.fromkeys(self._rest[cut:], True)
+        rebalance = {name: self._may_fill(name) for name in due} | dict.fromkeys(self._rest[cut:], True)
         del self._rest[cut:]
         found = [self._consider(name, now, rebalance=fully) for name, fully in rebalance.items()]
         return [*filter(None, found), *self._admit(now)]
@@ -141,7 +142,7 @@ class Planner:
         """Consider one singleton. Returns its assignment, or None if it waits for its turn to move, or stays
         where it is. `room` is a move whose turn it is.
         """
-        if name in self._queued:
+        if has_waited := name in self._queued:
             self._unqueue(name)
         wanted, choice = self._look(name), self._choice
         partition = wanted is not None and wanted.partition
@@ -155,10 +156,13 @@ class Planner:
         if holder is not None and (may_stay or wanted.owner == holder.node):
             pair = wanted.owner or holder.node, goal
             urgent = goal == wanted.pin or not may_stay
-            if not (urgent or rebalance or self._waiting[1]):  # a new excess, which may be gone soon
+            is_excess = not (urgent or rebalance)
+            if is_excess and not (has_waited or self._waiting[1]):  # it may be gone soon
                 self._quiet_at = max(self._quiet_at, now + self._settle_s)
             if not holder.stopping and (pair != room or not (urgent or now >= self._quiet_at)):
                 self._queue(name, 0 if urgent else 1, pair)
+                if is_excess:
+                    self._excess.add(name)
                 return None
             self._count(name, pair, now, partition=partition)
         self._regroup(choice.count(wanted, goal), now)
@@ -211,8 +215,13 @@ class Planner:
         self._queued[name] = urgency, pair
         self._open[pair] = None
 
+    def _may_fill(self, name: bytes) -> bool:
+        """Whether the singleton waits for a move, and may then go to a node that has too few."""
+        return name in self._queued and name not in self._excess
+
     def _unqueue(self, name: bytes) -> None:
         urgency, pair = self._queued.pop(name)
+        self._excess.discard(name)
         waiting = self._waiting[urgency][pair]
         del waiting[name]
         if not waiting:
@@ -232,7 +241,8 @@ class Planner:
                         return found
                     left -= 1
                     name = next(reversed(waiting[pair]))  # finding the first would take longer each time
-                    if (assign := self._consider(name, now, rebalance=True, room=pair)) is not None:
+                    assign = self._consider(name, now, rebalance=self._may_fill(name), room=pair)
+                    if assign is not None:
                         found.append(assign)
             if quiet or pair not in self._waiting[1]:
                 del self._open[pair]

@@ -23,6 +23,7 @@ from quorate.registry.records.singleton_records import OwnerRecord, Target
 from .keys import (
     ASSIGNMENTS,
     FAILURES,
+    HISTORIES,
     MEMBERS,
     OWNERS,
     RELEASES,
@@ -433,9 +434,19 @@ class Directory:
             self._listener.owner_changed(name, own, revision)
 
     def _was_released(self, name: bytes, revision: int) -> bool:
-        """Whether that has ended an ownership at this revision. The partition may be wanted again by now."""
-        want = self._store.peek(WANTS + name).value if is_partition(name) else None
-        return want is not None and (want.mod_revision >= revision or name not in self.wants)
+        """Whether the ownership that ended at this revision had nothing running: a partition was released, or a new singleton referred.
+
+        The shard may have its next owner by now.
+        """
+        store = self._store
+        if is_partition(name):
+            want = store.peek(WANTS + name).value
+            return want is not None and (want.mod_revision >= revision or name not in self.wants)
+        history = store.peek(HISTORIES + name).value
+        if history is not None and history.create_revision < revision:
+            return False
+        want = store.peek(WANTS + name).value  # a removal deletes the history too
+        return want is not None and want.create_revision < revision
 
     def _failure(self, name: bytes, item: KeyValue | None, revision: int) -> None:
         _set(self.failures, name, self._read(decode_failure, item))

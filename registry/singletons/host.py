@@ -13,6 +13,7 @@ from quorate.registry.description import description_of
 from quorate.registry.partitions.partition_machine import PartitionMachine
 from quorate.registry.partitions.releases import Releases
 from quorate.registry.placement.departures import Departures
+from quorate.registry.placement.referrals import Referrals
 from quorate.registry.records.parking import Parking
 from quorate.registry.records.singleton_records import Guarded, OwnerRecord
 from quorate.registry.routing.expiries import Expiries
@@ -56,6 +57,7 @@ class Host:
             self.transactions.acquisition,
         )
         self.departures = Departures(site.clock, site.stops)
+        self.referrals = Referrals(site.node.name, site.store, site.directory)
         self.owners: dict[bytes, ShardOwner] = {}
         self.shards: dict[bytes, Shard] = {}  # that run here, or are about to
         self.moved: set[bytes] = set()  # the names of shards that have moved away, or were released
@@ -147,6 +149,7 @@ class Host:
             shard.settle(name)
 
     def place_changed(self, name: bytes) -> None:
+        self.referrals.place_changed(name)
         if (owner := self.owners.get(name)) is not None:
             owner.place_changed()
         elif (where := self.site.directory.place(name)[0]) is not None and where.host == self.site.pid:

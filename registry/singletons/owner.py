@@ -51,6 +51,7 @@ from quorate.registry.objects.versions import require_readable, version_of
 from quorate.registry.partitions.partition_machine import PartitionMachine
 from quorate.registry.partitions.releases import SOON_S, Releases, as_idle, is_idle
 from quorate.registry.placement.departures import Departures
+from quorate.registry.placement.referrals import Referral, Referrals
 from quorate.registry.records.keys import FAILURES, decode_name, is_partition, noun_of
 from quorate.registry.records.members import decode_member, member_key
 from quorate.registry.records.parking import ParkedState
@@ -101,6 +102,7 @@ class Home(Protocol):
     keeper: Keeper
     transactions: Transactions
     departures: Departures
+    referrals: Referrals
     lost_links: LostLinks
     moved: set[bytes]
     postponed: set[bytes]
@@ -123,6 +125,7 @@ class ShardOwner:
         "_log_try",
         "_offers",
         "_prepared",
+        "_referral",
         "_restarts",
         "_settled",
         "_site",
@@ -164,6 +167,7 @@ class ShardOwner:
         self._error = ""  # of the last of them
         self._log_try = 1  # while starts fail with the same error, the number of the next one to log
         # Of the present ownership:
+        self._referral: Referral | None = None  # that replaces the first attempt to release it
         self._restarts = False  # it was stopped, and begins again with the state of an earlier owner
         self._settled = False  # its cargo is taken care of
         self._to_keep: ParkedState | None = None  # a large cargo, until the new owner has it on disk
@@ -367,6 +371,11 @@ class ShardOwner:
             self.inbox.gained(own.fence, None)
             self._count_failure(NotASingleton(f"{text}: {spec.kind if spec is not None else 'nothing'}"))
             self._tell(self.machine.exited, own.fence)
+            return None
+        self._referral = self._host.referrals.plan(self.name, own.fence)
+        if self._referral is not None:
+            self.inbox.gained(own.fence, None)
+            self._tell(self.machine.exited, own.fence, restarts=True)
             return None
         lease = Lease(site, self.name, own.fence, own.session)
         if self.machine.closing:
@@ -929,11 +938,16 @@ class ShardOwner:
         self.inbox.ended()
 
     async def _release(self, effect: o.Release, _: object) -> None:
+        transactions = self._host.transactions
+        referral, self._referral = self._referral, None
         try:
-            failure = self._failure() if self._failed else None
-            own, revision = await self._host.transactions.release(
-                self.name, effect.fence, self.machine.session, failure
-            )
+            if referral is not None:
+                own, revision = await transactions.refer(self.name, referral)
+            else:
+                failure = self._failure() if self._failed else None
+                own, revision = await transactions.release(
+                    self.name, effect.fence, self.machine.session, failure
+                )
         except StoreError as error:
             reachable("singletons: a release has failed or is in doubt")
             self.log.info("cannot release the %s %r yet, will retry: %s", self._noun, self.term, error)

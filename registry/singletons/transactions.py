@@ -22,6 +22,7 @@ from quorate.core import Codec, Pid
 from quorate.registry.custody.keeper import Keeper
 from quorate.registry.custody.machine import after_release
 from quorate.registry.custody.tenure import Tenure
+from quorate.registry.placement.referrals import Referral
 from quorate.registry.records.keys import ASSIGNMENTS, CHECKPOINTS, FAILURES, HISTORIES, OWNERS
 from quorate.registry.records.singleton_records import (
     CHECKPOINT_BYTES,
@@ -133,6 +134,10 @@ class Transactions:
         if failure is not None:
             then.append(Put(FAILURES + name, encode_failure(self._codec, failure), session))
         return await self._as_owner(name, fence, histories.as_known(name), then)
+
+    async def refer(self, name: bytes, referral: Referral) -> Answer:
+        """Undo a first ownership that has started nothing, and assign the singleton to another node."""
+        return await self._as_owner(name, referral.fence, *referral.txn(self._codec, name))
 
     async def vacate(self, lease: Lease, release: Guarded) -> tuple[bool, OwnerRecord | None, int]:
         """Carry out `PartitionMachine.release`. The first value says whether that has succeeded."""

@@ -1,11 +1,11 @@
 """Two nodes create one singleton, with or without its owner: one of them wins, and the singleton starts from that one's state alone.
 
-Real: `Creation`, `left_by`, `assignment`, `Transactions.acquisition`, `Histories` and the store's `StoreMachine`. The world stands in for
+Real: `Creation`, `Referral`, `left_by`, `assignment`, `Transactions.acquisition`, `Histories` and the store's `StoreMachine`. The world stands in for
 their shells, and for `Wants.remove` and `Wants.clear`. The node a may die or stop, and b stays.
 
 Assumptions:
 - Each actor decides from the store as it is, and its transaction arrives at any later time. That stands for an outdated copy.
-- Any node may be chosen, and any probe may fail.
+- Any node may be chosen, any probe may fail, and a may find itself too full before a first start.
 - A node stops acting before its session ends. The worlds of sessions and of ownership check that, and what an owner does afterwards.
 """
 
@@ -18,6 +18,7 @@ from quorate.consensus import Delete, Put, absent
 from quorate.consensus.state.commands import ExpireSessions, pack_txn
 from quorate.registry.custody.histories import Histories
 from quorate.registry.placement.creations import Creation, left_by
+from quorate.registry.placement.referrals import Referral
 from quorate.registry.records.keys import ASSIGNMENTS, CHECKPOINTS, HISTORIES, OWNERS, WANTS, encode_name
 from quorate.registry.records.members import decode_member, member_key
 from quorate.registry.records.singleton_records import (
@@ -44,6 +45,7 @@ SAVED = b"saved"
 
 APPOINTMENT, WANT = "a creation with an owner", "a creation without an owner"
 ASSIGNMENT, ACQUISITION, CLEARING = "an assignment", "an acquisition", "a clearing"
+REFERRAL = "a referral"
 SECOND_LIFE = "a creation over the records of a removed singleton"
 
 
@@ -76,6 +78,7 @@ class Actor:
     plan: Plan | None = None
     creations: int = 0  # that it may still try
     fence: int = 0  # while a node acts
+    declined: int = 0  # the fence with which it starts nothing
 
 
 def members_of(store: Store) -> dict[str, Any]:
@@ -100,6 +103,17 @@ def facts_of(store: Store) -> Facts:
 
 def checkpoint(data: bytes) -> Put:
     return Put(CHECKPOINTS + NAME, encode_checkpoint(CODEC, Checkpoint(1, data)))
+
+
+def referral_of(store: Store) -> Plan | None:
+    """What a would write instead of a first start."""
+    want, own, place, history = (
+        store.machine.get(one + NAME) for one in (WANTS, OWNERS, ASSIGNMENTS, HISTORIES)
+    )
+    if own.mod_revision not in (want.mod_revision, history.create_revision):
+        return None
+    referral = Referral("b", want.mod_revision, place.mod_revision, own.mod_revision)
+    return Plan("referral", REFERRAL, "b", pack_txn(*referral.txn(CODEC, NAME), ()))
 
 
 def plans_of(store: Store) -> tuple[Plan, ...]:
@@ -143,7 +157,7 @@ class Creating(World):
         assert {node: store.open(node) for node in SESSIONS} == SESSIONS
         write(store, *map(member_record, SESSIONS))
         creators = {name: Actor(creations=self.creations) for name in STATES}
-        others = {name: Actor() for name in (*SESSIONS, "leader")}
+        others = {name: Actor() for name in (*SESSIONS, "leader", "referral")}
         return {"store": store, "life": Life(self.removals), **creators, **others}
 
     def steps(self, state: State, part: str) -> Iterator[Step]:
@@ -164,13 +178,15 @@ class Creating(World):
                     if one.actor == part:
                         yield Step(f"{part} plans {one.what} {one.node}", self.plan, one)
             if facts.owner and facts.owner[0] == part:
-                yield from self.owner_steps(part, actor, facts)
+                yield from self.owner_steps(state, part, actor, facts)
 
-    def owner_steps(self, node: str, actor: Actor, facts: Facts) -> Iterator[Step]:
-        if not facts.wanted_since or facts.assigned != node:
+    def owner_steps(self, state: State, node: str, actor: Actor, facts: Facts) -> Iterator[Step]:
+        if not facts.wanted_since or facts.assigned != node or actor.declined == facts.owner[1]:
             yield Step(f"{node} ends its ownership", self.end, node)
         elif not actor.fence:
             yield Step(f"{node} starts the singleton", self.begin, node)
+            if node == "a" and not actor.declined and (plan := state.ask("store", referral_of)):
+                yield Step("a refers the singleton to b", self.refer, plan)
         elif facts.state != SAVED:
             yield Step(f"{node} saves a state", self.save, optional=True)
 
@@ -213,6 +229,11 @@ class Creating(World):
     def begin(self, state: State, node: str) -> None:
         state[node].fence = state.ask("store", facts_of).owner[1]
 
+    def refer(self, state: State, plan: Plan) -> None:
+        """The transaction may arrive after a has given up on it, so it has an actor of its own."""
+        state["a"].declined = state.ask("store", facts_of).owner[1]
+        self.plan(state, plan)
+
     def save(self, state: State) -> None:
         state["life"].state = SAVED
         write(state["store"], checkpoint(SAVED))
@@ -233,7 +254,7 @@ class Creating(World):
         write(state["store"], member_record("a", stops=True))
 
 
-RACE = Creating(goals=(APPOINTMENT, WANT, ASSIGNMENT, ACQUISITION))
+RACE = Creating(goals=(APPOINTMENT, WANT, ASSIGNMENT, ACQUISITION, REFERRAL))
 AGAIN = Creating(removals=1, faults=0, goals=(APPOINTMENT, CLEARING, SECOND_LIFE))
 
 SMALL = [RACE, AGAIN]

@@ -36,3 +36,8 @@ def test_one_creator_wins_and_the_singleton_gets_one_owner(world):
 def test_the_search_finds_a_bug_of_the_transaction(name):
     world, old, new, violation = BUGS[name]
     assert_found(world, edited("registry/placement/creations.py", old, new), violation)
+
+
+@pytest.mark.long
+def test_the_search_finds_a_referral_that_ends_a_later_ownership():
+    assert_found(RACE, edited("registry/placement/referrals.py", ", fence=self.fence", ""), "two owners")

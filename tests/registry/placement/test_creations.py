@@ -3,18 +3,21 @@
 import asyncio
 from collections import Counter
 from dataclasses import replace
-from itertools import count
+from itertools import count, cycle, islice
 from math import ceil
 
 import pytest
 
 from quorate import GenServer, Name, QuorateError, Where
+from quorate.consensus import OutcomeUnknown
+from quorate.hashing import Ring
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.placement.choice import FACTOR
 from quorate.registry.placement.creations import PROBE_S
 from quorate.registry.records.capabilities import CREATIONS
 from quorate.registry.records.keys import ASSIGNMENTS, OWNERS, WANTS, encode_name
 from quorate.registry.singletons.member_record import MemberRecord
+from quorate.registry.singletons.transactions import Transactions
 
 from .test_clusters import Tally, no_starts, places, start  # noqa: F401 -- a fixture
 
@@ -82,9 +85,65 @@ def test_nodes_that_create_together_keep_the_balance_and_the_siblings_apart(each
             for short, share in zip(NODES, (0.25, 0.25, 0.5), strict=True):
                 assert loads[short] <= ceil(FACTOR * share * 3 * each)
             assert {node for name, node in owners.items() if "sibling" in name} == set(NODES)
-            assert len(Tally.starts) - len(owners) < len(NODES)  # at most one too many by each other creator
+            assert len(Tally.starts) == len(owners)
 
     sim = Simulation(seed=2, nodes=3, exports=[Tally, Other], start=False)
+    simulate(main)
+
+
+def crowd_for(sim, short, size):
+    """Names that all have this node first on the ring."""
+    ring = Ring(dict.fromkeys(map(sim.full, NODES), 1))
+    keys = (f"room/{number}" for number in count())
+    return list(islice((key for key in keys if ring.owners(key, 1)[0] == sim.full(short)), size))
+
+
+async def create_and_add(node, key):
+    assert await node.singletons.create(Name(Tally, key), 41)
+    ref = await node.singletons.get(Name(Tally, key))
+    return await ref.within(30).call(Tally.add)
+
+
+@pytest.mark.parametrize("size", [3, pytest.param(30, marks=pytest.mark.long)])
+@pytest.mark.parametrize(("store", "linked"), [("raft", True), ("sql", True), ("sql", False)])
+def test_creators_that_choose_the_same_node_neither_overfill_it_nor_cause_a_restart(store, linked, size):
+    async def main():
+        async with Simulation(seed=1, nodes=3, exports=[Tally], store=store, start=False) as sim:
+            await (started(sim) if linked else start(sim, n1={}, n2={}, n3={}))
+            await sim.run_for(5)
+            work = zip(cycle(NODES), crowd_for(sim, "n2", size))
+            calls = [sim.start(short, create_and_add(sim.node(short), key)) for short, key in work]
+            assert await asyncio.gather(*calls) == [42] * size
+            assert max(Counter(node for _, node in Tally.starts).values()) <= ceil(FACTOR * size / 3)
+            await sim.run_for(10)
+            assert len(Tally.starts) == size
+            assert not any(sim.node(short).singletons.tally.ownerships_ended for short in NODES)
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("happens", [False, True])
+def test_a_singleton_starts_with_its_first_state_if_its_referral_is_in_doubt(monkeypatch, happens):
+    refer, referred = Transactions.refer, []
+
+    async def in_doubt(transactions, name, *args):
+        referred.append(name)
+        if happens:
+            await refer(transactions, name, *args)
+        raise OutcomeUnknown("no reply")
+
+    monkeypatch.setattr(Transactions, "refer", in_doubt)
+
+    async def main():
+        async with Simulation(seed=1, nodes=3, exports=[Tally], start=False) as sim:
+            await started(sim)
+            work = zip(NODES, crowd_for(sim, "n2", 3), strict=True)
+            calls = [sim.start(short, create_and_add(sim.node(short), key)) for short, key in work]
+            assert await asyncio.gather(*calls) == [42] * 3
+            assert len(referred) == 1
+            await sim.run_for(10)
+            assert len(sim.node("n1").singletons.tally.owned_by(sim.full("n2"))) == 2
+
     simulate(main)
 
 
