@@ -6,12 +6,14 @@ The mark is saved in the same write as the copy:
     \\0checkpoint    INHERITED or OWN, then the digest of the checkpoint that was taken, if any
     \\0uncopied      in place of a mark: the digest of a checkpoint that `take_over` had not copied when the state began.
                     BLANK precedes it if there was nothing to copy. UNKNOWN replaces it if a start has found no way to tell
+    \\0copied1       the digest of an own checkpoint with which `take_over` has changed the state
 
 A *blank* checkpoint has only zeros, empty values and defaults of the model, so its copy may change nothing. It counts as copied
 if `take_over` has used `self.state`, and has not kept it in an attribute. If `take_over` has done neither, each start gets it.
 
 A `Durable` may also make checkpoints of its own, and gets those at each start. The mark says so before the first one is stored.
-A start fails if it copies one over later changes (`copied_parts.py`). With `own_checkpoints = "formerly"`, the last one counts as inherited.
+If `take_over` then changes the state, that may be a second copy, a reset or an intended rewind. No value tells which, so it only warns.
+With `own_checkpoints = "formerly"`, the last one counts as inherited.
 
 Earlier releases have left states with a checkpoint, but no mark. Release 0.4 marked each copy, so a checkpoint from its time is the
 object's own. If the state began later, that also needs the record `STORED` to be older than the checkpoint. Each `Durable` writes that
@@ -26,21 +28,20 @@ from contextlib import contextmanager
 from hashlib import blake2b
 from numbers import Number
 from typing import Any, Literal, cast
+from weakref import WeakSet
 
 from msgpack import ExtType, packb, unpackb
 
 from quorate.core import Code, current_log
+from quorate.core.runtime.safe_logger import ADVICE, NOTICE
 from quorate.core.values.message_types import field_names_of
 from quorate.registry.logs import LOGGER
 from quorate.registry.objects.singleton import Singleton
 from quorate.registry.objects.versions import unmarked
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
 from quorate.registry.transactions.journal import Journal
-from quorate.registry.transactions.parts import FORMER
 
-from .copied_parts import COPIED, PRESETS, record_of, sets_back
-
-MARK, UNCOPIED = b"\0checkpoint", b"\0uncopied"
+MARK, UNCOPIED, COPIED = b"\0checkpoint", b"\0uncopied", b"\0copied1"
 INHERITED, OWN = b"-", b"+"  # who has written any other checkpoint: a `Singleton`, or the `Durable`
 BLANK, UNKNOWN = b"0", b"?"
 LARGE = (
@@ -49,6 +50,9 @@ LARGE = (
 # Short, because callers see only the beginning of a failed start's error.
 CURE = "In the class, set own_checkpoints = True if it makes checkpoints, or own_checkpoints = False if it was a Singleton"
 OWN_CURE = 'Call each entity once, then set own_checkpoints = "formerly" if the class makes none now, or True if it still does'
+
+# The classes that have made a checkpoint in this process. Any other may have stopped making them.
+CHECKPOINTERS: WeakSet[type] = WeakSet()
 
 
 class Conversion:
@@ -112,7 +116,7 @@ class Conversion:
         return True
 
     def _count_as_copied(self) -> None:
-        if not (self._journal.parts.get(COPIED) or b"").startswith(self._digest):
+        if self._journal.parts.get(COPIED) != self._digest:
             self._warn(
                 "has a stored state, so its old checkpoint counts as copied, and take_over gets None from now on. "
                 "The checkpoint stays in the store"
@@ -121,36 +125,15 @@ class Conversion:
         self._journal.change(COPIED, None)
 
     async def _pass_own(self, checkpoint: object, begin: Callable[[object], Awaitable[None]]) -> None:
-        """Raises `RuntimeError` before a second copy overwrites saved changes."""
-        journal, runtime = self._journal, self._server._quorate_runtime
-        record = journal.parts.get(COPIED) or b""
-        has_changed = False
-
-        def require_no_loss(changed: list[bytes]) -> None:
-            nonlocal has_changed
-            has_changed |= bool(changed)
-            suspects = (
-                part for part in changed if not journal.view.is_default(part, journal.parts.get(part))
-            )
-            if sets_back(record, self._digest, journal.parts, suspects):
-                raise RuntimeError(
-                    f"take_over would overwrite saved changes with its old checkpoint. {OWN_CURE}"
-                )
-
-        with self._checking(require_no_loss):
+        changed: list[bytes] = []
+        with self._checking(changed.extend):
             await begin(checkpoint)
-        if runtime.checkpoint_at is not None or type(self._server).take_over is Singleton.take_over:
-            return
-        if has_changed:
-            journal.host.warn(
-                "changes self.state in take_over, which gets the object's own checkpoint at each start, and may copy it twice. "
-                f"{OWN_CURE} [notice]"
+        if changed and self._server._quorate_runtime.checkpoint_at is None:
+            self._journal.change(COPIED, self._digest)
+            self._journal.host.warn(
+                "changes self.state in take_over, which gets the object's own checkpoint at each start. If it copies that, "
+                f"it overwrites later changes. {OWN_CURE}{ADVICE if type(self._server) in CHECKPOINTERS else NOTICE}"
             )
-        elif journal.parts.get(FORMER):  # the record would make an upgrade final
-            return
-        if self._digest != LARGE:
-            stored = verbatim(runtime.host().last_save().data)
-            journal.change(COPIED, await record_of(journal.parts, self._digest, stored))
 
     @contextmanager
     def _checking(self, check: Callable[[list[bytes]], None]) -> Generator[None, None, None]:
@@ -307,17 +290,14 @@ def own_mark(journal: Journal, state: object) -> bytes:
     return OWN + taken
 
 
-async def save_mark(journal: Journal, mark: bytes, presets: bytes = b"") -> None:
+async def save_mark(journal: Journal, mark: bytes) -> None:
     """An empty mark deletes it. Raises as `StoredState.save` does."""
     if mark != mark_of(journal) or journal.parts.get(COPIED):
-        changes = {MARK: mark or None, UNCOPIED: None, COPIED: None}
-        if presets or not mark:
-            changes[PRESETS] = presets or None
-        await journal.save_apart(changes)
+        await journal.save_apart({MARK: mark or None, UNCOPIED: None, COPIED: None})
 
 
 async def make_checkpoint(
-    journal: Journal, order: Lock, state: object, store: Callable[[object], Awaitable[None]], presets: bytes
+    journal: Journal, order: Lock, state: object, store: Callable[[object], Awaitable[None]]
 ) -> None:
     """Call `store` for a checkpoint of the `Durable` itself, when its mark is durable."""
     if journal.machine.failure is not None:  # in `terminate` after a crash, when no mark can be saved
@@ -332,7 +312,7 @@ async def make_checkpoint(
         state = journal.codec.decode(data, limited=False)
     async with order:
         if state is not None:
-            await save_mark(journal, own_mark(journal, state), presets)
+            await save_mark(journal, own_mark(journal, state))
         await store(state)
         if state is None and mark_of(journal) == OWN:
             await save_mark(journal, b"")

@@ -41,8 +41,7 @@ from quorate.registry.transactions.parts import FORMER, NO_ROWS, VERSION
 from quorate.registry.transactions.policies import ModelJournal, PlainJournal
 from quorate.registry.transactions.way import running_way
 
-from .conversion import Conversion, make_checkpoint, mark_of, own_mark, save_mark, verbatim
-from .copied_parts import presets_since, values_in
+from .conversion import CHECKPOINTERS, Conversion, make_checkpoint, mark_of, own_mark, save_mark, verbatim
 from .kept_replies import KeptReplies, KeyedCaller
 
 
@@ -55,7 +54,6 @@ class DurableRuntime(Runtime):
         "_has_rows",
         "_kind",
         "_name",
-        "_presets",
         "cell",
         "conversion",
         "description",
@@ -85,7 +83,6 @@ class DurableRuntime(Runtime):
         self._agenda: Agenda | None = None
         self._has_rows = False  # for its reminders, without a model. Each start decides that
         self._checkpoint_order: Lock | None = None
-        self._presets = b""  # see `copied_parts.py`
 
     def loaded(self) -> Journal:
         if self.journal is None:
@@ -128,10 +125,7 @@ class DurableRuntime(Runtime):
             finally:
                 self.conversion = None
 
-        before = values_in(journal.parts)
         await handle(journal, begin, contained=False)
-        if unmarked(state) is None:
-            self._presets = presets_since(before, journal.parts)
 
     async def _load(self) -> Journal:
         keeper, kernel, schema = self.host(), self.cell.kernel, self.description.schema
@@ -258,12 +252,14 @@ class DurableRuntime(Runtime):
                 f'{self._kind.__qualname__} has own_checkpoints = "formerly", so take_over may never get this checkpoint, and '
                 "nothing was stored. Use self.state, or set own_checkpoints = True"
             )
+        if state is not None:
+            CHECKPOINTERS.add(self._kind)
         if self.journal is None:
             await store(state)
             return
         self.host().states(self.fence)  # raises `ClaimLost`
         self._checkpoint_order = self._checkpoint_order or Lock()
-        await make_checkpoint(self.journal, self._checkpoint_order, state, store, self._presets)
+        await make_checkpoint(self.journal, self._checkpoint_order, state, store)
 
     def need_mail(self) -> Mail:
         if self.mail is None:

@@ -3,7 +3,7 @@
 Code that still takes one for the state would lose its writes. So a later transaction that assigns a row of such a table,
 or a field of such an instance, fails, and its changes are taken back.
 Any other change gives at most a notice, because a program may swap a batch out, and work it off.
-What the replacing transaction itself has put into an attribute of the object is such a batch, and may also be assigned to.
+What the replacing transaction itself has put into an attribute of the object is such a batch, and may also be assigned to. That gives only advice.
 
 An assignment needs a reference to the table or instance itself. So no result depends on when an unused one is dropped.
 """
@@ -27,6 +27,9 @@ CURE = (
     "Read it from self.state again, instead of keeping it. To change it only for your own use, copy it first"
 )
 REPLACED = f"has changed the former {{}}, which it had replaced, so that change is not saved. {CURE} [notice]"
+BATCH = (
+    f"keeps the former {{}} in an attribute, and has changed it. That change is not saved. {CURE} [advice]"
+)
 STALE = f"it was replaced earlier, and has now been changed through a reference to the former one. {CURE}"
 
 
@@ -55,6 +58,9 @@ class _Replaced:
         if self.is_recent or self.is_batch:
             return False
         return self.has_put if self.fields is None else not self.fields.is_intact()
+
+    def warning(self) -> str:
+        return BATCH if self.is_batch else REPLACED
 
     def changed(self, free: Collection[int]) -> bool:
         return self.has_put or (self.guard is not None and self.guard.changed(free))
@@ -130,13 +136,13 @@ class Former(dict[int, _Replaced]):
                     one.guard.restore(live)
 
     def ended(self, live: set[int]) -> None:
-        path = None
+        paths: dict[str, str] = {}  # by warning
         for key in list(self):
             one = self.pop(key)
             if id(value := one.value()) in live:
                 continue
             if one.changed(live):
-                path = one.path
+                paths[one.warning()] = one.path
             if value is None:
                 continue
             if one.is_recent or one.changed(()):
@@ -145,8 +151,8 @@ class Former(dict[int, _Replaced]):
                 one.guard.leave_out(live)
             one.is_recent = one.has_put = False
             self[key] = one
-        if path is not None:
-            self._warn(REPLACED.format(path))
+        for warning, path in paths.items():
+            self._warn(warning.format(path))
 
     def _on_write(self, key: int, path: str, rows: Rows, puts: bool) -> None:
         if not puts or rows.is_connected() or key not in self:
@@ -154,4 +160,4 @@ class Former(dict[int, _Replaced]):
         if not self[key].is_recent and self._writes():
             self[key].has_put = True
         else:
-            self._warn(REPLACED.format(path))
+            self._warn(self[key].warning().format(path))

@@ -91,7 +91,7 @@ class RoundTrip:
             else:  # no error, because the program may set it in `take_over`, or never use it again
                 self._warn(
                     "has a defaultdict that will be loaded with another default, because its function cannot be stored. Declare its values as "
-                    "Annotated[..., pydantic.Field(default_factory=...)], or use a dict with setdefault() [notice]"
+                    "Annotated[..., pydantic.Field(default_factory=...)], or use a dict with setdefault() [advice]"
                 )
         if isinstance(value, dict):
             return self._entries(value, loaded, "[{!r:.100}]")

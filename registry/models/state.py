@@ -53,19 +53,19 @@ MANY_ROWS, ROWS_AT_ONCE = 500, 50  # a commit of more rows than the first takes 
 STATE = "self.state"
 KEPT_TEMPLATE = (
     "has assigned an instance to self.state, and keeps it or a part of it, which therefore keeps the changes. "
-    "If it comes from a template, assign copy.deepcopy(template) [notice]"
+    "If it comes from a template, assign copy.deepcopy(template) [advice]"
 )
 CHANGED_TEMPLATE = (
     "has changed a value that came into self.state from a variable or constant. That value keeps the changes. They are in "
-    "a later copy of it, and come back if this object assigns it again. If it is a template, assign copy.deepcopy(template) [notice]"
+    "a later copy of it, and come back if this object assigns it again. If it is a template, assign copy.deepcopy(template) [advice]"
 )
 FORMER_VALUES = (
     "has assigned a value to self.state that another object had assigned and changed. The state starts without those changes. "
     "To include them, assign a deep copy here. If it is a template, assign copy.deepcopy(template) everywhere [notice]"
 )
 EDITED_TEMPLATE = (
-    "has assigned a value to self.state that was changed later, outside its transactions. The state has a copy, so that change "
-    "is not saved. If that is intended, assign copy.deepcopy(value) [notice]"
+    "has put a value into self.state that was changed later, outside its transactions. The state has a copy, so that change "
+    "is not saved. If that is intended, assign copy.deepcopy(value) [advice]"
 )
 _OWN_UNSET = row_part(UNSET, b"")
 

@@ -180,7 +180,7 @@ class TableFields(dict[str, TableField]):
         if any(id(one.value) == dict_id for one in self._outdated):
             self._warn(
                 f"keeps a dict that it has assigned to {self[name].source.path}. After a commit or an inner block, that dict "
-                "does not show the changes of the table. Assign and keep a quorate.Table(...) instead [notice]"
+                "does not show the changes of the table. Assign and keep a quorate.Table(...) instead [advice]"
             )
 
     def _disconnect(self, names: list[str], *, undone: bool = False) -> None:

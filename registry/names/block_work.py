@@ -327,7 +327,7 @@ class BlockWork:
         if pids := [one.pid for one in self._errands if isinstance(one, Command) and one.has_commands()]:
             log.warning(
                 "%s was interrupted, but %d of the commands that it has started go on, such as process %s, because it was not "
-                "waiting for them to end. If they need the lock, end them in a `finally` block, or pass stop_all_tasks=True [notice]",
+                "waiting for them to end. If they need the lock, end them in a `finally` block, or pass stop_all_tasks=True [advice]",
                 self._who,
                 len(pids),
                 pids[0],

@@ -65,7 +65,7 @@ LEFT_BEHIND = (
 )
 OVERTAKEN = (
     "has saved a change while self.retire() waited for its turn, and now deletes that change too. If the state decides whether "
-    "to retire, read it and retire inside one `async with quorate.transaction():` [notice]"
+    "to retire, read it and retire inside one `async with quorate.transaction():` [advice]"
 )
 IN_THREAD = (
     "cannot use self.state in this thread, because the thread belongs to no open transaction. Read the values first, and pass "

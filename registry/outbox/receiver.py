@@ -150,7 +150,7 @@ class MarkedDelivery(Delivery):
             if self.completed or (retired and journal.undoes_each_error):
                 cause = "last block" if self.completed else "retirement"
                 journal.host.warn(
-                    f"drops a {kind} of {self.method.__name__}, whose {cause} has completed its message [notice]"
+                    f"drops a {kind} of {self.method.__name__}, whose {cause} has completed its message [advice]"
                 )
             elif self._refuses_after_commit:
                 answer = encode_failure(self.codec, refusal)

@@ -268,7 +268,7 @@ class Shard:
         self.site.reports.note((self.lease.name, key), step, why)
 
     def kept_interrupted(self, key: bytes) -> None:
-        text = "%s was interrupted, so its state is kept for reconcile() [notice]"
+        text = "%s was interrupted, so its state is kept for reconcile() [advice]"
         self.log(key).warning(text, self.describe(key))
 
     def dropped(

@@ -225,7 +225,7 @@ class Journal(ABC):
             if (task := current_task()) is None or not is_abandoned(task):
                 self.host.warn(
                     f"lets a task {what}, although the message or block that started it has failed. If the task is a part "
-                    "of that message, use asyncio.TaskGroup. If it is a worker, start it in take_over [notice]"
+                    "of that message, use asyncio.TaskGroup. If it is a worker, start it in take_over [advice]"
                 )
                 return
             text = (

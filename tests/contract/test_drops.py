@@ -60,12 +60,14 @@ class Ends(Failures, Merges):
         await super().reconcile(parked)
 
 
-@pytest.mark.parametrize(("method", "reason"), [("leave", "exit"), ("fail", "crash")])
+@pytest.mark.parametrize(
+    ("method", "reason", "mark"), [("leave", "exit", "notice"), ("fail", "crash", "advice")]
+)
 @on_stage(Ends)
-async def test_an_end_without_hand_over_is_reported(stage, caplog, method, reason):
+async def test_an_end_without_hand_over_is_reported(stage, caplog, method, reason, mark):
     await stage.tell("note", "a")
     await stage.ask(method)
-    await assert_reported(stage, caplog, reason, "are dropped [notice]")
+    await assert_reported(stage, caplog, reason, f"are dropped [{mark}]")
 
 
 @pytest.mark.long

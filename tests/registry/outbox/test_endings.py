@@ -271,13 +271,13 @@ class Payer(Sender, name="payer"):
     items = Methods.items
 
 
-def paid(body, method, base=quorate.Durable[Book]):
+def paid(body, method, base=quorate.Durable[Book], *, advice=False):
     """The receiver's items, the number of refunds, the runs and the problems."""
     with quorate.Sandbox(kind := class_with(body, base), Payer) as box:
         payer, ref = box.entity(Payer, 1), box.entity(kind, 1)
         ref.call(kind.be_paid, method)
         box.advance(10)
-        return ref.call(kind.items), len(payer.call(Payer.items)), kind.runs, str(box.problems())
+        return ref.call(kind.items), len(payer.call(Payer.items)), kind.runs, str(box.problems(advice=advice))
 
 
 @methods
@@ -337,7 +337,7 @@ def test_a_committed_retirement_completes_its_message(method):
             await quorate.commit()
         raise Declined
 
-    _, refunds, runs, log = paid(body, method)
+    _, refunds, runs, log = paid(body, method, advice=True)
     assert (refunds, runs) == (0, [1]) and "drops a Declined" in log
 
 

@@ -72,10 +72,10 @@ def test_each_assignment_starts_from_the_former_values_after_the_others_have_sto
 ):
     template, expected = full(), full()
     CHANGES[change](expected)
-    for _ in range(3):
+    for mark in ("[advice]", "[notice]", "[notice]"):
         stored = assigned(template, CHANGES[change])
         assert stored.loaded() == expected
-        assert ["deepcopy" in text and text.endswith("[notice]") for text in stored.warnings] == [True]
+        assert ["deepcopy" in text and text.endswith(mark) for text in stored.warnings] == [True]
         with stored.message():
             stored.state.instance().items[-1].append(9)
         del stored
@@ -180,7 +180,7 @@ def test_an_object_is_the_same_after_a_restart_and_another_in_a_new_sandbox():
         with quorate.Sandbox(Typed) as box:
             for cents in expected:
                 assert box.entity(Typed, "x").call(Typed.plain, numbered(begin)) == cents
-                assert ["deepcopy" in text for text in box.problems()] == [True]
+                assert ["deepcopy" in text for text in box.problems(advice=True)] == [True]
                 box.restart()
 
 

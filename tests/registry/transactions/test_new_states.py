@@ -167,7 +167,7 @@ def test_a_sandbox_shows_that_a_kept_instance_was_changed():
 
     with quorate.Sandbox(Typed) as box:
         box.entity(Typed, "x").call(Typed.plain, numbered(begin))
-        assert ["assign copy.deepcopy(template)" in text for text in box.problems()] == [True]
+        assert ["assign copy.deepcopy(template)" in text for text in box.problems(advice=True)] == [True]
 
 
 @on_bench(Typed)

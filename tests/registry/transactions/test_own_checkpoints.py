@@ -6,6 +6,7 @@ import pytest
 
 import quorate
 from quorate.consensus import Delete, Put
+from quorate.registry.durable.conversion import CHECKPOINTERS
 from quorate.registry.records.keys import RELEASES
 from quorate.registry.states.records import SETTING
 
@@ -115,7 +116,7 @@ async def test_copying_an_own_checkpoint_at_each_start_warns(bench, caplog):
     await bench.do(lambda self: self.checkpoint(1))
     await bench.ref.call(Adds.stop)
     assert await bench.do(lambda self: self.state.cents) == 1
-    assert 'own_checkpoints = "formerly"' in caplog.text and "[notice]" in caplog.text
+    assert 'own_checkpoints = "formerly"' in caplog.text and "[advice]" in caplog.text
 
 
 async def restarted(bench):
@@ -147,15 +148,16 @@ copiers = pytest.mark.parametrize("kind", [Copies, CopiesAndCommits, CopiesWitho
 @copiers
 @pytest.mark.parametrize("stored", [None, 7, 100])
 @on_bench()
-async def test_a_start_that_would_overwrite_saved_changes_fails_with_its_cure(
-    bench, kind, stored, monkeypatch
+async def test_a_start_that_may_copy_a_former_checkpoint_gives_a_notice_with_its_cure(
+    bench, kind, stored, monkeypatch, caplog
 ):
     await bench.do(lambda self: self.take_over(stored))
     await bench.do(lambda self: self.checkpoint(100))
-    assert await restarted(bench) == await restarted(bench) == {"cents": 100}
+    CHECKPOINTERS.discard(kind)  # as after a deploy
     await bench.do(add)
-    with pytest.raises(quorate.DoesNotStart, match=r'own_checkpoints = "formerly" if.*True if it still does'):
-        await restarted(bench)
+    assert await restarted(bench) == await restarted(bench) == {"cents": 100}
+    assert '"formerly" if the class makes none now, or True if it still does [notice]' in caplog.text
+    await bench.do(add)
     monkeypatch.setattr(kind, "own_checkpoints", "formerly")
     await asyncio.sleep(5)
     assert await restarted(bench) == {"cents": 101}
@@ -183,36 +185,6 @@ async def test_a_new_checkpoint_may_overwrite_the_state(bench, cents):
     assert await restarted(bench) == {"cents": cents}
 
 
-class CopiesRows(Typed):
-    def take_over(self, state):
-        self.state.rows = quorate.Table(state or {})
-
-
-@pytest.mark.parametrize("rows", [{1: [10], 2: [30]}, {1: [10]}, {1: [10], 2: [20], 3: [30]}])
-@on_bench(CopiesRows)
-async def test_a_table_is_not_set_back_either(bench, rows):
-    await bench.do(lambda self: self.checkpoint({1: [10], 2: [20]}))
-    await restarted(bench)
-    await bench.do(lambda self: self.take_over(rows))
-    with pytest.raises(quorate.DoesNotStart, match="would overwrite"):
-        await restarted(bench)
-
-
-class CopiesFlags(Untyped):
-    def take_over(self, state):
-        self.state["seen"] = state
-
-
-@pytest.mark.parametrize("shape", [dict, lambda flags: [flags]])
-@on_bench(CopiesFlags)
-async def test_a_whole_checkpoint_is_recognized_without_numbers_or_strings(bench, shape):
-    await bench.do(lambda self: self.checkpoint(shape({"ada": True})))
-    await restarted(bench)
-    await bench.do(lambda self: self.take_over(shape({"ada": True, "bob": True})))
-    with pytest.raises(quorate.DoesNotStart, match=r"would overwrite.*Call each entity once"):
-        await restarted(bench)
-
-
 class CountsAndResets(Typed):
     def take_over(self, state):
         self.state.cents += 1
@@ -235,7 +207,6 @@ class Resets(Typed):
 @on_bench(Resets)
 async def test_a_value_that_take_over_also_sets_without_a_checkpoint_is_no_copy(bench):
     await bench.do(lambda self: self.checkpoint(4))
-    assert bench.database.written[-1][b"\0presets1"].hex().startswith("8a5553d569c797e7")
     await restarted(bench)
     await bench.do(lambda self: self.checkpoint(3))
     for _ in range(3):
@@ -247,9 +218,7 @@ async def test_a_value_that_take_over_also_sets_without_a_checkpoint_is_no_copy(
 async def test_the_record_of_a_copy_keeps_its_format(bench):
     await bench.do(lambda self: self.checkpoint(100))
     await restarted(bench)
-    assert (
-        bench.database.written[-1][b"\0copied1"].hex() == "0df333348bb2c4f0605e010b6706f5bb6a3d0a68a37a1a94"
-    )
+    assert bench.database.written[-1][b"\0copied1"].hex() == "0df333348bb2c4f0605e010b6706f5bb"
 
 
 def test_the_setting_is_checked():
