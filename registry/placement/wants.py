@@ -235,7 +235,7 @@ class Wants:
             want = decode_spec(self._codec, item)
             if is_unrelated(self._node.exports, self._directory, want, name.kind):
                 log_about(self._node, want.key, kind=want.kind).warning(
-                    "the singleton %r is a %s, not a %s, and is changed or removed anyway. %s [notice]",
+                    "the singleton %r is a %s, not a %s, and is changed or removed anyway. %s [advice]",
                     want.key,
                     want.kind,
                     self._node.exports.known_as(name.kind),

@@ -32,7 +32,6 @@ from quorate.core import (
 from quorate.core.distribution.signals import LARGE_BYTES
 from quorate.core.goals import reachable
 from quorate.core.processes.refusals import NO_ENTITY
-from quorate.core.runtime.safe_logger import ADVICE, NOTICE
 from quorate.core.servers.control import LastTask
 from quorate.core.servers.generators import open_streams, retiring
 from quorate.core.servers.start import start_held
@@ -698,12 +697,8 @@ class Activation:
         else:
             drop = Drop.CRASH if isinstance(reason, BaseException) else Drop.EXIT
         why = type(reason).__name__ if isinstance(reason, BaseException) else failure_text(reason)
-        text = (
-            "%s has ended with %s before it handed over, so any changes since its last checkpoint are dropped"
-        )
-        # A failure is known to go back to the checkpoint. An exit looks orderly, so it may surprise an object that makes none.
-        is_surprise = drop is Drop.EXIT and self.runtime is not None and self.runtime.checkpoint_at is None
-        self.shard.dropped(self.key, drop, text + (NOTICE if is_surprise else ADVICE), why)
+        text = "%s has ended with %s before it handed over, so any changes since its last checkpoint are dropped [advice]"
+        self.shard.dropped(self.key, drop, text, why)
 
     # What the object asks of its host (`HostServices`)
 

@@ -60,14 +60,12 @@ class Ends(Failures, Merges):
         await super().reconcile(parked)
 
 
-@pytest.mark.parametrize(
-    ("method", "reason", "mark"), [("leave", "exit", "notice"), ("fail", "crash", "advice")]
-)
+@pytest.mark.parametrize(("method", "reason"), [("leave", "exit"), ("fail", "crash")])
 @on_stage(Ends)
-async def test_an_end_without_hand_over_is_reported(stage, caplog, method, reason, mark):
+async def test_an_end_without_hand_over_is_reported(stage, caplog, method, reason):
     await stage.tell("note", "a")
     await stage.ask(method)
-    await assert_reported(stage, caplog, reason, f"are dropped [{mark}]")
+    await assert_reported(stage, caplog, reason, "are dropped [advice]")
 
 
 @pytest.mark.long
@@ -177,12 +175,12 @@ def test_a_sandbox_shows_a_drop_and_does_not_fail():
     with quorate.Sandbox(Tab) as box:
         box.entity(Tab, "ada").call(Tab.leave)
         box.settle()
-        (problem,) = box.problems()
+        (problem,) = box.problems(advice=True)
         assert "'ada' (Tab) has ended with 'normal'" in problem
         for crash in (False, True):
             box.entity(Tab, "ada").call(Tab.look)
             box.restart(crash=crash)
-        assert box.problems() == []
+        assert box.problems(advice=True) == []
         for key in range(5):
             box.entity(Tab, key).call(Tab.leave)
         box.advance(5)
@@ -194,4 +192,4 @@ def test_a_flood_of_drops_does_not_flood_the_log():
         for key in [*["ada"] * 100, *range(200)]:
             box.entity(Tab, key).call(Tab.leave)
         box.advance(60)
-        assert RECORDS_LIMIT < len(box.problems()) <= 3 * RECORDS_LIMIT
+        assert RECORDS_LIMIT < len(box.problems(advice=True)) <= 3 * RECORDS_LIMIT

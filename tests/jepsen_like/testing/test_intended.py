@@ -27,6 +27,9 @@ class Tab(quorate.Singleton[int]):
         await self.checkpoint(self.cents)
         raise quorate.Exit("normal", reply=None)
 
+    def discard(self):
+        raise quorate.Exit("normal", reply=None)
+
 
 class MergingTab(Tab):
     def reconcile(self, parked):
@@ -104,6 +107,11 @@ def test_a_method_fails(box, kind):
     box.entity(kind, 1).call(kind.add)
     with pytest.raises(quorate.CallError):
         box.entity(kind, 1).call(kind.fail)
+    assert problems(box) == []
+
+
+def test_an_object_exits_with_nothing_to_save(box):
+    box.entity(Tab, 1).call(Tab.discard)
     assert problems(box) == []
 
 
