@@ -160,6 +160,10 @@ class Choice:
         """How many pools have been needed so far. Each has compared all members."""
         return len(self._pools)
 
+    def counted_on(self, name: bytes) -> str | None:
+        key = self._counted.get(name)
+        return None if key is None else self._groups[key].nodes[name]
+
     def siblings(self, apart: str) -> list[bytes]:
         return list(self._groups[apart].nodes) if apart in self._groups else []
 

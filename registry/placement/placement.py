@@ -13,7 +13,7 @@ immediately. Running ones move a few at a time:
 * A node that stops has a deadline, so all its singletons are assigned immediately. It paces their moves itself (`departures.py`),
   because only it knows which of them are busy.
 * Drains and pins come before moves for balance, which wait until no node has joined or left for `settle_s`.
-  They also wait that long after a node has become too full, because it passes new singletons on by itself (`referrals.py`).
+  They also wait that long after a new singleton has overfilled a node, because that node passes new singletons on by itself (`referrals.py`).
 
 The planner considers only singletons for which something has changed. When the members have changed, it
 counts all of them, a slice at a time, and considers those that may have to move now. The others
@@ -142,9 +142,10 @@ class Planner:
         """Consider one singleton. Returns its assignment, or None if it waits for its turn to move, or stays
         where it is. `room` is a move whose turn it is.
         """
-        if has_waited := name in self._queued:
+        if name in self._queued:
             self._unqueue(name)
         wanted, choice = self._look(name), self._choice
+        was_on = choice.counted_on(name)
         partition = wanted is not None and wanted.partition
         self._count(name, wanted.on_its_way if wanted is not None else None, now, partition=partition)
         self._regroup(choice.forget(name) if wanted is None else choice.count(wanted, wanted.assigned), now)
@@ -157,7 +158,7 @@ class Planner:
             pair = wanted.owner or holder.node, goal
             urgent = goal == wanted.pin or not may_stay
             is_excess = not (urgent or rebalance)
-            if is_excess and not (has_waited or self._waiting[1]):  # it may be gone soon
+            if is_excess and was_on != wanted.assigned:  # it has just arrived, and may be gone soon
                 self._quiet_at = max(self._quiet_at, now + self._settle_s)
             if not holder.stopping and (pair != room or not (urgent or now >= self._quiet_at)):
                 self._queue(name, 0 if urgent else 1, pair)

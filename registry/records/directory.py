@@ -417,9 +417,9 @@ class Directory:
 
     def _set_owner(self, name: bytes, own: OwnerRecord | None, *, released: bool) -> None:
         before, want = self.owners.get(name), self.spec(name)
-        if self._listener is None or released:
+        if self._listener is None or (released and is_partition(name)):
             self.timeline.found(name, own)
-        else:
+        elif not released:
             self.timeline.owner_changed(name, before, own)
         self.tally.owner_changed(name, None if released else want, before, own)
         _set(self.owners, name, own)

@@ -81,6 +81,10 @@ class Timeline:
             self._first_owner(name, own)
             return
         last = earlier[-1] if earlier else None
+        if own is not None and before is None and last is not None and last.node is not None:
+            # The first owner has referred it, so this is still its first start.
+            self.changes[name] = (Change(last.at, own.node, own.fence, Reason.NEW, None, 0),)
+            return
         restarts = last.restarts if last is not None else 0
         if own is None:
             if before is None:

@@ -338,3 +338,22 @@ def test_one_more_singleton_has_the_planner_look_at_no_other(monkeypatch: pytest
     monkeypatch.setattr(world.planner, "_look", look)
     world.change(b"new", wanted(b"new"))
     assert world.finish() == 1 and looked_at == {b"new"}
+
+
+def test_each_excess_of_new_singletons_gets_time_to_pass_and_one_that_stays_is_moved():
+    def put(number, node):
+        name = b"%d" % number
+        singletons[name] = wanted(name, assigned=node, owner=node)
+        planner.changed(name)
+
+    singletons = {}
+    planner = Planner(singletons.get)
+    planner.members_changed({node: member(node) for node in "abc"}, [], 0.0)
+    for number in range(3):
+        put(number, "a")
+    assert planner.next(100.0) == []
+    put(0, "b")  # its host has passed it on
+    assert planner.next(100.0) == []
+    put(3, "a")
+    assert planner.next(100.0 + SETTLE_S) == []
+    assert len(planner.next(100.0 + 2 * SETTLE_S)) == 1
