@@ -36,6 +36,7 @@ from .owner import ShardOwner
 log = logging.getLogger("quorate.registry")
 
 NOTICE_S = 0.5  # nodes that are stopped together know of each other after this long
+LINGER_S = 0.2  # for the other nodes to see that the ownerships of this one have ended
 LATE_S = 3.0  # the last voter of a majority waits this long for other nodes to begin to stop
 READ_S = 2.0  # for the store to say whether another node can take over
 SAVE_S = 0.0002  # what saving one of many objects takes
@@ -56,10 +57,12 @@ async def drain(host: Host, demand: Demand, deadline_s: float) -> DrainReport:
         await steps.finish()
         here.update(dict.fromkeys(host.shards))
         until = await steps.give_up()
+    seen_at = min(site.now() + LINGER_S, deadline.ends_at)
     await host.keeper.pass_on(until - site.now())
     left = [name for name in here if name not in host.moved or name in host.releases]
     parked = [name for name in parking.names() if name not in here and host.keeper.only_here(name)]
     await _stay_for_others(site, deadline)
+    await _stay_for_callers(host, seen_at)
     names = [decode_name(name) async for some in slices(left + parked, NAMED_AT_ONCE) for name in some]
     return DrainReport(len(here) - len(left), tuple(names))
 
@@ -302,6 +305,17 @@ def _can_hand_over(host: Host) -> bool:
     others = [member for node, member in directory.members.items() if node != host.site.node.name]
     specs = (directory.wants[name] for name in host.shards if name in directory.wants)
     return not host.shards or any(member.takes(spec.kind, spec.where) for spec in specs for member in others)
+
+
+async def _stay_for_callers(host: Host, until: float) -> None:
+    """Forward or return the messages of routers that still take this node for an owner.
+
+    The drain has waited for those that had sent something. The first message of any other would be lost with its link.
+    """
+    site = host.site
+    goes_on = any(not one.stopping for one in site.directory.members.values() if one.host != site.pid)
+    if host.owners and goes_on and site.now() < until:
+        await sleep(site.clock, until - site.now())
 
 
 async def _stay_for_others(site: Site, deadline: Deadline) -> None:

@@ -16,6 +16,7 @@ from quorate.registry.placement.choice import FACTOR
 from quorate.registry.placement.creations import PROBE_S
 from quorate.registry.records.capabilities import CREATIONS
 from quorate.registry.records.keys import ASSIGNMENTS, OWNERS, WANTS, encode_name
+from quorate.registry.records.timeline import Reason
 from quorate.registry.singletons.member_record import MemberRecord
 from quorate.registry.singletons.transactions import Transactions
 
@@ -111,12 +112,16 @@ def test_creators_that_choose_the_same_node_neither_overfill_it_nor_cause_a_rest
         async with Simulation(seed=1, nodes=3, exports=[Tally], store=store, start=False) as sim:
             await (started(sim) if linked else start(sim, n1={}, n2={}, n3={}))
             await sim.run_for(5)
+            changes = []
+            timeline = sim.node("n1").singletons.survey.directory.timeline
+            timeline.on_change = lambda _, change: changes.append(change.reason)
             work = zip(cycle(NODES), crowd_for(sim, "n2", size))
             calls = [sim.start(short, create_and_add(sim.node(short), key)) for short, key in work]
             assert await asyncio.gather(*calls) == [42] * size
             assert max(Counter(node for _, node in Tally.starts).values()) <= ceil(FACTOR * size / 3)
             await sim.run_for(10)
             assert len(Tally.starts) == size
+            assert changes == [Reason.NEW] * size
             assert not any(sim.node(short).singletons.tally.ownerships_ended for short in NODES)
 
     simulate(main)
@@ -255,6 +260,27 @@ def test_a_host_that_closes_without_a_drain_leaves_no_first_call_in_doubt(store,
             await sim.run_for(delay_ms / 1000)
             await sim.stop("n3", drain_s=None)
             assert await asyncio.gather(*calls) == [1] * 30
+
+    simulate(main)
+
+
+def test_a_host_that_drains_loses_no_first_message_of_a_caller_that_lags():
+    async def use(ref):
+        ref.cast(Tally.add)
+        return await ref.within(20).call(Tally.add)
+
+    async def main():
+        async with Simulation(seed=1, nodes=3, exports=[Tally], store="sql", start=False) as sim:
+            await start(sim, n1={})
+            await start(sim, n2={"weight": 0}, n3={})
+            await link_all(sim)
+            ref = await sim.node("n2").singletons.get(Name(Tally, "x"), pin=sim.full("n3"))
+            await sim.run_for(2)
+            sim.database.trouble("slow", nodes=["n2"], delay_s=0.08)
+            await sim.start("n3", sim.node("n3").drain())
+            call = sim.start("n2", use(ref))
+            await sim.start("n3", sim.node("n3").close())
+            assert await call == 2
 
     simulate(main)
 
