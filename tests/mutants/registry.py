@@ -113,7 +113,7 @@ MUTANTS = (
         "records/singleton_records.py",
         "before = tuple([one.fence for one in self.missing])",
         "before = ()",
-        first="singletons/test_merges.py::test_two_owners_that_made_no_checkpoint_lose_nothing_by_merging_the_same_state",
+        first="custody/test_machine.py::test_each_change_counts_once",
     ),
     Mutant(
         "parked states not synced",

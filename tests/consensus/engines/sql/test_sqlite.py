@@ -183,7 +183,9 @@ def test_the_store_survives_that_its_own_process_reads_the_file(file):
         async with start_sql(1, f"sqlite://{file}") as c:
             await c.ready()
             file.read_bytes()
+            file.with_name(f"{file.name}-shm").read_bytes()
             before = last_row()
+            assert file.with_name(f"{file.name}-wal").exists()
             await put(c, c.stores[0], b"key")
             assert last_row() > before
 
