@@ -313,9 +313,12 @@ async def _stay_for_callers(host: Host, until: float) -> None:
     The drain has waited for those that had sent something. The first message of any other would be lost with its link.
     """
     site = host.site
-    goes_on = any(not one.stopping for one in site.directory.members.values() if one.host != site.pid)
-    if host.owners and goes_on and site.now() < until:
-        await sleep(site.clock, until - site.now())
+
+    def all_stop() -> bool:
+        return all(one.stopping for one in site.directory.members.values() if one.host != site.pid)
+
+    if host.owners and site.now() < until:
+        await _until(host, all_stop, until - site.now())
 
 
 async def _stay_for_others(site: Site, deadline: Deadline) -> None:
