@@ -17,6 +17,7 @@ from benchmarks.harness import Figure, Round, Row, Target
 from benchmarks.peers import by_hand, postgres
 from benchmarks.site import Site, Worker
 from benchmarks.worker import LIMIT_S, TICK_S, Host, TurnMeter, rate
+from quorate.consensus.lock_files import LOOK_S
 from quorate.jepsen_like.real.hosts.processes import delete_lock_files
 
 from . import names
@@ -25,6 +26,7 @@ IDLE_WORKERS = 10
 IDLE_S = 3.5  # of one round: a whole number of reads and of renewals
 IDLE_TICK_S = 0.5  # of the turn meter, whose usual timers would double the load of an idle worker
 SETTLE_S = 0.6  # before a signal; no multiple of a renewal, so that rounds differ in their phase
+PHASES = 5  # rounds of a takeover. Their signals are spread over the time between two looks at a lock file
 WATCHDOG_S = 1.5  # for its imports
 LOAD = """
     SELECT coalesce(sum(calls), 0)::int, (SELECT count(*) FROM pg_stat_activity WHERE datname = $1)
@@ -128,11 +130,14 @@ async def _takeovers(
     store: Callable[[Site], Awaitable[str]] = _new_postgres,
     signals: Sequence[int] = (signal.SIGTERM, signal.SIGKILL),
 ) -> Round:
+    delays_s = itertools.cycle([LOOK_S * phase / PHASES for phase in range(PHASES)])
+
     async def seconds() -> list[float]:
+        settle_s = SETTLE_S + next(delays_s)
         workers, start_s = await _competitors(site, how, await store(site), len(signals) + 1)
         owner, found = workers[0], [start_s]
         for number in signals:
-            await asyncio.sleep(WATCHDOG_S if how is compete_with_watchdog else SETTLE_S)
+            await asyncio.sleep(WATCHDOG_S if how is compete_with_watchdog else settle_s)
             await site.retire(owner)
             workers.remove(owner)
             if how is compete_with_watchdog:
@@ -211,7 +216,7 @@ def rows() -> list[Row]:
             "[minimal implementations](../benchmarks/peers/by_hand.py) with asyncpg, and do not stop an owner that is cut off.",
             partial(_takeovers, how=compete),
             {name: partial(_takeovers, how=how) for name, how in peers.items()},
-            rounds=2,
+            rounds=PHASES,
         ),
         Row(
             "postgres-watchdog",
@@ -226,7 +231,7 @@ def rows() -> list[Row]:
             "As `postgres-takeover`, on one SQLite file.",
             partial(_takeovers, how=compete, store=_new_sqlite),
             {"`flock`": partial(_takeovers, how=by_hand.file_lock, store=_new_sqlite)},
-            rounds=2,
+            rounds=PHASES,
         ),
         Row(
             "postgres-idle",
