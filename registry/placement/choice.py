@@ -34,6 +34,8 @@ WALK = 4  # nodes on the ring that are tried, before one of all that fit is pick
 
 Pair = tuple[str, str]
 """The node that a singleton leaves, and the one that it moves to."""
+Place = tuple[object, str | None]
+"""The key of a group, and a node."""
 
 
 @record(frozen=True, slots=True)
@@ -160,9 +162,10 @@ class Choice:
         """How many pools have been needed so far. Each has compared all members."""
         return len(self._pools)
 
-    def counted_on(self, name: bytes) -> str | None:
+    def place(self, name: bytes) -> Place | None:
+        """Where the singleton is counted."""
         key = self._counted.get(name)
-        return None if key is None else self._groups[key].nodes[name]
+        return None if key is None else (key, self._groups[key].nodes[name])
 
     def siblings(self, apart: str) -> list[bytes]:
         return list(self._groups[apart].nodes) if apart in self._groups else []

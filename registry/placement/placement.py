@@ -13,7 +13,8 @@ immediately. Running ones move a few at a time:
 * A node that stops has a deadline, so all its singletons are assigned immediately. It paces their moves itself (`departures.py`),
   because only it knows which of them are busy.
 * Drains and pins come before moves for balance, which wait until no node has joined or left for `settle_s`.
-  They also wait that long after a new singleton has overfilled a node, because that node passes new singletons on by itself (`referrals.py`).
+* A node that has too many passes new singletons on by itself (`referrals.py`). So an excess moves only when no singleton of its group
+  has overfilled that node for `settle_s`. Other moves do not wait for that.
 
 The planner considers only singletons for which something has changed. When the members have changed, it
 counts all of them, a slice at a time, and considers those that may have to move now. The others
@@ -27,7 +28,7 @@ from itertools import islice
 from quorate.core import record
 from quorate.registry.records.members import Member
 
-from .choice import Choice, Pair, PlacementInput
+from .choice import Choice, Pair, Place, PlacementInput
 
 MAX_MOVES = 8
 SETTLE_S = 5.0  # so that a cluster in trouble recovers first
@@ -79,7 +80,8 @@ class Planner:
         # Moves that wait, by urgency: first those for drains and pins, then those for balance.
         self._waiting: tuple[dict[Pair, dict[bytes, None]], ...] = ({}, {})
         self._queued: dict[bytes, tuple[int, Pair]] = {}  # where in `_waiting` a singleton is
-        self._excess: set[bytes] = set()  # of those, the ones that move only if their node stays too full
+        self._excess: set[bytes] = set()  # singletons that move now, but only if their node is still too full
+        self._crowds: dict[Place, tuple[float, dict[bytes, None]]] = {}  # until when they wait, in order
         self._open: dict[Pair, None] = {}  # pairs that may have room for a waiting move
         self._admits = False  # whether `_admit` has changed the queues, so that it may find more
 
@@ -112,6 +114,7 @@ class Planner:
         if self._unbalanced and now >= self._quiet_at:
             self._rest, self._unbalanced = self._rest + self._unbalanced, []
         self._recall_siblings(now)
+        self._recall_crowds(now)
         due = list(islice(self._due, self._slice))
         for name in due:
             del self._due[name]
@@ -142,10 +145,12 @@ class Planner:
         """Consider one singleton. Returns its assignment, or None if it waits for its turn to move, or stays
         where it is. `room` is a move whose turn it is.
         """
+        has_waited = name in self._excess
+        self._excess.discard(name)
         if name in self._queued:
             self._unqueue(name)
         wanted, choice = self._look(name), self._choice
-        was_on = choice.counted_on(name)
+        was_at = choice.place(name)
         partition = wanted is not None and wanted.partition
         self._count(name, wanted.on_its_way if wanted is not None else None, now, partition=partition)
         self._regroup(choice.forget(name) if wanted is None else choice.count(wanted, wanted.assigned), now)
@@ -158,8 +163,9 @@ class Planner:
             pair = wanted.owner or holder.node, goal
             urgent = goal == wanted.pin or not may_stay
             is_excess = not (urgent or rebalance)
-            if is_excess and was_on != wanted.assigned:  # it has just arrived, and may be gone soon
-                self._quiet_at = max(self._quiet_at, now + self._settle_s)
+            if is_excess and not holder.stopping and (not has_waited or was_at in self._crowds):
+                self._add_to_crowd(name, now, was_at)
+                return None
             if not holder.stopping and (pair != room or not (urgent or now >= self._quiet_at)):
                 self._queue(name, 0 if urgent else 1, pair)
                 if is_excess:
@@ -183,6 +189,25 @@ class Planner:
                 return
             del self._regrouped[apart]
             self._rest += self._choice.siblings(apart)
+
+    # Nodes that have too many
+
+    def _add_to_crowd(self, name: bytes, now: float, was_at: Place | None) -> None:
+        place = self._choice.place(name)
+        assert place is not None
+        if place != was_at or place not in self._crowds:
+            _, names = self._crowds.pop(place, (now, dict[bytes, None]()))
+            self._crowds[place] = now + self._settle_s, names
+        self._crowds[place][1][name] = None
+
+    def _recall_crowds(self, now: float) -> None:
+        for place, (at, names) in list(islice(self._crowds.items(), SLICE)):
+            if now < at:
+                return
+            del self._crowds[place]
+            idle = [name for name in names if name not in self._queued]
+            self._excess.update(idle)
+            self._due.update(dict.fromkeys(idle))
 
     # Moves in progress
 
@@ -222,7 +247,6 @@ class Planner:
 
     def _unqueue(self, name: bytes) -> None:
         urgency, pair = self._queued.pop(name)
-        self._excess.discard(name)
         waiting = self._waiting[urgency][pair]
         del waiting[name]
         if not waiting:

@@ -357,3 +357,26 @@ def test_each_excess_of_new_singletons_gets_time_to_pass_and_one_that_stays_is_m
     put(3, "a")
     assert planner.next(100.0 + SETTLE_S) == []
     assert len(planner.next(100.0 + 2 * SETTLE_S)) == 1
+
+
+def test_an_excess_that_comes_and_goes_delays_no_move_of_another_class():
+    def put(name, **fields):
+        singletons[name] = wanted(name, assigned="a", owner="a", **fields)
+        planner.changed(name)
+
+    singletons = {}
+    planner = Planner(singletons.get)
+    for number in range(9):
+        put(b"lasting %d" % number)
+    planner.members_changed({node: member(node) for node in "abc"}, singletons, 0.0)
+    moved = []
+    for second in range(int(SETTLE_S) + 2):
+        brief = [b"brief %d" % number for number in range(3)]
+        for name in brief:
+            put(name, partition=True)
+        moved += planner.next(second)
+        for name in brief:
+            del singletons[name]
+            planner.changed(name)
+        moved += planner.next(second)
+    assert moved and all(one.name.startswith(b"lasting") for one in moved)
