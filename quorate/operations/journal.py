@@ -76,6 +76,7 @@ class Journal:
         self._bursts: dict[tuple[str, Reason, str | None], _Burst] = {}
         timeline = survey.directory.timeline
         timeline.on_change, timeline.on_member = self._owner_changed, self._member_changed
+        timeline.on_referral = self._referred
         self._watches = store.subscribe_leader(self._leader_changed), node.on_nodes(self._link_changed)
 
     def close(self) -> None:
@@ -114,6 +115,12 @@ class Journal:
             if kind == "moved" and change.before in self.lost:
                 self.lost[change.before]["moved"] += len(inside)
                 self.lost[change.before]["partitions"] += partitions
+
+    def _referred(self, change: Change) -> None:
+        """The start is counted already, but takes place on another node."""
+        burst = self._bursts.get(("started", change.reason, change.before))
+        if burst is not None and change.node is not None:
+            burst.event.to[change.node] = None
 
     def _burst(self, kind: str, change: Change) -> _Burst:
         key, now = (kind, change.reason, change.before), change.at

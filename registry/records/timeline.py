@@ -61,6 +61,7 @@ class Timeline:
     ) -> None:
         self.changes: dict[bytes, tuple[Change, ...]] = {}
         self.on_change: Callable[[bytes, Change], object] = lambda name, change: None
+        self.on_referral: Callable[[Change], object] = lambda change: None  # corrects a first start
         self.on_member: Callable[[str, Member | None, Member | None], object] = lambda node, before, now: None
         self._firsts: dict[str, tuple[Change]] = {}  # by node
         self._store = store
@@ -84,6 +85,7 @@ class Timeline:
         if own is not None and before is None and last is not None and last.node is not None:
             # The first owner has referred it, so this is still its first start.
             self.changes[name] = (Change(last.at, own.node, own.fence, Reason.NEW, None, 0),)
+            self.on_referral(self.changes[name][0])
             return
         restarts = last.restarts if last is not None else 0
         if own is None:

@@ -12,6 +12,7 @@ from quorate import GenServer, Name, QuorateError, Where
 from quorate.consensus import OutcomeUnknown
 from quorate.hashing import Ring
 from quorate.jepsen_like import Simulation, simulate
+from quorate.operations.journal import Journal
 from quorate.registry.placement.choice import FACTOR
 from quorate.registry.placement.creations import PROBE_S
 from quorate.registry.records.capabilities import CREATIONS
@@ -123,6 +124,24 @@ def test_creators_that_choose_the_same_node_neither_overfill_it_nor_cause_a_rest
             assert len(Tally.starts) == size
             assert changes == [Reason.NEW] * size
             assert not any(sim.node(short).singletons.tally.ownerships_ended for short in NODES)
+
+    simulate(main)
+
+
+def test_the_operators_events_name_the_node_that_a_singleton_was_referred_to():
+    async def main():
+        async with Simulation(seed=1, nodes=3, exports=[Tally], start=False) as sim:
+            await started(sim)
+            node = sim.node("n1")
+            journal = Journal(node.singletons._node, node.store, node.singletons.survey)
+            work = zip(NODES, crowd_for(sim, "n2", 3), strict=True)
+            await asyncio.gather(
+                *(sim.start(short, create_and_add(sim.node(short), key)) for short, key in work)
+            )
+            await sim.run_for(1)
+            (event,) = [one for one in journal.events if one.count]
+            assert event.count == 3 and len(event.to) == 2
+            assert set(event.to) == {owner for _, owner in Tally.starts}
 
     simulate(main)
 
