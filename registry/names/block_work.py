@@ -12,6 +12,7 @@ A task that is one of several in a wait for any, or that is cancelled while the 
 * After a loss, a joined task resumes only for a cancellation. The others are held for some turns of the loop, so that a
   cancellation by the block's own cleanup, or by a task group of anyio, arrives before their next step.
 * When an interrupted block has ended, its joined tasks end, and then its threads and commands (`Offshoots`).
+  Without a loss, a task that asyncio has not cancelled goes on, because `asyncio.wait` and `gather` promise that.
 * At the exit deadline or the end of the lease, commands are killed, and threads are reported.
 """
 
@@ -182,6 +183,8 @@ class BlockWork:
             if (gave_up and child.had_limit) or (child.was_awaited and task.cancelling()):
                 self._join(child)
         for task in self._joined():
+            if not (self._lost or self._stop_all_tasks or task.cancelling()):
+                continue
             self._ending.add(task)
             if self._children[task].stopped or not task.cancelling():
                 task.cancel()
@@ -315,8 +318,8 @@ class BlockWork:
         others = [one for one in others if all_of_them or self._children[one].was_awaited]
         if others:
             log.warning(
-                "%s %s, but %d of the tasks that it has started go on, such as %s, because it was not awaiting "
-                "them. If they need the lock, start them in an asyncio.TaskGroup, or pass stop_all_tasks=True [advice]",
+                "%s %s, but %d of the tasks that it has started go on, such as %s. "
+                "If they need the lock, start them in an asyncio.TaskGroup, or pass stop_all_tasks=True [advice]",
                 self._who,
                 "has lost its claim" if self._lost else "was interrupted",
                 len(others),

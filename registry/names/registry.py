@@ -288,7 +288,7 @@ class Registry:
         raised, unless the block has an error of its own, or was also cancelled by the caller. Code between two `await`s, threads
         and requests that were sent go on, so pass `claim.fence` to what the lock protects.
 
-        After a loss, a cancellation or a timeout, the tasks that the block awaits are cancelled, and the threads and commands that it
+        After a loss, the tasks that the block awaits are cancelled. After a loss, a cancellation or a timeout, the threads and commands that it
         was waiting for end before the release, within `exit_deadline_s`. Whatever else it has started may be shared, as a pool or a
         tunnel is. That goes on, unless `stop_all_tasks` is set.
 

@@ -259,8 +259,10 @@ def test_the_worker_of_a_shared_pool_survives_a_loss_unless_all_tasks_stop(stop_
     play(scenario)
 
 
-@pytest.mark.parametrize("join", [asyncio.wait, lambda tasks: asyncio.gather(*tasks)])
-def test_a_cancelled_block_ends_tasks_that_it_has_begun_to_await_later(join):
+@pytest.mark.parametrize(
+    ("join", "stop_all_tasks"), [(asyncio.wait, True), (lambda tasks: asyncio.gather(*tasks), False)]
+)
+def test_a_cancelled_block_ends_tasks_that_it_has_begun_to_await_later(join, stop_all_tasks):
     async def scenario(names):
         async def slow():
             try:
@@ -269,7 +271,7 @@ def test_a_cancelled_block_ends_tasks_that_it_has_begun_to_await_later(join):
                 await turns()
 
         with pytest.raises(TimeoutError):
-            async with asyncio.timeout(None) as limit, names["a"].lock("x"):
+            async with asyncio.timeout(None) as limit, names["a"].lock("x", stop_all_tasks=stop_all_tasks):
                 tasks = [asyncio.create_task(one) for one in (forever(), slow())]
                 await turns()
                 limit.reschedule(0)
@@ -280,7 +282,7 @@ def test_a_cancelled_block_ends_tasks_that_it_has_begun_to_await_later(join):
 
 
 @pytest.mark.parametrize("how", ["plain", "in a task", "in a group", "translated", "raised"])
-def test_a_timeout_ends_only_the_tasks_that_are_still_awaited(how):
+def test_a_timeout_cancels_no_task_that_asyncio_leaves_running(how, caplog):
     async def scenario(names):
         tasks = []
 
@@ -304,7 +306,9 @@ def test_a_timeout_ends_only_the_tasks_that_are_still_awaited(how):
                     [reader, asyncio.create_task(turns())], return_when=asyncio.FIRST_COMPLETED
                 )
                 await {"in a task": asyncio.gather, "in a group": in_group}.get(how, lambda one: one)(work())
-        assert tasks[0].cancelled() and reader.cancel()
+        assert not tasks[0].cancelling() and not reader.cancelling()
+        assert "2 of the tasks that it has started go on" in caplog.text
+        assert tasks[0].cancel() and reader.cancel()
 
     play(scenario)
 
@@ -332,7 +336,7 @@ def test_a_cancelled_block_keeps_its_lock_until_a_stubborn_task_is_abandoned(aga
                 with suppress(asyncio.CancelledError):
                     await forever()
 
-        holder = await begun(names, hold(names["a"].lock("x"), lambda: in_wait(stubborn())))
+        holder = await begun(names, hold(names["a"].lock("x"), lambda: asyncio.gather(stubborn(), forever())))
         waiter = await begun(names, hold(names["b"].lock("x")))
         holder.cancel()
         await names.clock.pass_time(1)
