@@ -2,8 +2,10 @@
 
 Code that still takes one for the state would lose its writes. So a later transaction that assigns a row of such a table,
 or a field of such an instance, fails, and its changes are taken back.
-Any other change gives at most a notice, because a program may swap a batch out, and work it off.
-What the replacing transaction itself has put into an attribute of the object is such a batch, and may also be assigned to. That gives only advice.
+Any other change gives a notice.
+
+A program may swap a batch out on purpose, and work it off, so changes of a batch give only advice. These count as batches:
+the former value of a field or row, and what the replacing transaction changes or puts into an attribute of the object. The latter may also be assigned to.
 
 An assignment needs a reference to the table or instance itself. So no result depends on when an unused one is dropped.
 """
@@ -14,6 +16,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 from weakref import ref
+
+from quorate.core.runtime.safe_logger import ADVICE, NOTICE
 
 from .guard import Guard
 from .records import ATOMS
@@ -26,10 +30,7 @@ from .unstorable import Unstorable
 CURE = (
     "Read it from self.state again, instead of keeping it. To change it only for your own use, copy it first"
 )
-REPLACED = f"has changed the former {{}}, which it had replaced, so that change is not saved. {CURE} [notice]"
-BATCH = (
-    f"keeps the former {{}} in an attribute, and has changed it. That change is not saved. {CURE} [advice]"
-)
+REPLACED = f"has changed the former {{}}, which it had replaced, so that change is not saved. {CURE}"
 STALE = f"it was replaced earlier, and has now been changed through a reference to the former one. {CURE}"
 
 
@@ -60,7 +61,7 @@ class _Replaced:
         return self.has_put if self.fields is None else not self.fields.is_intact()
 
     def warning(self) -> str:
-        return BATCH if self.is_batch else REPLACED
+        return REPLACED + (ADVICE if self.is_batch or self.is_recent else NOTICE)
 
     def changed(self, free: Collection[int]) -> bool:
         return self.has_put or (self.guard is not None and self.guard.changed(free))
@@ -94,10 +95,10 @@ class Former(dict[int, _Replaced]):
         self[id(instance)].watch(instance, live)
 
     def add_value(self, snapshot: Snapshot, path: str) -> None:
-        """The former value of a field or row. A change of it only gives a notice."""
+        """The former value of a field or row."""
         # The library's references are two in the snapshot, and the argument.
         if type(snapshot.value) not in ATOMS and sys.getrefcount(snapshot.value) > 3 and snapshot.objects():
-            self.setdefault(id(snapshot.value), _Replaced(path, snapshot.value))
+            self.setdefault(id(snapshot.value), _Replaced(path, snapshot.value, is_batch=True))
 
     def is_recent(self, value: object) -> bool:
         return id(value) in self and self[id(value)].is_recent and self[id(value)].instance is value

@@ -48,7 +48,7 @@ REPEATS = (
 KEEPS = (
     "saves changes of {}, although it refuses its message, so the sender may compensate for what has happened. Refuse without "
     "a change: in a class without a model, call self.state.discard() first. If the changes only record the refusal, set "
-    "refuses_after_commit = True in the class [notice]"
+    "refuses_after_commit = True in the class [advice]"
 )
 
 

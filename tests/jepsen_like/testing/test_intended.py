@@ -66,6 +66,18 @@ class Worker(quorate.Durable[Work]):
     def swap_table(self):
         self.batch, self.state.rows = self.state.rows, quorate.Table()
 
+    def queue_list(self):
+        batch, self.state.items = self.state.items, []
+        self.queue = [batch]
+
+    def work_off_queue(self):
+        self.queue[0].reverse()
+
+    def close(self):
+        old, self.state = self.state, Work()
+        old.items.reverse()
+        return old.items
+
     def work_off(self):
         self.batch.pop(1)
 
@@ -91,9 +103,26 @@ class Retries(quorate.Durable[Work]):
         return self.state.tries
 
 
+class Stock(quorate.Durable):
+    def order(self):
+        self.node.entity(Stock, "shelf").after_save(Stock.reserve)
+
+    @quorate.raises(LookupError)
+    def reserve(self):
+        self.count_refusal(None)
+        raise LookupError
+
+    @quorate.on_refused
+    def count_refusal(self, refused):
+        self.state["refusals"] = self.state.get("refusals", 0) + 1
+
+    def refusals(self):
+        return self.state["refusals"]
+
+
 @pytest.fixture
 def box():
-    with quorate.Sandbox(Tab, MergingTab, Slow, Worker, Retries) as box:
+    with quorate.Sandbox(Tab, MergingTab, Slow, Worker, Retries, Stock) as box:
         yield box
 
 
@@ -123,7 +152,15 @@ def test_an_object_exits_after_a_checkpoint(box):
 
 
 @pytest.mark.parametrize(
-    "steps", ["fill swap_list work_off", "fill swap_table work_off", "set_default", "show_new_state"]
+    "steps",
+    [
+        "fill swap_list work_off",
+        "fill swap_table work_off",
+        "fill queue_list work_off_queue",
+        "fill close",
+        "set_default",
+        "show_new_state",
+    ],
 )
 def test_a_state_is_used_as_a_plain_object(box, steps):
     for step in steps.split():
@@ -137,3 +174,9 @@ def test_take_over_resets_a_field_to_a_value_that_is_also_in_the_checkpoint(box)
         box.restart()
         assert box.entity(Retries, 1).call(Retries.attempt) == 2
     assert problems(box) == []
+
+
+def test_a_class_without_a_model_counts_its_refusals(box):
+    box.entity(Stock, "shop").call(Stock.order)
+    assert problems(box) == []
+    assert [box.entity(Stock, key).call(Stock.refusals) for key in ("shop", "shelf")] == [1, 1]

@@ -324,7 +324,7 @@ def test_a_refusal_that_keeps_changes_reaches_its_hook_with_a_warning(discards):
             self.state.discard()
         raise Declined
 
-    items, refunds, _, log = paid(body, "in_turn", quorate.Durable)
+    items, refunds, _, log = paid(body, "in_turn", quorate.Durable, advice=True)
     assert refunds == 1 and len(items) == log.count("state.discard()") == (not discards)
 
 
@@ -352,7 +352,7 @@ def test_a_method_that_saves_by_calling_its_object_is_repeated_and_refuses_with_
         await quorate.Ref.of(self).call(Methods.put)
         raise quorate.Retry
 
-    *outcome, log = paid(body, "beside", base)
+    *outcome, log = paid(body, "beside", base, advice=True)
     assert outcome == [[1], 1, [1, 2]] and "a call to its own object" in log and "although it refuses" in log
     assert ("last=True" in log) == (base is not quorate.Durable)
 
@@ -469,7 +469,7 @@ def test_a_save_by_another_caller_does_not_prevent_a_refusal():
         await asyncio.sleep(1)
         raise Declined
 
-    _, refunds, _, log = paid(body, "beside", quorate.Durable)
+    _, refunds, _, log = paid(body, "beside", quorate.Durable, advice=True)
     assert refunds == 1 and "although it refuses" in log
 
 
