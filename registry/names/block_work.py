@@ -13,6 +13,7 @@ A task that is one of several in a wait for any, or that is cancelled while the 
   cancellation by the block's own cleanup, or by a task group of anyio, arrives before their next step.
 * When an interrupted block has ended, its joined tasks end, and then its threads and commands (`Offshoots`).
   Without a loss, a task that asyncio has not cancelled goes on, because `asyncio.wait` and `gather` promise that.
+  It keeps its commands. The release waits only for the threads that it has started so far.
 * At the exit deadline or the end of the lease, commands are killed, and threads are reported.
 """
 
@@ -72,6 +73,7 @@ class BlockWork:
         self._parts: list[Offshoots] = [self._own]  # and those that were taken later
         self._busy_parts = 1  # at the last count
         self._ending: set[asyncio.Task[Any]] = set()  # the joined tasks that have outlived the block
+        self._going_on: set[asyncio.Task[Any]] = set()  # those that are left running instead
         self._deadline: Timer | None = None
         self._next_look: Timer | None = None
         self._lost = False
@@ -88,6 +90,8 @@ class BlockWork:
             self._starting = outer
         child.check = self._check
         self._children[task] = child
+        if child.starter in self._going_on:
+            self._going_on.add(task)
         if child.starter in self._children:
             self._children[child.starter].started[task] = None
         task.add_done_callback(self._task_done)
@@ -111,9 +115,9 @@ class BlockWork:
         return child.offshoots
 
     def current_waiter(self) -> Waiter | None:
-        """None in a task that the block has not started."""
+        """None in a task that the block has not started, or has left running."""
         task = asyncio.current_task()
-        if task is None or self.closed:
+        if task is None or self.closed or task in self._going_on:
             return None
         if task is self._task:
             return self._waiter
@@ -184,6 +188,7 @@ class BlockWork:
                 self._join(child)
         for task in self._joined():
             if not (self._lost or self._stop_all_tasks or task.cancelling()):
+                self._going_on.add(task)
                 continue
             self._ending.add(task)
             if self._children[task].stopped or not task.cancelling():
@@ -250,6 +255,8 @@ class BlockWork:
     def _commands_left_by(self, task: "asyncio.Task[Any] | None") -> dict[Command, None]:
         if task is self._task:
             return self._left_commands
+        if task in self._going_on:
+            return {}
         return self._children[task].left_commands if task in self._children else {}
 
     def _take_threads(self) -> None:
@@ -260,7 +267,8 @@ class BlockWork:
                     self._add_part(errand)
 
     def _take_commands(self) -> None:
-        threads: set[ThreadCall] = {call for part in self._parts for call in part.threads}
+        parts = [one for one in self._parts if not (isinstance(one, Errand) and one.task in self._going_on)]
+        threads: set[ThreadCall] = {call for part in parts for call in part.threads}
         taken, self._left_commands = self._left_commands, {}
         for task, child in self._children.items():
             if self._is_joined(task) and not child.only_watches:

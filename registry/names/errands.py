@@ -65,7 +65,7 @@ class Errand(BlockOffshoots):
     def __init__(self, block: _Block) -> None:
         super().__init__(block)
         self.call: ThreadCall | None = None
-        self._task = asyncio.current_task()  # that has started it
+        self.task = asyncio.current_task()  # that has started it
         self._starter = block.current_waiter()
         self._was_awaited = False  # by its starter
 
@@ -80,12 +80,12 @@ class Errand(BlockOffshoots):
 
     def _note_wait(self) -> None:
         """`asyncio.wait` cancels nothing, and leaves no trace after it has returned."""
-        self._was_awaited = any(one is self._task for one in self.waiting_tasks())
+        self._was_awaited = any(one is self.task for one in self.waiting_tasks())
 
     def waiting_tasks(self) -> "Iterable[asyncio.Task[Any]]":
         """Those that wait for the thread now."""
         future = None if self.call is None else self.call.future
-        return () if future is None else tasks_awaiting(future, starter=self._task)
+        return () if future is None else tasks_awaiting(future, starter=self.task)
 
     def was_left_by(self, waiter: Waiter) -> bool:
         """Whether its wait for the thread has ended before the thread."""

@@ -413,6 +413,30 @@ def test_a_timeout_leaves_the_helper_of_an_awaited_thread_alone(patient, caplog)
     assert helpers[0].returncode == 0 and "go on" in caplog.text
 
 
+def test_a_task_that_goes_on_after_a_timeout_keeps_its_commands(patient):
+    async def main():
+        helper = asyncio.Future()
+        loop = asyncio.get_running_loop()
+
+        def run_first():
+            with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as command:
+                loop.call_soon_threadsafe(helper.set_result, command)
+                return command.wait()
+
+        async def work():
+            first = await asyncio.to_thread(run_first)
+            return [first, await asyncio.to_thread(subprocess.call, ["sleep", "0.1"])]
+
+        with pytest.raises(TimeoutError):
+            async with patient.lock("x"):
+                await asyncio.wait([task := asyncio.create_task(work())], timeout=0)
+                loop.call_soon((await helper).stdin.close)
+                raise TimeoutError
+        assert await task == [0, 0]
+
+    asyncio.run(main())
+
+
 async def waits_in_vain(work):
     await asyncio.wait([asyncio.get_running_loop().run_in_executor(None, work)], timeout=0.01)
     raise TimeoutError
