@@ -174,7 +174,8 @@ def test_a_later_assignment_to_what_was_replaced_fails_and_another_change_is_not
             with pytest.raises(quorate.EncodeError, match="Read it from self"), stored.message():
                 LATER[later](old, rows)
             assert rows == {0: [1], 1: [], 2: []} and old.log == []
-    assert [text.endswith("[notice]") for text in stored.warnings] == [True] * (lost and not fails)
+    marks = ["[notice]"] * (lost and not fails) + ["[advice]"] * (whole and later == "list")
+    assert [text.split()[-1] for text in stored.warnings] == marks
     assert stored.loaded().rows == {0: [1]}
 
 

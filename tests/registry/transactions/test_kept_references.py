@@ -285,7 +285,7 @@ async def test_a_template_in_a_helper_keeps_one_change_through_a_variable(bench,
 
 
 @pytest.mark.parametrize("replaced", ["field", "row", "state"])
-def test_a_later_change_of_a_replaced_list_gives_a_notice(replaced):
+def test_a_later_change_of_a_replaced_list_gives_advice(replaced):
     stored = Stored(Purse)
     with stored.message() as state:
         kept = state.rows.setdefault(1, []) if replaced == "row" else state.tags
@@ -299,7 +299,8 @@ def test_a_later_change_of_a_replaced_list_gives_a_notice(replaced):
     assert not stored.warnings
     with stored.message():
         kept.append(1)
-    assert [text.endswith("[notice]") for text in stored.warnings] == [True]
+    (advice,) = [text for text in stored.warnings if text.endswith("[advice]")]
+    assert "that change is not saved" in advice
 
 
 class KeepsState(Typed):
