@@ -22,6 +22,7 @@ from threading import RLock
 from typing import Any, NamedTuple, Protocol
 
 from quorate.core import Codec, DecodeError, QuorateError
+from quorate.core.runtime.safe_logger import NOTICE
 from quorate.registry.transactions.parts import Changes, Readable
 
 from .draft import Draft, come_back
@@ -202,7 +203,7 @@ class ModelState:
     def _on_write(self, name: str, _rows: Rows, _puts: bool) -> None:
         table, _, source = self._tables[name]
         if not self.has_table(table):
-            self._warn(REPLACED.format(source.path))
+            self._warn(REPLACED.format(source.path) + NOTICE)
 
     def refresh(self) -> None:
         """Bring an unchanged instance up to date with the parts. Raises what `instance` raises."""

@@ -397,3 +397,20 @@ def test_an_attribute_of_a_state_without_a_model_is_a_cache_with_a_notice():
         entity.call(Untyped.plain, numbered(lambda self: setattr(self.state, "count", 1)))
         assert entity.call(Untyped.plain, numbered(lambda self: self.state.count)) == 1
         assert ["Use self.state['count']" in text for text in box.problems()] == [True]
+
+
+def test_a_write_to_a_kept_table_in_the_replacing_message_fails_no_sandbox(caplog):
+    kept = []
+
+    class Swapper(quorate.Durable[Purse]):
+        def keep(self):
+            kept.append(self.state.rows)
+
+        def swap_and_fill(self):
+            self.state.rows = quorate.Table()
+            kept.pop()[1] = []
+
+    with quorate.Sandbox(Swapper) as box:
+        box.entity(Swapper, 1).call(Swapper.keep)
+        box.entity(Swapper, 1).call(Swapper.swap_and_fill)
+    assert "copy it first [notice]" in caplog.text
