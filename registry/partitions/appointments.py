@@ -61,7 +61,10 @@ class Appointments:
         return await self._add_want(name)
 
     def expect(self, fence: int) -> None:
-        """A message has arrived for an ownership that does not run here. Read the store without waiting for its notification."""
+        """A message or a flush has arrived for an ownership that does not run here.
+
+        Read the store without waiting for its notification, which a database may delay.
+        """
         if fence > max(self._expected, self._store.status().revision):
             if not self._expected:
                 self._transport.task(self._catch_up())

@@ -34,7 +34,7 @@ from quorate.registry.records.eras import Eras
 from quorate.registry.records.parking import Parking
 from quorate.registry.records.renames import Renames
 from quorate.registry.records.singleton_records import OwnerRecord
-from quorate.registry.routing.delivery_machine import Envelope
+from quorate.registry.routing.delivery_machine import Envelope, Flush
 from quorate.registry.routing.local_arguments import LocalArguments
 from quorate.registry.routing.messages import Probe, ProbeReply
 from quorate.registry.routing.probes import Probes
@@ -201,9 +201,10 @@ class Parts:
         if isinstance(item, REPLIES):
             self.router.message_arrived(name, item)
             return
-        if name not in self.host.shards and type(item) is Envelope:
+        if name not in self.host.shards and (type(item) is Envelope or type(item) is Flush):
             self._appointments.expect(item.fence)
-            self.host.releases.hurry(name)
+            if type(item) is Envelope:
+                self.host.releases.hurry(name)
         elif type(item) is Probe or type(item) is ProbeReply:
             self._probes.arrived(item)
             return
