@@ -16,6 +16,7 @@ from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
 from quorate.registry import Durable, SingletonStatus, every
+from quorate.registry.objects.runtime import runtime_of
 
 from .context import RunContext
 from .entities import KEYS, EntityWithoutHandOver
@@ -51,9 +52,15 @@ class DurableLedger(EntityWithoutHandOver, Durable):
 
     @reentrant
     async def read(self) -> list[int]:  # type: ignore[override]  # callers see no difference
-        while await self.list_reminders():
+        while await self._has_reminders_to_run():
             await self.context.sleep(LOOK_S)
         return [id_ for id_ in self._ids if id_ < 0 or id_ in self.state["confirmed"]]
+
+    async def _has_reminders_to_run(self) -> bool:
+        """`list_reminders` would leave out an interrupted `confirm` that has set its successor, although it is repeated."""
+        runtime = runtime_of(self)
+        assert runtime is not None
+        return any(one.state != "failed" for one in await runtime.own_writes().statuses(runtime.host().key))
 
     async def _remind(self, id_: int) -> None:
         await self.set_reminder(self.confirm, id_, after_s=id_ % 4, name=str(id_))

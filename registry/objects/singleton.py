@@ -425,7 +425,8 @@ class Singleton(GenServer, Generic[State]):
         * A reminder is handled in turn with messages, unless `reentrant_reminders` is set. If the class lacks the method, an
           error is logged, and the reminder waits for a version that has it.
         * A periodic reminder runs once for all times that it has missed, and skips the times that pass while it runs.
-        * A reminder that cancels or replaces itself is still repeated if that delivery is interrupted.
+        * A reminder that cancels or replaces itself is still repeated if that delivery is interrupted. `list_reminders` does not
+          show this repetition.
         * A clock that was ahead delays a reminder by at most its `after_s` or `every_s` on each owner.
 
         Raises `TypeError`, `ValueError`, `EncodeError`, `TooLarge` and `ClaimLost`.
