@@ -4,6 +4,9 @@ The member applies the same entries in the same order as every replica, so its c
 of the log. It never goes back: it asks each replica for what follows the last entry that it has. A replica that is
 behind has nothing to send until it has caught up.
 
+The member also leaves a replica through which it cannot keep a session. A request crosses that replica's links four times.
+If they are slow, the log still arrives, but each response comes too late for the lease.
+
 After a start, the member has nothing, and may first receive a snapshot.
 """
 
@@ -92,6 +95,7 @@ class MemberStore(StoreClient):
         # Its place in the list of replicas, at first a random one, so that members spread over them.
         self._place = int(8 * entropy.random())
         self._heard_at = -inf  # when it last showed that it is in touch with the cluster
+        self._useful_at = -inf  # when it last confirmed something during a session, or had an excuse
         self._asked_at = (
             -inf
         )  # when it was last asked for the log, or sent a chunk; -inf: it may be asked again
@@ -157,6 +161,8 @@ class MemberStore(StoreClient):
                 self._replied = True
                 now = self._clock.monotonic()
                 self._was_served = self._was_served or bool(leader)
+                if held_back:  # by a rate cap, which says nothing about the replica
+                    self._useful_at = now
                 if not leader:  # it may be cut off, so another one is tried soon
                     self._heard_at = min(self._heard_at, now - self._patience_s / 2)
                 elif held_back or not isinstance(part, Heartbeat) or self._confirmed_index <= self._index:
@@ -178,6 +184,8 @@ class MemberStore(StoreClient):
                 if self._confirmed_index <= self._index:
                     self._heard_at = self._clock.monotonic()
                 self._answered(peer, message)
+                if self.session.valid():
+                    self._useful_at = self._clock.monotonic()
             case Gone() | Refused():
                 self._answered(peer, message)
             case Receipt():
@@ -283,10 +291,19 @@ class MemberStore(StoreClient):
         late_s, self._worked_at = now - self._worked_at - self._timing.heartbeat_s / 2, now
         if late_s >= LONG_S:  # the replica's messages may be waiting unread
             self._heard_at = min(now, self._heard_at + (1 - SHARE) * late_s)
-        if now - self._heard_at > (self._patience_s if self._greeted else self._timing.election_s):
+            self._useful_at = min(now, self._useful_at + (1 - SHARE) * late_s)
+        if self._incoming is not None or self._installing is not None:
+            self._useful_at = now  # no session can be opened before the snapshot is in place
+        is_silent = now - self._heard_at > (self._patience_s if self._greeted else self._timing.election_s)
+        if is_silent or self._is_too_slow(now):
             self._connect(now)
         elif self._source is not None and now - self._asked_at > self._patience_s:
             self._follow(greet=True)  # the last request, or its response, may be lost
+
+    def _is_too_slow(self, now: float) -> bool:
+        """Whether the last session has run out with this replica, and the time to open the next one, too."""
+        limit_s = self._keeper.lifetime_s() + self._timing.busy_ttl_s
+        return self._source is not None and now - self._useful_at > limit_s and not self.session.valid()
 
     def _connect(self, now: float) -> None:
         """Try the next replica, or the next node that may be one. This node is linked only with that one."""
@@ -309,7 +326,7 @@ class MemberStore(StoreClient):
             return
         self._source = to_try[self._place % len(to_try)]
         self._transport.keep_linked({self._source})
-        self._heard_at = now  # it gets some time
+        self._heard_at = self._useful_at = now  # it gets some time
         self._greeted = False
         self._confirmed_index = 0
         self._incoming = None

@@ -435,6 +435,74 @@ def test_a_member_leaves_a_replica_whose_disk_hangs_although_it_still_answers() 
     run_virtual(main())
 
 
+async def slow_down_replica_of_member(world: World, lag_s: float) -> None:
+    """Connect `m` to `c`, and delay all links of `c`: gradually, so that nobody misses a message."""
+    await ready(world, "m")
+    store = member(world)
+    while store._source != "c":
+        store.peer_down(store._source or "")
+        await world.pass_time(0.1)
+    for step in range(1, 6):
+        world.lag_s = {link: lag_s * step / 5 for x in "abm" for link in ((x, "c"), ("c", x))}
+        await world.pass_time(0.5)
+    assert store._source == "c"
+
+
+async def write_steadily(leader: RaftStore) -> None:
+    while True:
+        await leader.txn([], [Put(b"steady", b"v")])
+        await asyncio.sleep(0.2)
+
+
+def test_a_member_leaves_a_replica_that_is_too_slow_for_a_session() -> None:
+    """The replica keeps sending entries. But a request crosses its links four times, which takes longer than a lease."""
+
+    async def main() -> None:
+        async with world_with("m", timing=Timing.lan()) as world:
+            writing = asyncio.ensure_future(write_steadily(await world.led_by("a")))
+            await slow_down_replica_of_member(world, 0.7)
+            store = member(world)
+            await world.until(lambda: not store.session.valid())
+            await store.txn([], [Put(b"k", b"v")], timeout_s=3 * world.timing.session_ttl_s)
+            assert store._source != "c"
+            writing.cancel()
+
+    run_virtual(main())
+
+
+def test_a_member_stays_with_a_slow_replica_that_keeps_its_session_alive() -> None:
+    async def main() -> None:
+        async with world_with("m", timing=Timing.lan()) as world:
+            await world.led_by("a")
+            await slow_down_replica_of_member(world, 0.4)
+            store, session = member(world), member(world).session.id
+            for _ in range(15):
+                await world.pass_time(1.0)
+                assert store._source == "c" and store.session.id == session
+
+    run_virtual(main())
+
+
+@pytest.mark.long
+def test_a_member_stays_with_a_replica_whose_snapshot_takes_longer_than_a_session(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """It has no session meanwhile, but another replica would begin again."""
+    monkeypatch.setattr(protocol, "SNAPSHOT_BYTES", 256 << 10)  # one chunk for each round trip
+
+    async def main() -> None:
+        async with world_with("m", snapshot_after_bytes=100_000) as world:
+            leader = await world.led_by("a")
+            world.kill("m")
+            for number in range(80):
+                await leader.txn([], [Put(b"k%02d" % number, bytes(90_000))])
+            world.lag_s = {(x, "m"): 0.3 for x in "abc"}
+            await world.start("m")
+            await world.until(lambda: member(world).status().applied_index > 0)
+
+    run_virtual(main())
+
+
 def test_the_keepalives_of_members_travel_in_messages_that_no_rate_cap_drops() -> None:
     most, name = (1 << 63) - 1, "n" * 100
     renewed = protocol.encode(protocol.Renewed(most, most, (most,) * member_service.RENEWALS, ()))
