@@ -212,6 +212,8 @@ class MemberStore(StoreClient):
                 self._configuration = configurations[-1][1]
             self._index, self._term = self._index + len(entries.data), entries.runs[-1].term
             self._incoming = None
+            if self._index < part.commit_index:  # no session can be opened before the rest has arrived
+                self._useful_at = self._clock.monotonic()
         self._follow()
         self._applier.take(entries, immediately=True)  # the next ones are a round trip away
 

@@ -503,6 +503,31 @@ def test_a_member_stays_with_a_replica_whose_snapshot_takes_longer_than_a_sessio
     run_virtual(main())
 
 
+@pytest.mark.long
+def test_a_member_stays_with_a_replica_whose_log_takes_longer_than_a_session() -> None:
+    """It has no session until it has caught up, and the next replica may be further away."""
+
+    async def main() -> None:
+        async with world_with("m", timing=Timing.lan()) as world:
+            leader = await world.led_by("a")
+            await ready(world, "m")
+            store = member(world)
+            world.isolate("m")
+            await world.until(lambda: not store.session.valid())
+            for number in range(100):
+                await leader.txn([], [Put(b"k%02d" % number, bytes(90_000))])
+            world.cut = set()
+            world.lag_s = {link: 0.2 for x in "abc" for link in ((x, "m"), ("m", x))}
+            behind = store._index
+            await world.until(lambda: store._index > behind)
+            source, began_at = store._source, store._clock.monotonic()
+            await world.until(lambda: store.session.valid() or store._source != source)
+            assert store._source == source
+            assert store._clock.monotonic() - began_at > 2 * world.timing.session_ttl_s
+
+    run_virtual(main())
+
+
 def test_the_keepalives_of_members_travel_in_messages_that_no_rate_cap_drops() -> None:
     most, name = (1 << 63) - 1, "n" * 100
     renewed = protocol.encode(protocol.Renewed(most, most, (most,) * member_service.RENEWALS, ()))
