@@ -102,7 +102,7 @@ class Connection:
     ) -> None:
         self._address = address
         self._clock = clock
-        self._attempt_s = attempt_s
+        self.attempt_s = attempt_s
         self._credentials = credentials = _credentials(address) if address.tls else None
         self._channels = [
             grpc.aio.insecure_channel(member, options=_OPTIONS)
@@ -176,7 +176,7 @@ class Connection:
                     started = subtask(self._attempt(call, request, left_s, ended), context=untraced_context())
                     attempts[started] = asked
                     self._attempts.add(started)
-                within_s = min(left_s, self._attempt_s)
+                within_s = min(left_s, self.attempt_s)
                 try:
                     async with timeout(self._clock, within_s, patience(self._clock, within_s)):
                         attempt, outcome = await ended.get()
@@ -225,7 +225,7 @@ class Connection:
     async def stream(self, call: Callable[[Any], Any], *, threaded: bool = False) -> Any:
         """Open a stream to the present member. The caller reads it, and calls `leave` when it breaks."""
         self.check()
-        await self._log_in(None, self._attempt_s)
+        await self._log_in(None, self.attempt_s)
         if threaded and (hurry := busy_hurry()):
             return ThreadedStream(hurry, call(self._threaded_channel()), self._metadata())
         # In its first step, a stream starts a task that waits for its end. gRPC does not return that task.
@@ -265,7 +265,7 @@ class Connection:
     async def wait_for_replies(self) -> None:
         """Wait until no request is under way, or they are late."""
         with suppress(TimeoutError):
-            async with timeout(self._clock, self._attempt_s):
+            async with timeout(self._clock, self.attempt_s):
                 while under_way := [attempt for attempt in self._attempts if not attempt.done()]:
                     await asyncio.wait(under_way)
 

@@ -6,13 +6,14 @@ has compacted the changes since then, the keys are listed again, and the differe
 A new watch begins with the last write that this node knows. If that write is missing, etcd was restored from a backup.
 
 Nodes write signs of life all the time. So a watch that is silent for long has broken, too: its member may be frozen.
+The watch of a slow member is late, but not silent. It moves when the requests have gone to another member.
 """
 
 import asyncio
 import logging
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, NoReturn
+from typing import Any, Final, NamedTuple, NoReturn
 
 import grpc
 from aetcd import rpc
@@ -38,6 +39,13 @@ SLICE: Final = 200  # events processed in one turn of the loop
 BEHIND: Final = 50  # revisions of this node that the copy may lack
 LIST_S: Final = 60.0
 DELETE: Final = 1  # the type of an event
+
+
+class Wanted(NamedTuple):
+    """A revision for which a caller waits, and since when."""
+
+    revision: int
+    since: float
 
 
 class Mirror:
@@ -66,7 +74,7 @@ class Mirror:
         # The first write of the last revision that wrote something, as etcd sent it.
         self._last_write: Any = None
         self._listed = 0  # keys that were read since the last `_list` began
-        self._waiting: dict[asyncio.Future[None], int] = {}
+        self._waiting: dict[asyncio.Future[None], Wanted] = {}
         self._counts: Counter[int] = Counter()  # the number of keys of each session
 
     def sessions_ended(self, sessions: Sequence[int]) -> None:
@@ -78,7 +86,7 @@ class Mirror:
         if revision <= self.revision:
             return
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._waiting[future] = revision
+        self._waiting[future] = Wanted(revision, self._clock.monotonic())
         try:
             async with timeout(self._clock, max(0.0, deadline - self._clock.monotonic())):
                 await future
@@ -154,7 +162,7 @@ class Mirror:
         stream = await self._connection.stream(
             lambda channel: rpc.WatchStub(channel).Watch, threaded=threaded
         )
-        origin, known = self._connection.origin, self._last_write
+        origin, known, member = self._connection.origin, self._last_write, self._connection.number
         try:
             # It must begin with something known. If the next revision was compacted, etcd may leave out its deletions and not
             # say so (https://github.com/etcd-io/etcd/issues/18089).
@@ -177,14 +185,22 @@ class Mirror:
                         self._require_known(known, response.events)
                         known = None
                     await self._receive(response.events, complete=not response.fragment)
-                    if len({wanted for wanted in self._waiting.values() if wanted > self.revision}) > BEHIND:
+                    lacking = [wanted for wanted in self._waiting.values() if wanted.revision > self.revision]
+                    if len({wanted.revision for wanted in lacking}) > BEHIND:
                         return True  # a new watch gets all that was missed in few messages, instead of one by one
+                    if member != self._connection.number and not response.fragment and self._is_late(lacking):
+                        return True
                 if not threaded and (hurry := busy_hurry()) and hurry.turns > 1:
                     return True  # this stream would fall behind
                 async with timeout(self._clock, self._silence_s, patience(self._clock, self._silence_s)):
                     response = await stream.read()
         finally:
             stream.cancel()
+
+    def _is_late(self, lacking: Sequence[Wanted]) -> bool:
+        """Whether a caller has waited for the watch longer than a reply may take."""
+        late_before = self._clock.monotonic() - self._connection.attempt_s
+        return any(wanted.since < late_before for wanted in lacking)
 
     def _require_known(self, write: Any, events: Sequence[Any]) -> None:
         """Raise a `StoreError` if these events do not begin with a write that etcd had reported earlier."""
@@ -240,7 +256,7 @@ class Mirror:
     def _reach(self, revision: int) -> None:
         self.revision = max(self.revision, revision)
         for future, wanted in list(self._waiting.items()):
-            if wanted <= self.revision and not future.done():
+            if wanted.revision <= self.revision and not future.done():
                 future.set_result(None)
 
 

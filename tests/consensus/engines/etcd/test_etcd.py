@@ -234,6 +234,34 @@ def test_while_members_of_etcd_are_killed_in_turn_every_increment_counts_once(tm
 
 
 @pytest.mark.long
+def test_a_late_watch_follows_the_requests_to_another_member_of_etcd(tmp_path: Path) -> None:
+    """The slow member's watch is never silent, but it is always too far behind for a write to end."""
+
+    async def main() -> None:
+        async with stores(tmp_path, members=3) as cluster:
+            (store,) = cluster.stores
+            connection, mirror = store._connection, store._mirror
+            open_stream, receive = connection.stream, mirror._receive
+            is_slow = True
+
+            async def stream(*args: Any, **options: Any) -> Any:
+                nonlocal is_slow
+                is_slow = False
+                return await open_stream(*args, **options)
+
+            async def receive_unless_slow(events: Any, *, complete: bool) -> None:
+                if not is_slow:
+                    await receive(events, complete=complete)
+
+            vars(connection)["stream"], vars(mirror)["_receive"] = stream, receive_unless_slow
+            connection.leave(connection.number, TimeoutError())
+            await cluster.do(store.txn([], [Put(b"k", b"v")], timeout_s=10))
+            assert store.peek(b"k").value is not None
+
+    run(main())
+
+
+@pytest.mark.long
 def test_a_node_whose_member_of_etcd_freezes_goes_on_with_another_one(tmp_path: Path) -> None:
     async def main() -> None:
         async with stores(tmp_path, members=3) as cluster:
