@@ -1,9 +1,10 @@
-"""Quorate's plugin for pytest: the options of `quorate.sim_test`, and the fixtures for real processes.
+"""Quorate's plugin for pytest: the options of `quorate.sim_test`, the summary of lost data, and the fixtures for real processes.
 
 pytest imports this module at every start, in every project that has Quorate installed. So it is outside of the package,
 and imports nothing of it at the top.
 """
 
+import logging
 import sys
 from collections.abc import Generator, Iterator
 from typing import TYPE_CHECKING
@@ -15,6 +16,85 @@ if TYPE_CHECKING:
     from quorate.jepsen_like.real.fixtures import ClusterFixture, NemesisFixture
 
 _ISOLATION = "quorate.private_nodes"  # it is imported only if a node needs it
+_TESTS_SHOWN = 3  # for each kind of loss, without -v
+_KINDS_SHOWN = 10
+_TEXT_CHARS = 500
+
+
+class _LossHandler(logging.Handler):
+    """Keeps the first record of each kind that tells of lost or doubled data: see `LOSS` in `core/runtime/safe_logger.py`."""
+
+    def __init__(self) -> None:
+        super().__init__(logging.WARNING)
+        self._first: dict[str, tuple[logging.LogRecord, str]] = {}  # with its text, by its format
+
+    def emit(self, record: logging.LogRecord) -> None:
+        if not hasattr(record, "quorate_loss") or str(record.msg) in self._unfetched():
+            return
+        is_repeat = getattr(record, "quorate", {}).get("event") == "summary"
+        if is_repeat and self._unfetched():
+            return
+        try:
+            self._first[str(record.msg)] = record, record.getMessage().partition("\n")[0][:_TEXT_CHARS]
+        except Exception:  # noqa: BLE001 -- a user's `__str__` may raise
+            self.handleError(record)
+
+    def take(self) -> list[tuple[str, str, int | None]]:
+        """Return and forget the format, the text and the seed of each record that the test has not fetched."""
+        unfetched, self._first = self._unfetched(), {}
+        return [(kind, text, getattr(one, "quorate_seed", None)) for kind, (one, text) in unfetched.items()]
+
+    def _unfetched(self) -> dict[str, tuple[logging.LogRecord, str]]:
+        return {kind: one for kind, one in self._first.items() if not hasattr(one[0], "quorate_fetched")}
+
+
+class _Losses:
+    """Shows lost or doubled data in the summary. The losses travel in a test's report, so they also arrive from xdist's workers."""
+
+    def __init__(self) -> None:
+        self._handler = _LossHandler()
+        self._kinds: dict[str, dict[str, str]] = {}  # texts by format and test
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_protocol(self) -> Generator[None, object, object]:
+        logger = logging.getLogger("quorate")
+        logger.addHandler(self._handler)
+        try:
+            return (yield)
+        finally:
+            logger.removeHandler(self._handler)
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_makereport(self) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+        report = yield
+        if report.when == "teardown" and (losses := self._handler.take()):  # a fixture may fetch them last
+            vars(report)["quorate_losses"] = losses
+        return report
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        for kind, text, seed in getattr(report, "quorate_losses", ()):
+            test = report.nodeid if seed is None else f"{report.nodeid} (seed {seed})"
+            self._kinds.setdefault(kind, {})[test] = text
+
+    def pytest_terminal_summary(self, terminalreporter: "pytest.TerminalReporter") -> None:
+        if not self._kinds or terminalreporter.config.getoption("disable_warnings"):
+            return
+        shows_all = terminalreporter.verbosity > 0
+        kinds = sorted(sorted(texts.items()) for texts in self._kinds.values())
+        terminalreporter.write_sep("=", "Quorate: data may be lost, or count twice", yellow=True)
+        for tests in kinds if shows_all else kinds[:_KINDS_SHOWN]:
+            _write_loss(terminalreporter, tests, len(tests) if shows_all else _TESTS_SHOWN)
+        if not shows_all and len(kinds) > _KINDS_SHOWN:
+            terminalreporter.write_line(f"and {len(kinds) - _KINDS_SHOWN} more kinds, which -v shows")
+
+
+def _write_loss(reporter: "pytest.TerminalReporter", tests: list[tuple[str, str]], limit: int) -> None:
+    """Write the first tests that have one kind of loss, each with its text."""
+    for test, text in tests[:limit]:
+        reporter.write_line(test)
+        reporter.write_line(f"  {text}")
+    if len(tests) > limit:
+        reporter.write_line(f"  and the like in {len(tests) - limit} more, which -v shows")
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -92,6 +172,7 @@ class _History:
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    config.pluginmanager.register(_Losses(), "quorate-losses")
     config.addinivalue_line(
         "markers",
         "real_cluster(nodes=3, exports=(), faults='none', network='auto', preset='lan', spares=0, seed=0, goals=(), "

@@ -8,9 +8,10 @@ process would leave it neither alive nor dead. So this logger writes them to `sy
 import logging
 import sys
 import traceback
-from collections.abc import Hashable
+from collections.abc import Hashable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from types import MappingProxyType
 from typing import Any
 
 from .escapes import printable, printable_lines
@@ -25,6 +26,9 @@ EXAMPLE_LIMIT = 300  # characters of the first record that a summary repeats
 # These end a warning that a correct program can get, so it fails no `Sandbox`.
 ADVICE = " [advice]"  # about the way that the program is written
 NOTICE = " [notice]"  # about a message that has failed or was held up, which may be intended
+# The `extra` of a record that tells of data that was lost or counts twice, whatever its level and its mark. A warning of a mere risk
+# is none. pytest's summary shows these records (`pytest_quorate.py`).
+LOSS: Mapping[str, object] = MappingProxyType({"quorate_loss": True})
 
 FIELDS = ("quorate_node", "quorate_name", "quorate_fence", "quorate_pid")
 
@@ -147,6 +151,7 @@ class _Series:
     example: str
     first: Subject
     ends_at: float
+    is_loss: bool
     period_s: float = SUMMARY_S
     count: int = 0  # since the last summary
     names: dict[str, None] = field(default_factory=dict)
@@ -176,12 +181,14 @@ class Summaries:
         text: str,
         args: tuple[object, ...],
         subject: Subject,
+        *,
+        is_loss: bool,
     ) -> bool:
         """Count a record for a summary. Returns False if it has to be written in full."""
         series, now = self._series.get(key), self._clock.monotonic()
         if series is None or (series.timer is None and now >= series.ends_at):
             self._series[key] = _Series(
-                SafeLogger(logger), level, _first_line(text, args), subject, now + SUMMARY_S
+                SafeLogger(logger), level, _first_line(text, args), subject, now + SUMMARY_S, is_loss
             )
             return False
         if subject.name == series.first.name:
@@ -213,6 +220,7 @@ class Summaries:
             ", ..." if len(names) > NAMES_SHOWN else "",
             series.example,
             extra=Subject(series.first.node).fields()
+            | dict(LOSS if series.is_loss else {})
             | {"quorate": {"event": "summary", "count": count, "names": names}},
         )
 
@@ -229,12 +237,16 @@ class SubjectLogger(SafeLogger):
         self._kind = kind
 
     def _log(self, level: int, text: str, args: tuple[object, ...], options: dict[str, Any]) -> None:
+        given = options.get("extra") or {}
         if level >= logging.WARNING and self._subject.name is not None:
+            is_loss = LOSS.keys() <= given.keys()
             key = text, _origin(options.get("exc_info")), self._kind, mark_of(_first_line(text, args))
-            if self._summaries.counted(key, self._logger.name, level, text, args, self._subject):
+            if self._summaries.counted(
+                key, self._logger.name, level, text, args, self._subject, is_loss=is_loss
+            ):
                 level = logging.DEBUG
         if self.is_enabled(level):
-            extra = self._subject.fields() | options.get("extra", {})
+            extra = {**self._subject.fields(), **given}
             super()._log(level, text, args, options | {"extra": extra, "stacklevel": 4})
 
 

@@ -50,6 +50,7 @@ from quorate.core.processes.cell import Cell
 from quorate.core.processes.kernel import Kernel
 from quorate.core.processes.status import ALIVE
 from quorate.core.runtime.background import own_task
+from quorate.core.runtime.safe_logger import LOSS
 from quorate.core.scheduling.call_context import CURRENT_PID
 from quorate.core.values.frames import WhenFull
 from quorate.core.values.pid import NOCONNECTION, NORMAL, Down, MonitorRef, Pid
@@ -426,7 +427,9 @@ class Inlet(_End):
         elif type(message) is list and message and type(message[0]) is str:
             self.doubt = message[0][:1000]
             if self.doubt:
-                self.kernel.limited_log.warning("a resumed stream may miss items: %s [notice]", self.doubt)
+                self.kernel.limited_log.warning(
+                    "a resumed stream may miss items: %s [notice]", self.doubt, extra=LOSS
+                )
         elif type(message) is Down:
             if message.ref != self._owner:
                 self._batches.append([-1, 0, [], self._broken(message), 0])

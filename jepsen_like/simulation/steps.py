@@ -8,7 +8,7 @@ from collections import defaultdict
 from collections.abc import Coroutine, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from quorate.core.runtime.safe_logger import mark_of
 from quorate.loop_thread import LoopThread
@@ -24,15 +24,27 @@ PROBLEMS_LIMIT = 1000
 _LOGGERS = [logging.getLogger(f"quorate.{name}") for name in ("process", "registry", "supervisor")]
 
 
+class Problem(NamedTuple):
+    text: str
+    loss: logging.LogRecord | None  # its record, if that tells of lost or doubled data
+
+    def fetch(self) -> str:
+        """Return the text for the test. pytest's summary then leaves it out."""
+        if self.loss is not None:
+            self.loss.quorate_fetched = True
+        return self.text
+
+
 class _Heard(logging.Handler):
     def __init__(self, level: int) -> None:
         super().__init__(level)
-        self.problems = defaultdict[str, list[str]](list)
+        self.problems = defaultdict[str, list[Problem]](list)
 
     def emit(self, record: logging.LogRecord) -> None:
         mark = mark_of(record.getMessage()) if record.levelno == logging.WARNING else ""
-        if len(texts := self.problems[mark]) < PROBLEMS_LIMIT:
-            texts.append(self.format(record))
+        if len(problems := self.problems[mark]) < PROBLEMS_LIMIT:
+            loss = record if hasattr(record, "quorate_loss") else None
+            problems.append(Problem(self.format(record), loss))
 
 
 class Steps(LoopThread):
@@ -42,7 +54,7 @@ class Steps(LoopThread):
         self.loop = RestingLoop()
         self.limit_s = limit_s
         # The warnings and errors that the nodes have logged about objects, by `mark_of`.
-        self.problems = defaultdict[str, list[str]](list)
+        self.problems = defaultdict[str, list[Problem]](list)
         self._program = Program(self.loop)
         self._random: tuple[Any, ...] | None = None  # the state of the module `random` in the simulation
         self._unhandled: list[dict[str, Any]] = []
@@ -109,8 +121,8 @@ class Steps(LoopThread):
         finally:
             for logger in _LOGGERS:
                 logger.removeHandler(handler)
-            for mark, texts in handler.problems.items():
-                self.problems[mark] += texts[: PROBLEMS_LIMIT - len(self.problems[mark])]
+            for mark, problems in handler.problems.items():
+                self.problems[mark] += problems[: PROBLEMS_LIMIT - len(self.problems[mark])]
 
     @contextmanager
     def _entered(self) -> Iterator[None]:

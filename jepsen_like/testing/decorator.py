@@ -25,7 +25,7 @@ from quorate.jepsen_like.runs.spec import TIME_S, RunSpec
 from quorate.jepsen_like.simulation import NotSimulated
 
 from .mistakes import kinds_text, require_list
-from .reports import Reports, fail, hints, reasons
+from .reports import Reports, fail, hints, naming_seed, reasons
 from .trial import ARGUMENTS, Scenario, Trial, shrink_trial, try_seed
 
 if TYPE_CHECKING:  # `from quorate import *` must work without it
@@ -86,6 +86,7 @@ def sim_test(
 
     Most random faults hit owners and holders. `fault_s` sets the length of each, in seconds. If a goal is missed, the seeds run again
     with faults of the whole cluster. pytest's summary names each hook that never ran. With `require_hooks`, that fails the test.
+    The summary also shows the warnings of lost or doubled data, which fail nothing.
 
     The first invalid seed ends the test. Its faults are shrunk for about `shrink_s` real seconds, and its report is kept.
     An unknown outcome fails the test, too. Raises `ConfigError` for invalid arguments. See `docs/testing.md`.
@@ -194,7 +195,8 @@ class _Search:
             fail(["unknown: no seed failed, but not every hook was reached", *(f"  {gap}" for gap in gaps)])
 
     def _try(self, scenario: Scenario, seed: int) -> Trial:
-        trial = try_seed(scenario, seed)
+        with naming_seed(seed):
+            trial = try_seed(scenario, seed)
         self._coverage += trial.record.coverage or Coverage()
         return trial
 

@@ -68,7 +68,7 @@ class Sandbox(SyncClient):
         if kind is None and (problems := steps.problems[""]):
             raise SimulationError(
                 "the objects had problems that no call has raised. If the test expects them, assert on `box.problems()`.\n"
-                + "\n".join(list(dict.fromkeys(problems))[:SHOWN])
+                + "\n".join(list(dict.fromkeys(one.text for one in problems))[:SHOWN])
             )
 
     def problems(self, *, advice: bool = False) -> list[str]:
@@ -76,9 +76,10 @@ class Sandbox(SyncClient):
 
         If any are left at the end of the `with` block, it raises `SimulationError`, except for warnings marked `[notice]`.
         Warnings marked `[advice]` fail nothing either, and are returned only with `advice=True`.
+        pytest's summary shows each warning of lost or doubled data that the test has not fetched here.
         """
         marks = ("", NOTICE, ADVICE) if advice else ("", NOTICE)
-        return [text for mark in marks for text in self._opened().problems.pop(mark, ())]
+        return [one.fetch() for mark in marks for one in self._opened().problems.pop(mark, ())]
 
     @property
     def now(self) -> datetime:

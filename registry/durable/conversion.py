@@ -111,7 +111,7 @@ class Conversion:
         if self._is_blank or not host.had_states_before_checkpoint():
             return False
         self._journal.host.warn(
-            f"takes its old checkpoint for its own, and gets it at each start. {CURE} [notice]"
+            f"takes its old checkpoint for its own, and gets it at each start. {CURE} [notice]", loss=True
         )
         return True
 
@@ -132,7 +132,8 @@ class Conversion:
             self._journal.change(COPIED, self._digest)
             self._journal.host.warn(
                 "changes self.state in take_over, which gets the object's own checkpoint at each start. If it copies that, "
-                f"it overwrites later changes. {OWN_CURE}{ADVICE if type(self._server) in CHECKPOINTERS else NOTICE}"
+                f"it overwrites later changes. {OWN_CURE}{ADVICE if type(self._server) in CHECKPOINTERS else NOTICE}",
+                loss=True,
             )
 
     @contextmanager
@@ -180,7 +181,8 @@ class Conversion:
         else:
             self._keep_doubt()
             journal.host.warn(
-                f"has got a checkpoint in take_over that self.state may already contain. {CURE} [notice]"
+                f"has got a checkpoint in take_over that self.state may already contain. {CURE} [notice]",
+                loss=True,
             )
 
     def _keep_doubt(self) -> None:

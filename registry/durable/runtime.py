@@ -11,6 +11,7 @@ from typing import Any
 from quorate.core import CalleeExited, Exit, From, NotCallable, Request, current_log
 from quorate.core.processes.crash_report import report_failure
 from quorate.core.processes.turns import TurnWait
+from quorate.core.runtime.safe_logger import LOSS
 from quorate.core.scheduling.output_gate import OUTPUT_GATE
 from quorate.core.servers.server_cell import ServerCell
 from quorate.registry.description import description_of
@@ -408,10 +409,12 @@ class DurableRuntime(Runtime):
     def attributes(self) -> dict[str, Any]:
         return getattr(self.cell.server, "__dict__", {})
 
-    def warn(self, text: str) -> None:
+    def warn(self, text: str, *, loss: bool = False) -> None:
         """Warnings that begin alike share their rate limit."""
         kind = text[:16].replace("%", "%%")
-        self.cell.kernel.limited_log.warning(f"%s {kind}%s", str(self), text[16:])
+        self.cell.kernel.limited_log.warning(
+            f"%s {kind}%s", str(self), text[16:], extra=LOSS if loss else None
+        )
 
     def failed(self, error: BaseException, *, saved: bool) -> None:
         report_failure(self.cell, error, failure_in(type(self.cell.server), error)[0], saved=saved)

@@ -14,7 +14,7 @@ import sys
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 from weakref import ref
 
 from quorate.core.runtime.safe_logger import ADVICE, NOTICE
@@ -32,6 +32,11 @@ CURE = (
 )
 REPLACED = f"has changed the former {{}}, which it had replaced, so that change is not saved. {CURE}"
 STALE = f"it was replaced earlier, and has now been changed through a reference to the former one. {CURE}"
+
+
+class Warn(Protocol):
+    def __call__(self, text: str, /, *, loss: bool = False) -> None:
+        """With `loss`, the text tells of data that was lost or counts twice."""
 
 
 @dataclass(slots=True)
@@ -81,7 +86,7 @@ class Former(dict[int, _Replaced]):
 
     __slots__ = ("_warn", "_writes")
 
-    def __init__(self, warn: Callable[[str], None], writes: Callable[[], bool]) -> None:
+    def __init__(self, warn: Warn, writes: Callable[[], bool]) -> None:
         super().__init__()
         self._warn = warn
         self._writes = writes
@@ -153,7 +158,7 @@ class Former(dict[int, _Replaced]):
             one.is_recent = one.has_put = False
             self[key] = one
         for warning, path in paths.items():
-            self._warn(warning.format(path))
+            self._warn(warning.format(path), loss=True)
 
     def _on_write(self, key: int, path: str, rows: Rows, puts: bool) -> None:
         if not puts or rows.is_connected() or key not in self:
@@ -161,4 +166,4 @@ class Former(dict[int, _Replaced]):
         if not self[key].is_recent and self._writes():
             self[key].has_put = True
         else:
-            self._warn(self[key].warning().format(path))
+            self._warn(self[key].warning().format(path), loss=True)

@@ -27,7 +27,7 @@ from quorate.registry.transactions.parts import Changes, Readable
 
 from .draft import Draft, come_back
 from .flattener import checked_fields, flatten
-from .former import REPLACED, Former
+from .former import REPLACED, Former, Warn
 from .guard import Guard
 from .layout import UNSET, Layout, difference, has_field, parts_of, require_format, row_part
 from .objections import Objections
@@ -132,7 +132,7 @@ class ModelState:
         schema: Schema,
         parts: Readable,
         codec: Codec,
-        warn: Callable[[str], None],
+        warn: Warn,
         writes: Callable[[], bool] = lambda: True,
         owner: object = None,
     ) -> None:
@@ -203,7 +203,7 @@ class ModelState:
     def _on_write(self, name: str, _rows: Rows, _puts: bool) -> None:
         table, _, source = self._tables[name]
         if not self.has_table(table):
-            self._warn(REPLACED.format(source.path) + NOTICE)
+            self._warn(REPLACED.format(source.path) + NOTICE, loss=True)
 
     def refresh(self) -> None:
         """Bring an unchanged instance up to date with the parts. Raises what `instance` raises."""
@@ -245,7 +245,7 @@ class ModelState:
         except Unstorable as error:
             raise error.at(STATE) from None
         if admission.omits_changes:
-            self._warn(FORMER_VALUES)
+            self._warn(FORMER_VALUES, loss=True)
         if own is new:
             if admission.has_own_parts:
                 dismiss_visitors(Guard([new]).ids)
@@ -274,7 +274,7 @@ class ModelState:
     def accept_edits(self) -> None:
         """Between transactions, the program may edit what it has assigned."""
         if self._outdated and self._outdated.accept_edits():
-            self._warn(EDITED_TEMPLATE)
+            self._warn(EDITED_TEMPLATE, loss=True)
 
     def _wrap_large_dicts(self, new: object) -> None:
         for name in self._tables:
@@ -479,7 +479,7 @@ class ModelState:
                     and holder.keeps(set(template.ids()))
                 ):
                     template.abandon()
-                    self._warn(KEPT_TEMPLATE)
+                    self._warn(KEPT_TEMPLATE, loss=True)
             parts = {key for one in templates for key in one.parts}
             if self._is_assigned and sys.getrefcount(self._instance) > 2:  # other objects may assign it too
                 self._outdated.add([(Snapshot.of_record(self._instance), STATE)])
@@ -511,7 +511,7 @@ class ModelState:
 
     def _remember(self, template: Template, copied: set[int]) -> None:
         if template.remember(self._saved_ids()):
-            self._warn(CHANGED_TEMPLATE)
+            self._warn(CHANGED_TEMPLATE, loss=True)
         mark_watched(self._outdated, copied.union(template.parts), self._owner)
 
     def live_ids(self) -> set[int]:

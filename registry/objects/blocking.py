@@ -28,6 +28,7 @@ from quorate.core.runtime.leftovers import Leftovers
 from quorate.core.runtime.ports import Child
 from quorate.core.runtime.program import Location, Origin, attribute, end_call, in_child, require_result
 from quorate.core.runtime.read_globals import ReadGlobals
+from quorate.core.runtime.safe_logger import LOSS
 from quorate.core.runtime.template import Fork, ForkParent, Template, Use, serve
 from quorate.core.values.exports import name_of_module
 from quorate.registry.errors import ClaimLost
@@ -150,6 +151,7 @@ class Worker:
                     "If later runs need that, set it at import, or in each run [advice]",
                     self._server.name,
                     self._lost,
+                    extra=LOSS,
                 )
             return False
         why = f"it {self._left}" if self._left else self._node.lowlevel.templates.refusal(location)

@@ -222,7 +222,7 @@ class Durable(Singleton[Any], Generic[Model]):
             async with transaction():
                 await Durable.retire(self)
                 if journal.view.overtaken() > before:
-                    journal.host.warn(OVERTAKEN)
+                    journal.host.warn(OVERTAKEN, loss=True)
 
         forgotten = partial(journal.host.warn, "has not awaited self.retire(), so nothing is deleted")
         return Awaited(

@@ -236,7 +236,8 @@ class StoredState:
         def __setattr__(self, name, value):
             self._journal.host.warn(
                 f"has set the attribute self.state.{name}, which is not saved. Use self.state[{name!r}], or give the class a "
-                f"model: Durable[Model]. For a value that need not be saved, use self.{name} [notice]"
+                f"model: Durable[Model]. For a value that need not be saved, use self.{name} [notice]",
+                loss=True,
             )
             object.__setattr__(self, name, value)
 

@@ -97,7 +97,7 @@ class MarkedDelivery(Delivery):
         if (answer := self._receiver.judge(self) or await super().admit()) is None:
             self._receiver.running[self.attempt.stream] = self
             if self.begun and self.only_calls and not hasattr(self.method, "_quorate_idempotent"):
-                self._warn(REPEATS)
+                self._warn(REPEATS, loss=True)
         return answer
 
     def close(self) -> None:
@@ -135,8 +135,8 @@ class MarkedDelivery(Delivery):
             warned.add((self.method, text))
             self._warn(text)
 
-    def _warn(self, text: str) -> None:
-        self._journal.host.warn(text.format(self.method.__name__, self._journal.one_commit))
+    def _warn(self, text: str, *, loss: bool = False) -> None:
+        self._journal.host.warn(text.format(self.method.__name__, self._journal.one_commit), loss=loss)
 
     def complete(self) -> None:
         self._completion, self.completed = self._answer(self._error), True
@@ -159,7 +159,7 @@ class MarkedDelivery(Delivery):
             else:
                 answer = encode_failure(self.codec, refusal)
                 if retired or leaves:
-                    self._warn(KEEPS)
+                    self._warn(KEEPS, loss=True)
         return (
             self._completion if self.completed else self._receiver.keep(journal.change, self.attempt, answer)
         )

@@ -1,7 +1,7 @@
 """Tells operators what becomes of the states that objects have not saved.
 
 A dropped state may have acknowledged changes, so no drop may be silent. Each one goes through `StateReports`, and so reaches the log,
-the metrics, the list of troubles and the page's events.
+the metrics, the list of troubles, the page's events and pytest's summary.
 """
 
 import logging
@@ -9,7 +9,7 @@ from collections import Counter
 from math import inf
 
 from quorate.core import Clock, SubjectLogger
-from quorate.core.runtime.safe_logger import PERIOD_S, RECORDS_LIMIT
+from quorate.core.runtime.safe_logger import LOSS, PERIOD_S, RECORDS_LIMIT
 from quorate.registry.records.failures import Address, Failures
 from quorate.registry.records.state_events import WHY_DROPPED, Drop, StateEvent, StateEvents, Step
 from quorate.registry.records.troubles import Failure
@@ -43,10 +43,10 @@ class StateReports:
         self.count_drop(address, reason)
         if level == logging.WARNING and self._is_repeated(address, reason):
             level = logging.DEBUG
-        log.log(level, text, *args, exc_info=error)
+        log.log(level, text, *args, exc_info=error, extra=LOSS)
 
     def count_drop(self, address: Address, reason: Drop) -> None:
-        """For a caller that writes its own record, because no summary may replace that."""
+        """For a caller that writes its own record, because no summary may replace that. It adds `LOSS` to the record's `extra`."""
         why = WHY_DROPPED[reason]
         self.events.add_drop(self._clock.wall(), address, reason)
         self._failures.dropped(address, reason.value, Failure(why, why), self._clock.monotonic())

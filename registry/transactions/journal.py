@@ -68,7 +68,8 @@ class Host(Protocol):
         """Tells the search for deadlocks that a block waits for its turn."""
         ...
 
-    def warn(self, text: str) -> None: ...
+    def warn(self, text: str, *, loss: bool = False) -> None:
+        """With `loss`, the text tells of data that was lost or counts twice."""
 
     def refused(self, error: Exception) -> None:
         """The store will never have what is in memory."""

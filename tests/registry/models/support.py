@@ -34,7 +34,7 @@ class Stored:
     def __init__(self, model, parts=None):
         self.schema, self.parts = Schema(model), parts or Parts()
         self.warnings, self.written = [], {}
-        self.state = ModelState(self.schema, self.parts, Codec(), self.warnings.append)
+        self.state = ModelState(self.schema, self.parts, Codec(), self.warn)
 
     @contextmanager
     def message(self):
@@ -50,7 +50,10 @@ class Stored:
         self.state.end()
 
     def loaded(self):
-        return ModelState(self.schema, self.parts, Codec(), self.warnings.append).instance()
+        return ModelState(self.schema, self.parts, Codec(), self.warn).instance()
+
+    def warn(self, text, *, loss=False):
+        self.warnings.append(text)
 
     def deployed(self, model):
         return Stored(model, self.parts)

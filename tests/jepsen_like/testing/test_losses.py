@@ -1,0 +1,137 @@
+"""A warning of lost or doubled data is marked, and pytest's summary shows it unless the test has fetched it."""
+
+import asyncio
+from dataclasses import dataclass, field
+
+import pytest
+
+import quorate
+from tests.docs.pages import ROOT, run
+
+
+@dataclass
+class Purse:
+    coins: int = 0
+    notes: list[str] = field(default_factory=list)
+
+
+class Player(quorate.Durable[Purse]):
+    def __init__(self):
+        self.outside = []
+
+    def begin(self):
+        self.state = STARTER[0]
+        self.state.coins += 1
+
+    def share(self):
+        self.state = Purse(notes=self.outside)
+
+    def edit_later(self):
+        asyncio.get_running_loop().call_later(1, self.outside.append, "late")
+
+    def look(self):
+        return self.state.notes
+
+    def remind(self):
+        self.set_reminder(self.poll, after_s=0)
+
+    @quorate.reentrant
+    async def poll(self):
+        await asyncio.sleep(3)
+
+
+class Score(quorate.Singleton[int]):
+    def take_over(self, state):
+        pass
+
+    def hand_over(self):
+        return 1
+
+    def leave(self):
+        raise quorate.Exit("normal", reply=None)
+
+
+STARTER = [Purse()]
+
+
+def losses(caplog):
+    return [one.getMessage() for one in caplog.records if hasattr(one, "quorate_loss")]
+
+
+@pytest.mark.parametrize(
+    ("methods", "words"),
+    [
+        ([Player.begin, Player.begin], "come back if this object assigns it again"),
+        ([Player.share, Player.edit_later, Player.look], "so that change is not saved"),
+    ],
+)
+def test_advice_about_a_loss_is_marked_and_is_still_no_problem(caplog, methods, words):
+    STARTER[0] = Purse()
+    with quorate.Sandbox(Player) as box:
+        for method in methods:
+            box.entity(Player, "ada").call(method)
+            box.advance(2)
+        assert box.problems() == []
+    assert any(words in text for text in losses(caplog))
+
+
+def test_other_advice_is_not_marked(caplog):
+    with quorate.Sandbox(Player) as box:
+        box.entity(Player, "ada").call(Player.remind)
+        box.advance(5)
+        assert "holds up" in box.problems(advice=True)[0]
+    assert losses(caplog) == []
+
+
+def test_a_drop_and_the_summary_of_its_repeats_are_marked(caplog):
+    with quorate.Sandbox(Score) as box:
+        for key in "abc":
+            box.entity(Score, key).call(Score.leave)
+        box.advance(5)
+    first, others = losses(caplog)
+    assert "'a' (Score) has ended" in first and others.startswith("2 more (b, c)")
+
+
+TESTS = """
+import pytest, quorate
+from tests.jepsen_like.testing.test_losses import Player, Score
+
+@pytest.fixture
+def box():
+    with quorate.Sandbox(Player, Score) as box:
+        yield box
+
+@pytest.mark.parametrize("number", range(5))
+def test_exits(box, number):
+    for key in range(5):
+        box.entity(Score, key).call(Score.leave)
+    box.advance(5)
+    assert box.problems() == []
+
+def test_expects(box):
+    box.entity(Player, "expected").call(Player.share)
+    box.entity(Player, "expected").call(Player.edit_later)
+    box.advance(2)
+    box.entity(Player, "expected").call(Player.look)
+    assert box.problems(advice=True)
+
+@quorate.sim_test(seeds=[4], nodes=1, faults="none", exports=[Player])
+async def test_template(sim):
+    for _ in range(2):
+        await sim.node("n1").entity(Player, "ada").call(Player.begin)
+"""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("options", ["", "-n 1"])
+def test_the_summary_names_a_few_tests_for_each_kind_and_fails_none(tmp_path, options):
+    (tmp_path / "test_game.py").write_text(TESTS)
+    code, output = run(f"pytest -q -p pytest_quorate -o pythonpath={ROOT} {options}", tmp_path)
+    lines = output.partition("data may be lost, or count twice")[2].splitlines()[1:]
+    assert code == 0, output
+    assert [line for line in lines if line.startswith("test_game.py") and not line.endswith(":")] == [
+        *(f"test_game.py::test_exits[{number}]" for number in range(3)),
+        "test_game.py::test_template (seed 4)",
+    ]
+    assert sum("before it handed over" in line for line in lines) == 3
+    assert "in 2 more" in output and "copy.deepcopy(template)" in output and "expected" not in output
