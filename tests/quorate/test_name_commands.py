@@ -16,7 +16,7 @@ from quorate import Node
 from quorate.cli.failures import FAILED
 from quorate.registry.names import replacements
 from quorate.registry.records.keys import TICKETS
-from tests.released.code import LAST, ROOT, environment, source_of
+from tests.released.code import ROOT, environment, source_of
 
 from .node_in_thread import COOKIE, free_port
 from .test_singleton_commands import Cluster, Gateway
@@ -100,14 +100,14 @@ def test_a_hung_client_is_named_and_forced(
     asyncio.run(main())
 
 
-def test_a_holder_of_the_last_release_keeps_the_name_until_its_block_ends(
+def test_a_holder_of_0_5_0_keeps_the_name_until_its_block_ends(
     capsys: pytest.CaptureFixture[str],
     tmp_path: Path,
     tmp_path_factory: pytest.TempPathFactory,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(replacements, "LONGEST_RELEASE_S", 0.5)
-    source = source_of(LAST, tmp_path_factory)
+    source = source_of("c9c6f4a1", tmp_path_factory)
 
     async def main() -> None:
         async with stuck(source, tmp_path) as (node, holder, waiter):

@@ -27,12 +27,18 @@ def third(tmp_path):
     return unpacked("fd751cf4", tmp_path / "third")
 
 
+@pytest.fixture(params=["c9c6f4a1", "7c7612ce"])
+def fifth(request, tmp_path):
+    """Each one from the fifth on."""
+    return unpacked(request.param, tmp_path / "fifth")
+
+
 @pytest.fixture
-def fifth(tmp_path):
-    return unpacked("c9c6f4a1", tmp_path / "fifth")
+def sixth(tmp_path):
+    return unpacked("7c7612ce", tmp_path / "sixth")
 
 
-@pytest.fixture(params=["71e70bd0", "c9c6f4a1"])
+@pytest.fixture(params=["71e70bd0", "c9c6f4a1", "7c7612ce"])
 def release(request, tmp_path):
     """Each one from the fourth on."""
     return unpacked(request.param, tmp_path / "release")

@@ -1,4 +1,4 @@
-"""The formats of `hotel.py` open as c9c6f4a1 has stored them. `test_fourth_release.py` opens its earlier formats."""
+"""The formats of `hotel.py` open as c9c6f4a1 and each later release have stored them. `test_fourth_release.py` opens the earlier formats."""
 
 import asyncio
 import json

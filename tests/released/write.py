@@ -6,6 +6,7 @@ it has been checked in, except to add to it.
 """
 
 import asyncio
+import importlib.util
 import io
 import json
 import os
@@ -61,6 +62,10 @@ def write_here():
             of_the_bank()
         if hasattr(quorate, "Retry"):
             of_the_hotel()
+        if importlib.util.find_spec("quorate.registry.names.origins"):
+            from .write_club import of_the_club
+
+            facts |= of_the_club(keep)
     else:
         facts = simulate(of_the_first_release)
         simulate(without_snapshots)

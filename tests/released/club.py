@@ -1,0 +1,93 @@
+"""The application with the formats that 0.6.0 has added, and with parked states. It must not change in a way that its data would notice.
+
+It imports no other file of this folder, so that a program can use a copy of it.
+"""
+
+import asyncio
+from collections import Counter
+
+import quorate
+
+BEFORE_MERGE = []  # functions, which get the object
+PLACE = "größe.example", 4242  # the host name and the process id in each origin
+
+
+class Guests(quorate.Singleton[list[str]], name="guests"):
+    """A state that is merged twice shows as a repeated word."""
+
+    def take_over(self, state):
+        self.words = list(state or [])
+
+    def hand_over(self):
+        return self.words
+
+    def reconcile(self, parked):
+        for hook in BEFORE_MERGE:
+            hook(self)
+        self.words += (Counter(parked.state) - Counter(parked.base)).elements()
+        self.words += ["interrupted"] * parked.interrupted
+
+    def add(self, word):
+        self.words.append(word)
+
+    async def add_slowly(self, word):
+        self.words.append(word)
+        await asyncio.sleep(3600)
+
+    async def save(self, word):
+        self.words.append(word)
+        await self.checkpoint(self.words)
+
+    def get_busy(self):
+        self.work = asyncio.create_task(asyncio.sleep(3600))
+
+    def read(self):
+        return sorted(self.words)
+
+    def place(self):
+        return self.pid.node
+
+
+class Lounge(Guests, name="lounge"):
+    partitioned = True
+
+
+class Booth(Guests, name="booth"):
+    """Its objects are entities."""
+
+
+class Scale(quorate.Durable, name="scale"):
+    """It copies its own checkpoint at each start."""
+
+    def take_over(self, state):
+        self.inherited = state
+        if state is not None:
+            self.state["weight"] = state
+
+    async def weigh(self, weight):
+        await self.checkpoint(weight)
+
+    def read(self):
+        return self.inherited, self.state.get("weight")
+
+
+KINDS = {"singleton": Guests, "partitioned": Lounge, "entity": Booth}
+EXPORTS = [*KINDS.values(), Scale]
+
+
+def name_of(kind, key):
+    return quorate.Name(KINDS[kind], f"{kind} {key}")
+
+
+async def find(node, kind, key):
+    if kind == "entity":
+        return node.entity(Booth, key).within(60)
+    return (await node.singletons.get(name_of(kind, key), timeout_s=60)).within(60)
+
+
+async def first_on(owner, node, kind, keys=range(1000)):
+    """The first key whose object runs on the node `owner`."""
+    for key in keys:
+        if await (await find(node, kind, key)).call(Guests.place) == owner:
+            return key
+    raise AssertionError(f"no {kind} runs on {owner}")
