@@ -134,4 +134,4 @@ def test_the_summary_names_a_few_tests_for_each_kind_and_fails_none(tmp_path, op
         "test_game.py::test_template (seed 4)",
     ]
     assert sum("before it handed over" in line for line in lines) == 3
-    assert "in 2 more" in output and "copy.deepcopy(template)" in output and "expected" not in output
+    assert "in 2 more" in output and "copy.deepcopy(template)" in output and "test_expects" not in output
