@@ -184,7 +184,8 @@ class Dialer:
         for target in (*self._targets.values(), *self._dropped.values()):
             if target.name == peer.name:
                 if target.last_logged:
-                    absent_s = self._clock.monotonic() - target.failing_since
+                    since = target.failing_since if target.lost_at is None else target.lost_at
+                    absent_s = self._clock.monotonic() - since
                     log.warning(
                         "%s: %s is linked now, after %.0f s without a link",
                         self._endpoint.name,
@@ -204,6 +205,7 @@ class Dialer:
             if target.name == entry.name:
                 if entry.link is not None:
                     target.heard_at = self._clock.monotonic()
+                    target.lost_at = target.heard_at - entry.link.silent_s()
                 target.settled = target.settled or stood_s > target.waited_s
                 target.changed.set()
 

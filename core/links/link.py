@@ -237,6 +237,10 @@ class Link:
         """Whether the peer has missed at most one heartbeat."""
         return self._missed() <= 1
 
+    def silent_s(self) -> float:
+        """Return the seconds since data has last arrived on the control lane, to within one heartbeat."""
+        return 0.0 if self._control.heard else self._hearts[Lane.CONTROL].silent_s(self._clock.monotonic())
+
     def send_names(self, payload: bytes) -> None:
         if self._peer_reason is None:
             self._control.send(Internal.NAMES, payload)

@@ -19,6 +19,7 @@ class Target:
         "heard_at",
         "last_logged",
         "lasting",
+        "lost_at",
         "mentioned",
         "name",
         "nudged",
@@ -35,6 +36,7 @@ class Target:
         self.lasting = False  # redialled after a failure, and when its link is lost
         self.fresh = True  # no dial has succeeded or failed yet
         self.heard_at = 0.0  # when another node last mentioned it, or its last link was lost
+        self.lost_at: float | None = None  # when its last link fell silent or was closed, until the next one
         self.address = address
         self.expected = expected
         self.name = expected
@@ -51,12 +53,14 @@ class Target:
     def works(self) -> None:
         """Clear the problem: a link with the node at this address was made."""
         self.problem, self.last_logged, self.fresh = None, "", False
+        self.lost_at = None
         self.trust()
 
     def resume(self, dropped: "Target") -> None:
         """Take over the problem of an earlier target with this address, so that it is not logged again."""
         self.problem, self.last_logged = dropped.problem, dropped.last_logged
         self.failing_since, self.failed_creation = dropped.failing_since, dropped.failed_creation
+        self.lost_at = dropped.lost_at
 
     def trust(self) -> None:
         """Dial this target without waiting for others."""

@@ -2,12 +2,14 @@
 
 import dataclasses
 import logging
+import re
 
 import pytest
 
 from quorate.core.links.config import LinkConfig
 from quorate.core.links.dialer import ABSENT_S
 from quorate.core.values.frames import Channel, encode_frame
+from quorate.jepsen_like import Simulation, simulate
 from tests.core.links.support import (
     Knot,
     RawPeer,
@@ -253,6 +255,24 @@ def test_after_a_warning_that_a_peer_is_unreachable_another_says_when_it_is_link
         run_on("asyncio", main())
     assert len(caplog.records) == 2 and "nothing listens" in caplog.text
     assert "is linked now" in caplog.records[1].getMessage()
+
+
+def test_the_log_counts_an_outage_from_the_last_data_of_the_lost_link(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=3) as sim:
+            await sim.run_for(3)
+            for cut_s in (20, 14):
+                sim.isolate("n3")
+                await sim.run_for(cut_s)
+                caplog.clear()
+                sim.heal()
+                await sim.run_for(8)
+                logged = [int(text) for text in re.findall(r"after (\d+) s without a link", caplog.text)]
+                assert logged and all(cut_s <= seconds <= cut_s + 5 for seconds in logged)
+
+    simulate(main)
 
 
 def test_a_peer_that_is_dialled_again_and_again_on_demand_is_one_warning(
