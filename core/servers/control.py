@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar, overload
 
 from quorate.core.errors import CalleeExited, CallError
 from quorate.core.processes.calls import Request
-from quorate.core.processes.cell import Gate, always
+from quorate.core.processes.cell import Gate, Screen, always
 from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.ports import Clock
 from quorate.core.runtime.timers import REPRIEVE_S, timeout
@@ -137,6 +137,7 @@ class ProcessControl:
         "on_exit",
         "queued",
         "reprieve",
+        "screen",
         "stand_in",
         "terminated",
         "used",
@@ -154,6 +155,7 @@ class ProcessControl:
         The messages that were not begun stay in the mailbox. The owner takes its own, and then calls `cell.drop_mailbox`.
         """
         self.reprieve: Callable[[], bool] | None = None  # while true, `terminate` outlasts `exit_deadline_s`
+        self.screen: Screen | None = None
         self.stand_in: Callable[[], Any] | None = None  # see `call_inline`
         self.terminated = False  # see `terminate`
         self.used = False  # the process has started to handle a message
@@ -389,7 +391,7 @@ class ProcessControl:
         if self._held or self._suspended or self._without_room or self.queued or self.observer is not None:
             return False
         gate = self.cell.gate
-        if self._redirect is not None or (gate is not None and not gate.is_open()):
+        if self._redirect is not None or self.screen is not None or (gate is not None and not gate.is_open()):
             return False
         self.used = True
         return True
@@ -410,6 +412,7 @@ class ProcessControl:
             or self._without_room
             or self.cell.gate is not None
             or self._redirect is not None
+            or self.screen is not None
             or self.observer is not None
             or bool(self.queued)
         )

@@ -8,6 +8,7 @@ its own row, or it lists the others in `Row.beats`, and their nodes withdraw the
 and no process loses to one whose node knows that it is dead.
 
 A loser's claim is invalid before its `merge` begins. So calls by name either are in its mailbox by then, or go to the winner.
+`merge_screen.py` keeps all other messages from it.
 A loser exits only if it has no other available name, because it may be the winner of another conflict.
 
 A replacer's row beats the rows that its node knows from the start. Its claim becomes valid when none of them is visible any more.
@@ -17,8 +18,9 @@ A node of 0.4.0 takes that for a lost conflict.
 import asyncio
 import heapq
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import nullcontext
 from contextvars import Context
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from itertools import chain, starmap
 from operator import attrgetter
 
@@ -33,6 +35,7 @@ from quorate.core import (
     Pid,
     ProcessNode,
     QuorateError,
+    Ref,
     sleep,
     slices,
 )
@@ -46,13 +49,36 @@ from quorate.registry.logs import log_about
 from quorate.registry.records.keys import NAMES, decode_name
 
 from .claim import Claim, Held, report_lost
+from .merge_screen import MergeScreen
 from .registration import Entry, RegistrationRequest
 
 SLICE = 1000  # names examined in one turn of the loop
 MERGES = 100  # that run concurrently on one node
 RETRY_S = 0.5  # before a merge is repeated
+PATIENCE = (0.2, 0.6)  # shares of `call_timeout_s`, for which messages are held in a merge, and in its repeat
 _NO_WINNER = (NoProcess, NodeDown, CallTimeout, CalleeExited, Busy)  # errors after which a merge is repeated
 _REPLACED = ("", 0, 0)  # in `Row.beats`: the rows before this one are replaced, so they are not merged
+
+
+@dataclass(slots=True)
+class _Loser:
+    """A process with merges in progress. It has no screen while it owns another available name."""
+
+    merges: int = 0
+    screen: MergeScreen | None = None
+
+    def unscreen(self) -> None:
+        screen, self.screen = self.screen, None
+        if screen is not None:
+            screen.lift()
+
+
+@dataclass(slots=True)
+class _Attempts:
+    """The runs of one merge so far."""
+
+    outdated: int = 0  # those that have succeeded, but may have missed a change of the loser
+    screen: MergeScreen | None = None  # that was closed since the last of those
 
 
 class AvailableNames:
@@ -68,6 +94,7 @@ class AvailableNames:
         self._held: dict[bytes, Held] = {}  # one for each name in `_own`
         self._merging: dict[bytes, dict[Pid, Held]] = {}  # losers
         self._claims: dict[int, dict[Claim, None]] = {}  # those in both, by the serials of their processes
+        self._losers: dict[Pid, _Loser] = {}
         self._merges = asyncio.Semaphore(MERGES)
         self._revision = 0  # for the watchers
         self._backlog = Backlog(node.runtime.clock, SLICE)
@@ -250,6 +277,8 @@ class AvailableNames:
                 generation = max(generation, row.generation + 1)
         self._held[key] = held
         self._replicator.add(key, held.claim.pid, metadata, generation)
+        if self._losers and (loser := self._losers.get(held.claim.pid)) is not None:
+            loser.unscreen()
 
     async def unregister(self, key: bytes, only: Claim | None, timeout_s: float | None) -> bool:
         return self._unregister(key, only)
@@ -384,6 +413,9 @@ class AvailableNames:
     async def _merge(self, key: bytes, held: Held, metadata: bytes, winner: Pid) -> None:
         """Merge a loser into the owner. If there is no owner any more before that has succeeded, the loser gets the name back."""
         pid = held.claim.pid
+        loser = self._losers.setdefault(pid, _Loser())
+        loser.merges += 1
+        attempts = _Attempts()
         try:
             while not self._kernel.has_ended(pid):
                 async with self._merges:
@@ -394,20 +426,25 @@ class AvailableNames:
                         self._add(key, held, metadata)
                         return
                     winner = winner if owner is None else owner.pid
-                    if owner is None or await self._try_to_merge(held.asked):
+                    if owner is None or await self._try_to_merge(held.asked, loser, winner, attempts):
                         break
                 await sleep(self._node.runtime.clock, RETRY_S)
+            with nullcontext() if loser.screen is None else loser.screen.passing():
+                self._lost(held, winner)
         finally:
             del self._merging[key][pid]
             if not self._merging[key]:
                 del self._merging[key]
-        self._lost(held, winner)
+            loser.merges -= 1
+            if not loser.merges:
+                self._losers.pop(pid).unscreen()
 
-    async def _try_to_merge(self, asked: RegistrationRequest) -> bool:
+    async def _try_to_merge(
+        self, asked: RegistrationRequest, loser: _Loser, winner: Pid, attempts: _Attempts
+    ) -> bool:
         """Returns False if it has to be repeated."""
         try:
-            if asked.merge is not None:
-                await asked.merge()
+            is_current = await self._run_merge(asked, loser, winner, attempts)
         except _NO_WINNER as error:
             reachable("names: a merge after a conflict is repeated")
             self._kernel.limited_log.warning(
@@ -421,7 +458,42 @@ class AvailableNames:
                 asked.pid,
                 exc_info=error,
             )
+            return True
+        if is_current or self._kernel.has_ended(asked.pid):
+            return True
+        attempts.outdated += 1
+        attempts.screen = None
+        if attempts.outdated < len(PATIENCE):
+            return False
+        log_about(self._node, asked.term, pid=asked.pid).warning(
+            "%s has handled other messages during the merge for %r, and also during its repeat, so their changes may be lost. "
+            "Send by name, with node.named, and let the merge use calls",
+            asked.pid,
+            asked.term,
+        )
         return True
+
+    async def _run_merge(
+        self, asked: RegistrationRequest, loser: _Loser, winner: Pid, attempts: _Attempts
+    ) -> bool:
+        """Run the user's function once. Returns False if the loser may have changed since that has read its state."""
+        cell = self._kernel.find(asked.pid)
+        if cell is None or asked.merge is None:
+            return True
+        if loser.screen is None and not self._owns_a_name(asked.pid):
+            loser.screen = MergeScreen(cell)
+        screen = loser.screen
+        if screen is None:
+            await asked.merge(Ref(self._kernel, asked.pid))
+            return self._owns_a_name(asked.pid)
+        if attempts.screen is not screen:  # after a failure, it still gives way, which the merge may need
+            attempts.screen = screen
+            await screen.close(PATIENCE[attempts.outdated] * self._kernel.config.call_timeout_s)
+        return await screen.run(asked.merge, winner)
+
+    def _owns_a_name(self, pid: Pid) -> bool:
+        """Such a process outlives its conflict, and has to serve the callers of that name meanwhile."""
+        return any(claim.valid() for claim in reversed(self._claims.get(pid.serial, {})))
 
     def _lost(self, held: Held, winner: Pid) -> None:
         asked = held.asked

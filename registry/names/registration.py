@@ -7,7 +7,7 @@ alive, and over which sessions it has given up.
 from asyncio import CancelledError
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Generic, Literal, TypeVar
+from typing import Any, Generic, Literal, TypeVar
 
 from quorate.consensus import VALUE_LIMIT_BYTES, KeyValue
 from quorate.core import (
@@ -18,6 +18,7 @@ from quorate.core import (
     EncodeError,
     GenServer,
     Pid,
+    Ref,
     TooLarge,
     record,
     split,
@@ -112,7 +113,7 @@ class RegistrationRequest:
     metadata: object = None
     on_lost: OnLost = "exit"
     resolve_conflict: Resolver | None = None
-    merge: Callable[[], Awaitable[object]] | None = None
+    merge: Callable[[Ref[Any]], Awaitable[object]] | None = None  # gets the loser
     waits: Callable[[], bool] | None = None  # for a standby: whether its call is still in progress
     call: RegistrationCall | None = None
 

@@ -224,8 +224,9 @@ class Registry:
 
         For an available name, `resolve_conflict(name, a, b)` returns the `Entry` that keeps the name; by default, the earlier
         owner does. Before `on_lost`, the loser's node awaits `merge(loser, winner)`. If the winner cannot be reached, that is
-        repeated, so it must be safe to run twice. Give all owners of a name the same functions. A loser that has other
-        available names does not exit, but is notified.
+        repeated, so it must be safe to run twice. Give all owners of a name the same functions. While `merge` runs, other messages
+        to the loser wait or are refused: see `docs/names.md`. A loser that has other available names handles its messages as
+        usual. It does not exit, but is notified.
 
         Raises `NameTaken` (with the owner), `SingletonConflict` (a singleton has the name), `NotLocal` (not a
         live process of this node), `NoQuorum` (nothing was registered), `OutcomeUnknown` (the process may own
@@ -337,7 +338,7 @@ class Registry:
             raise ConfigError(
                 'resolve_conflict and merge are for scope="available"; a strong name has no conflicts'
             )
-        bound = None if merge is None else partial(merge, Ref(self._kernel, pid), self._router.ref(address))
+        bound = None if merge is None else partial(_merge_into, self._router.ref(address), merge)
         return address, RegistrationRequest(
             term_of(name), pid, metadata, on_lost, resolve_conflict, bound, call=call
         )
@@ -790,6 +791,10 @@ class Registry:
 
 def _kind_of(name: object) -> type | None:
     return name.kind if isinstance(name, Name) else None
+
+
+def _merge_into(winner: Ref[Any], merge: Merge, loser: Ref[Any]) -> Awaitable[object]:
+    return merge(loser, winner)
 
 
 def _check_options(on_lost: OnLost, resolve_conflict: Resolver | None, merge: Merge | None) -> None:

@@ -105,7 +105,7 @@ def members_outlive_their_exit() -> Planted:
 def conflict_without_merge() -> Planted:
     """The loser of a conflict takes its merge for done."""
 
-    async def done(self: AvailableNames, asked: RegistrationRequest) -> bool:
+    async def done(self: AvailableNames, *_: object) -> bool:
         return True
 
     return patch.object(AvailableNames, "_try_to_merge", done)

@@ -65,6 +65,20 @@ async def test_the_earlier_owner_keeps_the_name_whatever_its_node_is_called(sim:
 
 
 @pytest.mark.long
+@pytest.mark.parametrize(("cut_s", "earlier_wins"), [(115, True), (140, False)])
+@simulated()
+async def test_an_owner_counts_as_the_earlier_one_for_the_first_two_minutes_of_a_partition(
+    sim: Simulation, cut_s: float, earlier_wins: bool
+) -> None:
+    earlier = await owner(sim, "n3", X)
+    assert await sim.start("n1", sim.node("n1").registry.whereis(X)) == earlier
+    sim.isolate("n3")
+    await sim.run_for(cut_s)
+    later = await owner(sim, "n1", X)
+    assert await healed(sim) == (earlier if earlier_wins else later)
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("order", ["123", "132", "213", "231", "312", "321"])
 @simulated()
 async def test_resolve_conflict_chooses_among_three_and_all_states_are_merged(
