@@ -75,6 +75,9 @@ class QuorateError(Exception):
     orderly: ClassVar[bool] = False
     """Whether a process that exits with this error has not failed. It is restarted only if it is permanent, and that does not count."""
 
+    name_taken: ClassVar[bool] = False
+    """Whether another process has the name. A child that exits with this error after it has lost a conflict stays stopped."""
+
     @cached_property
     def __notes__(self) -> list[str]:  # type: ignore[override]  # a cached property can be assigned, too
         """What a traceback prints below the message. It is made on first use, so raising costs nothing."""

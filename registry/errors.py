@@ -50,6 +50,8 @@ class NameTaken(RegistryError):
     Use that process, or register with `wait=True` to get the name after it.
     """
 
+    name_taken = True
+
     def __init__(self, name: object, owner: Pid, fence: int, advice: str = "") -> None:
         since = f" (fence {fence})" if fence else ""
         super().__init__(
@@ -91,6 +93,7 @@ class ConflictLost(ClaimLost):
     """`owner` has taken `name` with `replace=True`; or both processes had this available name, and `owner` keeps it.
 
     As an exit reason it is no failure: a transient child is not restarted, and the restart of a permanent one does not count.
+    If the restarted child exits with `NameTaken`, it stays stopped.
     """
 
     orderly = True

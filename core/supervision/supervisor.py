@@ -24,6 +24,7 @@ import asyncio
 import logging
 import math
 from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
@@ -54,6 +55,7 @@ from .supervisor_machine import (
     Stop,
     Strategy,
     SupervisorMachine,
+    is_lost_conflict,
     is_orderly,
 )
 
@@ -126,6 +128,8 @@ class Supervisor(GenServer):
     - `shutdown_s` also limits `terminate` when a child exits by itself.
     - `intensity` is 3, not 1. A restart after `ClaimLost`, `NoQuorum` or `OutcomeUnknown` does not count, if the child had
       run for 0.5 s.
+    - A restart after `ConflictLost` does not count either. If that child, or one that was restarted with it, then exits with
+      `NameTaken`, it stays stopped, and no other child is affected.
     """
 
     strategy: Strategy = "one_for_one"
@@ -291,8 +295,22 @@ class Supervisor(GenServer):
         tree = self._the_tree()
         verdict = tree.exited(signal.pid, signal.reason, self._now())
         if verdict is not None:
+            if is_lost_conflict(signal.reason):
+                self._contest_upwards()
             self._report(verdict, signal.pid, signal.reason)
             await self._carry_out()
+
+    def _contest_upwards(self) -> None:
+        """Tell the supervisors above about a lost conflict. If they restart this one, its successor has to know of it."""
+        kernel, pid = self._quorate_cell.kernel, self.pid
+        while (info := kernel.parents.get(pid.serial)) is not None:
+            parent = kernel.find(info.parent)
+            if not (isinstance(parent, ServerCell) and isinstance(parent.server, Supervisor)):
+                return
+            tree = parent.server._the_tree()
+            with suppress(NoSuchChild):  # it is still starting
+                tree.contest(tree.key_of(pid))
+            pid = parent.pid
 
     async def terminate(self, reason: object) -> None:
         """Stop all children, the last first."""
@@ -359,10 +377,16 @@ class Supervisor(GenServer):
         except BaseException as error:  # noqa: BLE001 -- no child's __init__ may stop its supervisor
             if isinstance(error, KeyboardInterrupt):
                 cell.kernel.scheduler.pass_on(error)
+            if (verdict := tree.start_yielded(key, error, self._now())) is not None:
+                self._report(verdict, None, error)
+                return
             self._failures[key] = error
             tree.start_failed(key)
             return
         if isinstance(started, ServerCell) and isinstance(started.server, Supervisor):
+            if tree.row(key).contested and (below := started.server._tree) is not None:
+                for child in below.rows:
+                    below.contest(child)
             try:
                 await begin(started)
             except asyncio.CancelledError:
@@ -446,6 +470,8 @@ class Supervisor(GenServer):
             decision = f"{decision}; that does not count, because the cluster had no majority"
         elif verdict.action is Action.RESTART:
             decision = f"{decision} ({verdict.restarts} of {self.intensity} in {self.period_s:g} s)"
+        elif verdict.action is Action.YIELD:
+            decision += ". If it should take the name when that is free again, register it with wait=True"
         elif verdict.action is Action.GIVE_UP:
             restarts = "1 restart" if self.intensity == 1 else f"{self.intensity} restarts"
             decision = f"more than {restarts} in {self.period_s:g} s, so this supervisor stops its children and exits"

@@ -6,7 +6,7 @@ the times of the restarts. The shell reports events, then carries out the steps 
 time, and reports the result of each, until no step is left.
 
     events:  begin, exited, retry, add, terminate, restart, shutdown -> steps: Start, Stop, Retry, Failed, End
-    results: Start -> started | start_failed       Stop -> stopped, for each of its children
+    results: Start -> started | start_yielded | start_failed       Stop -> stopped, for each of its children
 
 A child is never started while it is running. Several children start in the order of the table, and stop in reverse.
 """
@@ -47,6 +47,7 @@ class ChildState(Generic[P]):
     pid: P | None = None
     started_at: float = 0.0
     restarting: bool = False  # its last start failed and will be repeated
+    contested: bool = False  # a conflict about a name has stopped it, or a process below it, at some time
 
     @property
     def status(self) -> str:
@@ -58,6 +59,7 @@ class Action(Enum):
 
     RESTART = "restarting"
     LEAVE = "not restarted"  # because of its restart type
+    YIELD = "not restarted, because the winner of a conflict has its name"
     AUTO_SHUTDOWN = "shutting down"  # it was significant
     GIVE_UP = "gave up"  # too many restarts in the period
 
@@ -77,7 +79,7 @@ class RestartDecision:
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """Start this child, then call `started` or `start_failed`."""
+    """Start this child, then call `started`, `start_yielded` or `start_failed`."""
 
     key: Key
 
@@ -127,6 +129,10 @@ class SupervisorMachine(Generic[P]):
     because the cluster had no majority (`QuorateError.outage`), its restart does not count, provided that it
     had been running for `SETTLED_S` seconds. (OTP has no such rule.)
 
+    Nor is a lost conflict about a name a failure. The loser is *contested* from then on, and so are the children that are
+    restarted with it, because they may have been about to lose. A contested child that finds its name taken stays stopped,
+    since no restart would help.
+
     `dynamic`: children have no order, are stopped concurrently, and are removed from the table when they are
     not restarted. There are at most `max_children`.
     """
@@ -168,12 +174,19 @@ class SupervisorMachine(Generic[P]):
             return None
         row = self.rows[key]
         row.pid = None
-        restart = row.rule.restart
+        if (yielded := self._maybe_yield(row, reason, now)) is not None:
+            return yielded
+        restart, lost = row.rule.restart, is_lost_conflict(reason)
+        row.contested = row.contested or lost
         if restart == "permanent" or (restart == "transient" and not is_orderly(reason)):
             settled = now >= row.started_at + SETTLED_S
             excused = isinstance(reason, QuorateError) and (reason.orderly or (reason.outage and settled))
-            return self._restart(row, now, counts=not excused)
+            return self._restart(row, now, counts=not excused, contests=lost)
         return self._left(row, now)
+
+    def contest(self, key: Key) -> None:
+        """A conflict has stopped a process below this child, or this child's predecessor under a former supervisor."""
+        self.row(key).contested = True
 
     def retry(self, key: Key, now: float) -> RestartDecision | None:
         """Carry out a `Retry`. Returns None if the child is no longer to be restarted."""
@@ -231,6 +244,11 @@ class SupervisorMachine(Generic[P]):
         row.pid, row.restarting, row.started_at = pid, False, now
         self._keys[pid] = key
 
+    def start_yielded(self, key: Key, error: object, now: float) -> RestartDecision | None:
+        """The result of a `Start`, if `error` leaves a contested child stopped. Otherwise returns None: call `start_failed`."""
+        is_asked = self._purpose in (Purpose.ASKED, Purpose.ADD)
+        return None if is_asked else self._maybe_yield(self.rows[key], error, now)
+
     def start_failed(self, key: Key) -> None:
         """The result of a `Start`: the child could not be started. The remaining steps are dropped."""
         self._plan.clear()
@@ -255,8 +273,7 @@ class SupervisorMachine(Generic[P]):
         if row.pid is not None:
             del self._keys[row.pid]
             row.pid = None
-        if self._dynamic or row.rule.restart == "temporary":
-            del self.rows[key]
+        self._forget_unless_kept(row)
 
     # -- the table -----------------------------------------------------------------------------------------
 
@@ -290,6 +307,11 @@ class SupervisorMachine(Generic[P]):
             )
         self.rows[rule.key] = ChildState(rule)
 
+    def _forget_unless_kept(self, row: ChildState[P]) -> None:
+        """Remove a child that has stopped, unless it can be started again."""
+        if self._dynamic or row.rule.restart == "temporary":
+            del self.rows[row.rule.key]
+
     def _stopped_row(self, key: Key, what: str) -> ChildState[P]:
         row = self.row(key)
         if row.pid is not None or row.restarting:
@@ -300,7 +322,9 @@ class SupervisorMachine(Generic[P]):
 
     # -- decisions -----------------------------------------------------------------------------------------
 
-    def _restart(self, row: ChildState[P], now: float, *, counts: bool = True) -> RestartDecision:
+    def _restart(
+        self, row: ChildState[P], now: float, *, counts: bool = True, contests: bool = False
+    ) -> RestartDecision:
         key = row.rule.key
         if counts:
             self._restarts.append(now)
@@ -314,17 +338,25 @@ class SupervisorMachine(Generic[P]):
         else:
             rows = list(self.rows.values())
             affected = rows if self.strategy == "one_for_all" else rows[rows.index(row) :]
+            for one in affected:
+                one.contested = one.contested or contests
             self._stop_all(affected)
             # Like OTP, this starts all that stay in the table, even those that had exited or were terminated before.
             kept = [one.rule.key for one in affected if one.rule.restart != "temporary"]
             self._start(Purpose.RESTART, kept)
         return RestartDecision(row.rule, Action.RESTART, restarts, counts)
 
+    def _maybe_yield(self, row: ChildState[P], reason: object, now: float) -> RestartDecision | None:
+        """Leave a contested child stopped, if it has found its name taken."""
+        if not (row.contested and _is_name_taken(reason)):
+            return None
+        row.restarting = False
+        self._forget_unless_kept(row)
+        return RestartDecision(row.rule, Action.YIELD, self.restarts(now))
+
     def _left(self, row: ChildState[P], now: float) -> RestartDecision:
         """A child has exited and is not restarted."""
-        key = row.rule.key
-        if self._dynamic or row.rule.restart == "temporary":
-            del self.rows[key]
+        self._forget_unless_kept(row)
         ends = row.rule.significant and (
             self._auto_shutdown == "any_significant"
             or (self._auto_shutdown == "all_significant" and not self._significant_left())
@@ -348,6 +380,18 @@ class SupervisorMachine(Generic[P]):
             row.restarting = False
             if row.pid is not None:
                 self._plan.append(Stop(((row.rule.key, row.pid),)))
+
+
+def is_lost_conflict(reason: object) -> bool:
+    """Whether a child has exited because another process has won its name."""
+    return isinstance(reason, QuorateError) and reason.orderly
+
+
+def _is_name_taken(reason: object) -> bool:
+    """A `TaskGroup` around the registrations wraps their errors."""
+    if isinstance(reason, BaseExceptionGroup):
+        return all(map(_is_name_taken, reason.exceptions))
+    return isinstance(reason, QuorateError) and reason.name_taken
 
 
 def is_orderly(reason: object) -> bool:

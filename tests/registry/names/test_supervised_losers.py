@@ -1,0 +1,169 @@
+"""Lost conflicts about available names end no supervisor."""
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from quorate import (
+    Application,
+    ChildSpec,
+    DynamicSupervisor,
+    GenServer,
+    NameTaken,
+    Node,
+    Process,
+    Ref,
+    Supervisor,
+    child,
+)
+from quorate.jepsen_like import Simulation
+from tests.registry.groups.support import Box, alive, on, owner, simulated
+
+NAMES = ["a", "b", "c", "d", "e"]
+
+
+class Device(GenServer):
+    def __init__(self, node: Node, name: str, wait: bool = False) -> None:
+        self.node, self.device, self.wait = node, name, wait
+        self.continue_with("register")
+
+    async def handle_continue(self, info: object) -> None:
+        await self.register()
+
+    async def register(self) -> None:
+        await self.node.registry.register(self.device, self.pid, scope="available", wait=self.wait)
+
+
+class InAGroup(Device):
+    async def handle_continue(self, info: object) -> None:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self.register())
+
+
+class InATask(Device):
+    async def handle_continue(self, info: object) -> None:
+        await self.process.tasks.run(self.register)
+
+
+class Careful(Device):
+    def __init__(self, node: Node, name: str) -> None:
+        if (other := node.registry.peek(name, scope="available").value) is not None:
+            raise NameTaken(name, other.pid, 0)
+        super().__init__(node, name)
+
+
+async def plain(process: Process, node: Node, name: str) -> None:
+    await node.registry.register(name, process.pid, scope="available")
+    await process.receive()
+
+
+def devices(sim: Simulation, kind: Any = Device, **options: Any) -> list[ChildSpec]:
+    return [child(kind, sim.node("n2"), name).options(id=name, **options) for name in NAMES]
+
+
+def boxed(id: str) -> ChildSpec:
+    return child(Box).options(id=id)
+
+
+async def winners(sim: Simulation) -> list[Ref[Box]]:
+    """Cut n1 off, and register the names there."""
+    sim.isolate("n1")
+    await sim.run_for(4)
+    return [await owner(sim, "n1", name, scope="available") for name in NAMES]
+
+
+async def heal(sim: Simulation) -> None:
+    await sim.run_for(1)
+    sim.heal()
+    await sim.run_for(6)
+
+
+async def supervise(sim: Simulation, children: list[ChildSpec], **settings: Any) -> Ref[Supervisor]:
+    return await sim.start("n2", sim.node("n2").start(Supervisor, children, **settings))
+
+
+async def running(sim: Simulation, supervisor: Ref[Supervisor]) -> dict[str, Any]:
+    children = await sim.start("n2", supervisor.call(Supervisor.which_children))
+    return {one.id: one.pid for one in children if one.status != "stopped"}
+
+
+async def kill(sim: Simulation, supervisor: Ref[Supervisor], id: str) -> None:
+    pid = (await running(sim, supervisor))[id]
+    await on(sim, "n2", lambda node: node.exit(pid, "kill"))
+    await sim.run_for(1)
+
+
+@pytest.mark.parametrize("kind", [Device, InAGroup, InATask, Careful, plain])
+@simulated()
+async def test_a_dynamic_supervisor_removes_its_losers_and_keeps_the_others(
+    sim: Simulation, kind: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    await winners(sim)
+    supervisor = await sim.start("n2", sim.node("n2").start(DynamicSupervisor, intensity=0))
+    for spec in [*devices(sim, kind), boxed("other")]:
+        last = await sim.start("n2", supervisor.call(DynamicSupervisor.start_child, spec))
+    await heal(sim)
+    assert [one.pid for one in await supervisor.call(Supervisor.which_children)] == [last]
+    assert "register it with wait=True" in caplog.text
+
+
+@pytest.mark.parametrize("restart", ["permanent", "transient"])
+@pytest.mark.parametrize("strategy", ["one_for_one", "one_for_all", "rest_for_one"])
+@simulated()
+async def test_losers_stay_stopped_also_when_a_sibling_crashes_later(
+    sim: Simulation, strategy: str, restart: str
+) -> None:
+    await winners(sim)
+    children = [boxed("first"), *devices(sim, restart=restart), boxed("last")]
+    supervisor = await supervise(sim, children, strategy=strategy, intensity=1)
+    await heal(sim)
+    assert list(await running(sim, supervisor)) == ["first", "last"]
+    await kill(sim, supervisor, "first")
+    assert list(await running(sim, supervisor)) == ["first", "last"]
+
+
+@pytest.mark.parametrize("loses_above", [False, True])
+@simulated()
+async def test_an_application_outlives_conflicts_and_the_restart_of_a_subtree(
+    sim: Simulation, loses_above: bool
+) -> None:
+    class Shop(Application):
+        async def start(self, node: Node) -> Ref[Supervisor]:
+            specs = devices(sim)
+            above, below = specs[:loses_above], specs[loses_above:]
+            children = [boxed("first"), *above, child(Supervisor, below).options(id="below")]
+            self.root = await node.start(Supervisor, children, strategy="one_for_all", intensity=1)
+            return self.root
+
+    await winners(sim)
+    await sim.start("n2", sim.node("n2").start_application(shop := Shop()))
+    await heal(sim)
+    await kill(sim, shop.root, "first")
+    children = await running(sim, shop.root)
+    assert list(children) == ["first", "below"]
+    assert await running(sim, Ref(sim.node("n2").kernel, children["below"])) == {}
+
+
+@simulated()
+async def test_a_stopped_loser_can_be_restarted_and_a_standby_takes_over_by_itself(sim: Simulation) -> None:
+    first, second, *_ = await winners(sim)
+    standby = child(Device, sim.node("n2"), "b", wait=True).options(id="b")
+    supervisor = await supervise(sim, [devices(sim)[0], standby])
+    await heal(sim)
+    await on(sim, "n1", lambda node: [node.exit(ref.pid, "kill") for ref in (first, second)])
+    await sim.run_for(2)
+    assert list(await running(sim, supervisor)) == ["b"]
+    await sim.start("n2", supervisor.call(Supervisor.restart_child, "a"))
+    await sim.run_for(1)
+    owners = {name: sim.node("n2").registry.peek(name, scope="available").value for name in "ab"}
+    assert {name: ref and ref.pid for name, ref in owners.items()} == await running(sim, supervisor)
+
+
+@simulated()
+async def test_a_name_that_is_taken_without_a_conflict_is_still_a_failure(sim: Simulation) -> None:
+    await owner(sim, "n1", "a", scope="available")
+    await sim.run_for(1)
+    supervisor = await supervise(sim, devices(sim)[:1])
+    await sim.run_for(1)
+    assert not alive(sim, supervisor)
