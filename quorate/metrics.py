@@ -14,6 +14,7 @@ import asyncio
 import logging
 import os
 import threading
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
@@ -28,8 +29,9 @@ from prometheus_client.registry import Collector
 from quorate.consensus import RaftStore
 from quorate.registry.entities.literals import text_of_name
 from quorate.registry.names.survey import NameSurvey
+from quorate.registry.records.drops import decode_drops
 from quorate.registry.records.job_records import RESULTS
-from quorate.registry.records.keys import decode_name
+from quorate.registry.records.keys import DROPS, decode_name
 from quorate.registry.records.state_events import Drop
 from quorate.registry.records.statuses import PAUSED
 
@@ -68,6 +70,7 @@ GAUGES = {
     "singletons_paused": "The number of paused singletons.",
     "outboxes_failing": "The number of objects on the node that have a failing or refused message in their outbox.",
     "states_parked": "The number of states of singletons and partitions that are parked on the node.",
+    "states_dropped_lately": "States that any node has dropped, by the reason, until an hour after the last such drop.",
     "lock_longest_hold_seconds": "For how long the oldest lock in the cluster has been held; 0 if none is held.",
     "lock_longest_wait_seconds": "For how long the oldest waiter for a lock in the cluster has waited; 0 if none waits.",
     "troubles": "The number of things that keep failing in the cluster, up to 50.",
@@ -295,10 +298,18 @@ def _samples(node: Node) -> Iterator[_Sample]:
             yield _Sample("replica_running", bool(one.running), {"replica": one.node})
             yield _Sample("replica_behind_entries", one.behind, {"replica": one.node})
     yield from (_Sample("job_runs", tally.job_runs[result], {"result": result}) for result in RESULTS)
-    drops = singletons.catalog.site.reports.events.drops
-    yield from (_Sample("states_dropped", drops[reason], {"reason": reason.value}) for reason in Drop)
+    yield from _drop_samples(node)
     for pool in node.managed_pools():
         yield from _pool_samples(pool)
+
+
+def _drop_samples(node: Node) -> Iterator[_Sample]:
+    own, of_cluster = node.singletons.catalog.site.reports.events.drops, Counter[str]()
+    for entry in decode_drops(node.store.peek(DROPS).value):
+        of_cluster[entry.trouble.method] += entry.trouble.failures
+    for reason in Drop:
+        yield _Sample("states_dropped", own[reason], {"reason": reason.value})
+        yield _Sample("states_dropped_lately", of_cluster[reason.value], {"reason": reason.value})
 
 
 def _job_samples(counts: JobCounts) -> Iterator[_Sample]:

@@ -1,7 +1,7 @@
 """The list of all that keeps failing in the cluster, each with its last error and its cure.
 
 The page, `quorate status` and the metrics show this list. It comes from this node's copy of the store: from the records of nodes
-(`registry/singletons/trouble_record.py`), singletons and jobs. The work of reading it has a limit.
+(`registry/singletons/trouble_record.py`), dropped states (`registry/records/drops.py`), singletons and jobs. The work of reading it has a limit.
 """
 
 from collections.abc import Iterable, Iterator
@@ -12,8 +12,9 @@ from quorate.consensus import Store
 from quorate.registry import JobStatus
 from quorate.registry.entities.literals import text_of_key
 from quorate.registry.records.directory import Directory
+from quorate.registry.records.drops import decode_drops
 from quorate.registry.records.job_records import GIVEN_UP, INTERRUPTED
-from quorate.registry.records.keys import TROUBLES, encode_name, holds_singletons, is_partition
+from quorate.registry.records.keys import DROPS, TROUBLES, encode_name, holds_singletons, is_partition
 from quorate.registry.records.state_events import WHY_DROPPED, Drop
 from quorate.registry.records.troubles import (
     CANCELLED,
@@ -134,11 +135,13 @@ def list_troubles(store: Store, directory: Directory, jobs: JobCounts | None) ->
         for one in troubles:
             key = one.kind, one.of, one.method
             found[key] = found[key].joined(one) if key in found else one
-            if node:
+            if node and node not in nodes.get(key, ()):
                 nodes.setdefault(key, []).append(node)
 
     for item in store.peek_range(TROUBLES).value[:NODES_LIMIT]:
         add(decode_troubles(item.value), item.key.removeprefix(TROUBLES).decode(errors="replace"))
+    for entry in decode_drops(store.peek(DROPS).value):
+        add([entry.trouble], entry.node)
     add(_of_singletons(directory))
     add(_of_job(directory, one) for one in (jobs.troubled if jobs else ()))
     return [_described(one, nodes.get(key, [])) for key, one in islice(found.items(), LISTED)]

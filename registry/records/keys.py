@@ -10,6 +10,7 @@
     mw/<node>  empty; its objects still work in a drain   in the session of that node; see `singletons/drain.py`
     mu/<node>  empty; it has no member record, but is new  in the session of that node; see `singletons/old_nodes.py`
     mt/<node>  what keeps failing on it                   in the session of that node; see `troubles.py`
+    md/        the states that were lately dropped         durable; see `drops.py`
     mo/        empty; only 0.4.0 uses it                   durable
     mr/        empty; idle partitions may be released      durable; see `partitions/partition_machine.py`
     pr/<pool>/<id>  [pid] of a runner                     in the session of the runner; see `quorate/pools/runner.py`
@@ -63,6 +64,7 @@ COMPLAINTS = b"mc/"
 WORKING = b"mw/"
 UNLISTED = b"mu/"
 TROUBLES = b"mt/"
+DROPS = b"md/"
 RELEASES = b"mr/"
 RUNNERS = b"pr/"
 WANTS = b"sw/"

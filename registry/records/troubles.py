@@ -2,6 +2,7 @@
 
 All objects of a class that fail in the same method are one trouble, so the list does not grow with their number.
 A node stores the troubles that only it knows under `TROUBLES` (`singletons/trouble_record.py`), as a list of their fields.
+Dropped states have to outlast their node, so they are in another record (`drops.py`).
 """
 
 import re

@@ -6,6 +6,7 @@ the metrics, the list of troubles, the page's events and pytest's summary.
 
 import logging
 from collections import Counter
+from collections.abc import Callable
 from math import inf
 
 from quorate.core import Clock, SubjectLogger
@@ -21,10 +22,15 @@ class StateReports:
     def __init__(self, clock: Clock, failures: Failures) -> None:
         self.events = StateEvents()
         self.counts: Counter[tuple[type, str]] = Counter()  # by class: see `quorate/operations/hooks.py`
+        self.drop_count = 0
+        self._on_drop: Callable[[], object] = lambda: None
         self._clock = clock
         self._failures = failures
         self._warnings: Counter[tuple[Address, Drop]] = Counter()
         self._period_ends = -inf
+
+    def watch_drops(self, on_drop: Callable[[], object]) -> None:
+        self._on_drop = on_drop
 
     def note(self, address: Address, step: Step, why: str) -> None:
         self.events.add(StateEvent(self._clock.wall(), address, step, why))
@@ -50,6 +56,8 @@ class StateReports:
         why = WHY_DROPPED[reason]
         self.events.add_drop(self._clock.wall(), address, reason)
         self._failures.dropped(address, reason.value, Failure(why, why), self._clock.monotonic())
+        self.drop_count += 1
+        self._on_drop()
 
     def _is_repeated(self, address: Address, reason: Drop) -> bool:
         now = self._clock.monotonic()

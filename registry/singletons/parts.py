@@ -48,6 +48,7 @@ from quorate.registry.states.port import StateStore
 from quorate.registry.states.sweeper import Sweeper
 from quorate.registry.stories.stories import Stories
 
+from .drop_record import DropRecord
 from .dropped_jobs import DroppedJobs
 from .host import Host
 from .isolation import Isolation
@@ -121,6 +122,7 @@ class Parts:
         self.catalog = Catalog(site, self.host.shards)
         self.stories = Stories(node, self.host.shards, site.listen)
         self._troubles = TroubleRecord(site)
+        self._drops = DropRecord(site)
         self.record = record(self.host)
         self._isolation = Isolation(node, store, directory, transport, self.record, self.router.demand.unsent)
         self.controller = Controller(
@@ -178,6 +180,7 @@ class Parts:
         await self._leave_routers()
         await self.transport.close()
         await self.host.keeper.close()
+        await self._drops.close()
         await self.host.site.stores.homes.close()
 
     async def _leave_routers(self) -> None:
@@ -338,6 +341,7 @@ class Parts:
         self._old_nodes.look()
         self._released.look()
         self._troubles.look()
+        self._drops.look()
         if self.stories.watched:
             self.stories.look()
         self.transport.submit(self._isolation.look)

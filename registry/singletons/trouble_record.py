@@ -1,6 +1,7 @@
 """Keeps the troubles that only this node knows in the store, so that an operator who reaches no node sees them too.
 
 The record ends with the node's session. A node on which nothing keeps failing has none, and writes nothing.
+Dropped states are left to `drop_record.py`.
 """
 
 from contextlib import suppress
@@ -11,7 +12,7 @@ from quorate.consensus import Delete, Put, StoreError
 from quorate.registry.outbox.protocol import STILL_RUNNING
 from quorate.registry.outbox.rows import Address, Row, describe, is_entity
 from quorate.registry.records.keys import TROUBLES
-from quorate.registry.records.troubles import OUTBOX, REPEATED, Trouble, encode_troubles
+from quorate.registry.records.troubles import DROP, OUTBOX, REPEATED, Trouble, encode_troubles
 from quorate.registry.shards.hangs import look_for_hangs
 from quorate.registry.shards.site import Site
 
@@ -42,12 +43,12 @@ class TroubleRecord:
             return
         self._looked_at, wall, session = now, site.clock.wall(), site.store.session.id
         look_for_hangs(site.node, site.failures, LOOK_S)
-        troubles = [*site.failures.troubles(now, wall), *self._of_outboxes(wall)][:TROUBLES_LIMIT]
+        failures = [one for one in site.failures.troubles(now, wall) if one.kind != DROP]
+        troubles = [*failures, *self._of_outboxes(wall)][:TROUBLES_LIMIT]
         if written is not None and not (troubles or written[1]):
             return
-        renew_s = RENEW_S * max(1, len(site.directory.members) / 10)
         is_new = written is None or (written[0], _outline(written[1])) != (session, _outline(troubles))
-        if session and (is_new or now >= self._written_at + renew_s):
+        if session and (is_new or now >= self._written_at + renewal_s(site)):
             self._writing, self._written, self._written_at = True, None, now
             site.task(self._write(session, troubles))
 
@@ -94,6 +95,10 @@ class TroubleRecord:
             f"{REFUSED * row.refused}{row.error_type}: {row.error}",
             f"its receiver {describe(row.to)}",
         )
+
+
+def renewal_s(site: Site) -> float:
+    return RENEW_S * max(1, len(site.directory.members) / 10)
 
 
 def _outline(troubles: list[Trouble]) -> list[tuple[str, ...]]:

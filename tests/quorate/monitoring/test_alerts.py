@@ -73,6 +73,12 @@ FAILOVER = {
     "quorate_replica_running": "1x56 0 0 1 1",
     "quorate_loop_delay_seconds": "0x58 4 0",
 }
+NO_DISK = {"quorate_disk_free_bytes": "_x60"}
+GONE = {
+    "quorate_responsive": VANISHES,
+    "quorate_ready": "1x28 0 0 stale",
+    "quorate_states_parked": "0x28 2 2 stale",
+}
 # What differs from `HEALTHY`, and all alerts that fire after the hour.
 CASES: list[tuple[dict[str, str], list[str]]] = [
     ({}, []),
@@ -86,6 +92,16 @@ CASES: list[tuple[dict[str, str], list[str]]] = [
     ({"quorate_trouble": "1x60"}, ["KeepsFailing"]),
     ({"quorate_states_dropped_total": "0x50 1x9"}, ["StateDropped"]),
     ({"quorate_states_dropped_total": "3x60"}, []),
+    ({"quorate_states_dropped_lately": "_x50 1x9"}, ["StateDropped"]),  # before the first scrape
+    (
+        {"quorate_states_dropped_lately": "0x50 1x9", "quorate_states_dropped_total": "0x50 1x9"},
+        ["StateDropped"],
+    ),
+    ({'quorate_states_dropped_lately{job="quorate", reason="exit"}': "1x60"}, []),
+    (GONE | NO_DISK, ["ParkedStatesGone"]),
+    (GONE, []),
+    (GONE | NO_DISK | {"quorate_states_parked": "0x28 2 0 stale"}, []),
+    (GONE | NO_DISK | {"quorate_ready": VANISHES}, []),  # it could save them as it stopped
     ({"quorate_pool_failing": "1x60"}, ["PoolFailing"]),
     ({"quorate_pool_failing": "1 0 0 0 " * 16}, ["PoolFailing"]),  # its calls are rare
     ({"quorate_pool_failing": "0x30 1 1 0x27"}, []),
