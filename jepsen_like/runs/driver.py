@@ -51,6 +51,7 @@ class Body(ABC):
     goals: Sequence[GoalEvent] = ()
     command = ""
     timing: Timing | None = None  # if not that of the preset
+    states: str | None = None  # if not the default of the store
     covers = False  # the record has the coverage
     explains = False  # the record has the nodes' logs and, unless the run is valid, the stories of objects
 
@@ -166,6 +167,7 @@ class Run(Generic[B_co]):
             members=spec.members,
             spares=spec.spares,
             store=spec.store,
+            states=self.body.states,
             preset=spec.preset,
             timing=self.body.timing,
             order=spec.order,

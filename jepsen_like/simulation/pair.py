@@ -4,6 +4,7 @@ Its stores are in memory, and outlive both nodes. Nothing fails by itself, so se
 """
 
 import asyncio
+from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
 from typing import Any, Self, TypeVar
 
@@ -14,12 +15,14 @@ from quorate.consensus.state.commands import TTL_LIMIT_S
 from quorate.core import LinkConfig, Links, Runtime
 from quorate.core.authentication.cookie import keys_of
 from quorate.node import Node
+from quorate.registry.states.layout import COORDINATION, TABLES, VOTERS
 
 from .clock import SimClock
 from .hosts import SimNode
 from .loop import Group
 from .resting import RestingClock
 from .simulation import COOKIE, Simulation
+from .state_limits import BucketSizes, RaftAdvice, VoterLimits, require_states
 from .state_tables import SimStates
 from .tables import Tables
 
@@ -52,9 +55,10 @@ class _Node(SimNode):
 
 
 class Pair(Simulation):
-    """It needs a `RestingLoop`. No node runs before `open`."""
+    """It needs a `RestingLoop`. No node runs before `open`. `states` are those of `Sandbox`."""
 
-    def __init__(self, exports: Sequence[Any], seed: int) -> None:
+    def __init__(self, exports: Sequence[Any], seed: int, states: str | None = None) -> None:
+        require_states(states)
         super().__init__(
             seed=seed,
             nodes=(CALLER, OWNER),
@@ -64,6 +68,8 @@ class Pair(Simulation):
             links=LINKS,
             start=False,
         )
+        self._states = states
+        self._sizes: BucketSizes = defaultdict(Counter)
 
     async def __aenter__(self) -> Self:
         await super().__aenter__()
@@ -93,10 +99,19 @@ class Pair(Simulation):
     def _make_node(self, group: Group, name: str, runtime: Runtime) -> Node:
         settings = self._settings | self._own_settings[name]
         node = _Node(
-            group, self.full(name), cookie=KEYS, runtime=runtime, states=SimStates(self._ask), **settings
+            group, self.full(name), cookie=KEYS, runtime=runtime, states=self._state_store(), **settings
         )
         node.backend = self._backend
         return node
+
+    def _state_store(self) -> SimStates | None:
+        if self._states == COORDINATION:
+            return None
+        if self._states == VOTERS:
+            return VoterLimits(self._ask)
+        if self._states == TABLES:
+            return SimStates(self._ask)
+        return RaftAdvice(self._ask, self._sizes)
 
     async def _ask(self, call: str, work: Callable[[Tables], T]) -> T:
         await asyncio.sleep(0)

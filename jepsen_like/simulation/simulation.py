@@ -14,6 +14,7 @@ from quorate.jepsen_like.simulation.disk import SimDisk
 from quorate.node import Node
 from quorate.presets import Preset
 from quorate.registry.durable.convoy import ConvoyCell
+from quorate.registry.states.layout import VOTERS
 
 from .children import SimChild
 from .clock import SimClock, WorldClock
@@ -26,6 +27,7 @@ from .links import LinkState
 from .loop import Group, SimLoop
 from .network import HostNetwork, SimNetwork
 from .runners import Runners
+from .state_limits import require_states
 from .tape import Tape
 from .trace import Trace
 
@@ -99,6 +101,8 @@ class Simulation:
     keeps the lines of the trace (`sim.trace.lines`), `record` the random draws (`sim.tape.draws`). With `start=False`,
     no node runs until `restart`.
 
+    `states` is "coordination" (the default) or "voters". With `store="sql"`, it can only be "tables".
+
     With `store="sql"`, the log is in `sim.database`, and no node keeps it. The seed decides the database's latency, whether
     it notifies, and whether the first node has a disk.
 
@@ -132,6 +136,7 @@ class Simulation:
         exports: Sequence[Any] = (),
         snapshot_after_bytes: int | None = None,
         store: str = "raft",
+        states: str | None = None,
         order: Literal["fifo", "seeded"] = "fifo",
         start: bool = True,
         trace: bool = False,
@@ -144,6 +149,7 @@ class Simulation:
         if min(members, spares) < 0 or members + spares >= len(names):
             raise ConfigError(f"{members} members and {spares} spares leave no voter")
         self.has_database = store == SQL
+        require_states(states, has_database=self.has_database)
         if self.has_database:
             if spares:
                 raise ConfigError("the store in a database has no voters, so it has no spares")
@@ -162,6 +168,8 @@ class Simulation:
             "snapshot_after_bytes": snapshot_after_bytes or SNAPSHOT_AFTER_BYTES,
             "store": store,
         }
+        if states == VOTERS:  # each of the others is the default of its store
+            self._settings["states"] = states
         self._own_settings: dict[str, dict[str, Any]] = {name: {} for name in names}
         self._order = order
         self._start = start

@@ -23,6 +23,8 @@ from quorate.jepsen_like.runs.campaign import parse_seeds, quiet
 from quorate.jepsen_like.runs.driver import WARM_UP_S
 from quorate.jepsen_like.runs.spec import TIME_S, RunSpec
 from quorate.jepsen_like.simulation import NotSimulated
+from quorate.jepsen_like.simulation.simulation import SQL
+from quorate.jepsen_like.simulation.state_limits import require_states
 
 from .mistakes import kinds_text, require_list
 from .reports import Reports, fail, hints, naming_seed, reasons
@@ -50,6 +52,7 @@ def sim_test(
     spares: int = ...,
     preset: str = ...,
     store: str = ...,
+    states: str | None = ...,
     goals: Collection[str] | None = ...,
     shrink_s: float = ...,
     fault_s: float | None = ...,
@@ -70,6 +73,7 @@ def sim_test(
     spares: int = 0,
     preset: str = "lan",
     store: str = "raft",
+    states: str | None = None,
     goals: Collection[str] | None = None,
     shrink_s: float = 10.0,
     fault_s: float | None = None,
@@ -81,7 +85,7 @@ def sim_test(
     pytest's fixtures, which all seeds share. It fails by raising, or by returning verdicts that are not valid.
 
     `faults` selects kinds of random faults ("partition,kill" or a list of these; "none"), or lists the faults. They are injected during the
-    first `time_s` simulated seconds of the test. `nodes`, `exports`, `members`, `spares`, `preset` and `store` are those of
+    first `time_s` simulated seconds of the test. `nodes`, `exports`, `members`, `spares`, `preset`, `store` and `states` are those of
     `Simulation`. All goals in the test and the exports must be reached by some seed, or only those that `goals` names.
 
     Most random faults hit owners and holders. `fault_s` sets the length of each, in seconds. If a goal is missed, the seeds run again
@@ -98,6 +102,7 @@ def sim_test(
         raise ConfigError("a sim_test needs at least one seed")
     spec = RunSpec(nodes=nodes, time_s=time_s, members=members, spares=spares, preset=preset, store=store)
     spec = replace(spec, aim="both", fault_s=fault_s)
+    require_states(states, has_database=store == SQL)
     require_list("exports", exports)
     if goals is not None:
         require_list("goals", goals)
@@ -132,7 +137,8 @@ def sim_test(
             def body(given: Mapping[str, object]) -> Awaitable[object]:
                 return function(*args, **fixtures, **{name: given[name] for name in given if name in named})
 
-            scenario = Scenario(request.node.name, body, spec, exports, (Exception, pytest.fail.Exception))
+            failures = Exception, pytest.fail.Exception
+            scenario = Scenario(request.node.name, body, spec, exports, failures, states)
             search = _Search(request, scenario, shrink_s)
             search.run(own_seeds, Goals(declared(function, *exports)), goals)
             if require_hooks:

@@ -35,15 +35,20 @@ class Sandbox(SyncClient):
     results and errors pass through the codec. Time stands still between calls, and each call takes a few milliseconds.
     It begins at `now`, which needs a time zone. `seed` decides the random numbers.
 
+    `states` names the state store whose limits apply to `Durable` classes: "coordination" (the default of Raft and etcd), "voters", or
+    "tables" for any database. Without it, a write of any size is stored, and one that is too large for Raft gets `[advice]`.
+
     As in a `Simulation`, the objects' code sees that time in `datetime.now()`, and raises `NotSimulated` for a real socket.
     """
 
-    def __init__(self, *exports: Any, now: datetime | None = None, seed: int = 0) -> None:
+    def __init__(
+        self, *exports: Any, now: datetime | None = None, seed: int = 0, states: str | None = None
+    ) -> None:
         if now is not None and (not isinstance(now, datetime) or now.tzinfo is None):
             raise ConfigError(f"now must be a datetime with a time zone, not {now!r:.100}")
         if any(isinstance(one, list | tuple) for one in exports):
             raise ConfigError("a Sandbox takes each export as an argument: write Sandbox(*exports)")
-        self._pair = Pair(exports, seed)
+        self._pair = Pair(exports, seed, states)
         self._offset_s = 0.0 if now is None else now.timestamp() - EPOCH_S
         self._steps: Steps | None = None
 

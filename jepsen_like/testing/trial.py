@@ -44,6 +44,7 @@ class Scenario:
     spec: RunSpec
     exports: Sequence[Any] = ()
     failures: tuple[type[BaseException], ...] = (Exception,)
+    states: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,6 +107,7 @@ class _TestBody(Body):
 
     def __init__(self, scenario: Scenario, spec: RunSpec) -> None:
         self.name, self.exports = scenario.name, scenario.exports
+        self.states = scenario.states
         plan = spec.random_faults(exports=self.exports) if spec.plan is None else spec.plan
         self.spec = replace(spec, plan=plan, order="seeded" if spec.seed % 2 else "fifo")
         self.warnings: tuple[str, ...] = ()
