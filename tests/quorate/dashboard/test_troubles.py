@@ -123,6 +123,14 @@ class Unborn(quorate.Durable, name="Unborn"):
         pass
 
 
+class Leaky(quorate.Singleton[int], name="Leaky"):
+    def take_over(self, state):
+        pass
+
+    def hand_over(self):
+        raise OSError("no state")
+
+
 @quorate.only_one("mail/poller")
 async def orphan(own):
     await asyncio.Event().wait()
@@ -154,6 +162,18 @@ async def listed(operator, after_s=4):
     }
     assert all(one["cure"] for one in found.values()) and "secret" not in repr(samples)
     return found
+
+
+@operating(Leaky)
+async def test_a_state_that_a_deploy_has_dropped_is_listed_after_it(sim, operator):
+    leaky = quorate.Name(Leaky, "bucket")
+    await sim.start(VIEWER, sim.node(VIEWER).singletons.get(leaky, pin=sim.full("b")))
+    await sim.run_for(2)
+    await sim.stop("b")
+    sim.restart("b")
+    (one,) = (await listed(operator, 15)).values()
+    assert one["title"] == "a state of Leaky was dropped (hand_over)"
+    assert sim.full("b") in one["nodes"]  # the move back to its pin drops another
 
 
 @operated
