@@ -18,6 +18,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Self
+from urllib.parse import unquote
 
 from quorate.core.errors import ConfigError
 from quorate.core.runtime.real import file_stamp, tls_context
@@ -167,9 +168,14 @@ def misnamed(certificate: Mapping[str, Any], node: str) -> str:
         for kind, value in certificate.get("subjectAltName", ())
         if kind == "URI" and value.startswith(SCHEME)
     ]
-    if any(_matches(pattern, node) for pattern in patterns):
+    if any(_matches(pattern, node) or _matches(_unescaped(pattern), node) for pattern in patterns):
         return ""
     return f"names {', '.join(patterns) or 'no node'}, not {node}"
+
+
+def _unescaped(pattern: str) -> str:
+    """A CA may escape characters of a URI. Those that are written in Go turn a `*` before the `@` into `%2A`."""
+    return "@".join(unquote(part).replace("@", "%40") for part in pattern.split("@"))
 
 
 def _matches(pattern: str, node: str) -> bool:

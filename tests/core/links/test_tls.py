@@ -173,6 +173,10 @@ def test_the_certificate_of_another_node_is_refused_in_both_directions(tmp_path:
         ("quorate://web@10.0.0", False),
         ("quorate://eb@10.0.0.7", False),
         ("quorate://w.b@10.0.0.7", False),
+        ("quorate://w%2A@*", True),  # as a CA in Go writes it
+        ("quorate://w%2a@10.0.%2A", True),
+        ("quorate://x%2A@*", False),
+        ("quorate://web%4010.0.0.7", False),
         ("quorate://*", False),
         ("web@10.0.0.7:9101", False),
     ],
