@@ -9,7 +9,7 @@ from asyncio.subprocess import SubprocessStreamProtocol
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from contextvars import Context
-from functools import partial
+from functools import partial, update_wrapper
 from subprocess import Popen
 from typing import Any, Protocol
 
@@ -108,7 +108,7 @@ class Command(BlockOffshoots):
         self.pid = pid
         if command is not None:
             for name in _POPEN_WAITS:
-                setattr(command, name, partial(self._wait_in_thread, command, getattr(command, name)))
+                _replace(command, name, partial(self._wait_in_thread, command, getattr(command, name)))
         if self._in_thread:
             self._on_loop(self._block.keep, self)
         else:
@@ -126,14 +126,14 @@ class Command(BlockOffshoots):
         ):
             source = getattr(protocol, stream)
             if (wait := getattr(source, method, None)) is not None:
-                setattr(source, method, partial(self._wait, stream, wait, takes_requests))
+                _replace(source, method, partial(self._wait, stream, wait, takes_requests))
             if (read := getattr(source, "read", None)) is not None:
-                source.read = partial(self._read, read)
+                _replace(source, "read", partial(self._read, read))
         return _Transport(transport, partial(self._wait, "exit", transport._wait, lambda: False))
 
-    def _read(self, read: Callable[[int], Awaitable[bytes]], n: int = -1) -> Awaitable[bytes]:
+    async def _read(self, read: Callable[[int], Awaitable[bytes]], n: int = -1) -> Any:
         """A read of the whole output waits for the command's end. `communicate` does that."""
-        return read(n) if n >= 0 else self._wait("exit", read, lambda: False, n)
+        return await (read(n) if n >= 0 else self._wait("exit", read, lambda: False, n))
 
     async def _wait(
         self, kind: str, wait: Callable[..., Awaitable[Any]], shared: Callable[[], bool], *args: Any
@@ -177,6 +177,11 @@ class _Transport:
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._transport, name)
+
+
+def _replace(target: object, method: str, observer: Callable[..., Any]) -> None:
+    """Libraries inspect what they are given. So the observer has the method's name and signature, and must be `async` if that is."""
+    setattr(target, method, update_wrapper(observer, getattr(target, method)))
 
 
 def _has_room(pipe: asyncio.WriteTransport | None) -> bool:
