@@ -12,16 +12,21 @@ from typing import Any
 from quorate.core import ConfigError
 from quorate.jepsen_like.workloads import Outcome, RunContext
 
-from .outcomes import outcome_of
+from .outcomes import explain_error, outcome_of
 
 _PORTS = {"port": 0, "port2": 2, "port3": 3}  # their numbers in `RunContext.address`
 _PLACEHOLDER = re.compile(r"\{(\w*)\}")
 
+_OF_HTTPX = ("TimeoutException", "NetworkError", "RemoteProtocolError")
 _NO_REPLY = {
     "builtins": ("ConnectionError", "TimeoutError"),
     "asyncio": ("IncompleteReadError",),
     "http": ("IncompleteRead",),
-    "httpx": ("TimeoutException", "NetworkError", "RemoteProtocolError"),
+    "httpx": _OF_HTTPX,
+    "httpx2": _OF_HTTPX,
+    "httpcore": _OF_HTTPX,
+    "httpcore2": _OF_HTTPX,
+    "urllib3": ("ProtocolError", "TimeoutError"),
     "aiohttp": ("ClientConnectionError", "ClientPayloadError"),
     "requests": ("ConnectionError", "Timeout", "ChunkedEncodingError"),
 }
@@ -52,15 +57,15 @@ def url_of(template: str, context: RunContext, node: str) -> str:
 
 async def outcome_of_requests(operation: Awaitable[Any]) -> Outcome:
     """`outcome_of` for HTTP. Even a refused connection is "info", because an earlier request of the operation may have arrived."""
-    try:
-        return await outcome_of(operation)
-    except Exception as error:
-        status = _status_of(error)
-        if status in _UNAVAILABLE:
-            return "info", {"error": f"HTTP {status}"}
-        if _lacks_a_reply(error):
-            return "info", {"error": type(error).__name__}
-        raise
+    return await outcome_of(operation, _explain)
+
+
+def _explain(error: Exception) -> Outcome | None:
+    if (outcome := explain_error(error)) is not None:
+        return outcome
+    if (status := _status_of(error)) in _UNAVAILABLE:
+        return "info", {"error": f"HTTP {status}"}
+    return ("info", {"error": type(error).__name__}) if _lacks_a_reply(error) else None
 
 
 def _status_of(error: Exception) -> object:
@@ -71,7 +76,7 @@ def _status_of(error: Exception) -> object:
 
 def _lacks_a_reply(error: Exception) -> bool:
     reason = getattr(error, "reason", None)
-    if isinstance(reason, OSError):  # urllib wraps the socket's error
+    if isinstance(reason, Exception):  # urllib and urllib3 wrap the cause
         error = reason
     if isinstance(error, OSError) and error.errno in (EHOSTUNREACH, ENETUNREACH):
         return True

@@ -8,10 +8,12 @@ from urllib.error import HTTPError
 import httpx
 import pytest
 
+from quorate import NoQuorum
 from quorate.core import ConfigError
 from quorate.jepsen_like.real.cluster import runs_a_program
 from quorate.jepsen_like.real.spec import RealSpec
 from quorate.jepsen_like.runs.runner import RunSpec, run
+from quorate.jepsen_like.testing.outcomes import outcome_of
 from quorate.jepsen_like.testing.web import outcome_of_requests
 from tests.jepsen_like.real.rooms import Visits
 
@@ -97,3 +99,24 @@ def test_a_run_without_a_web_server_is_refused() -> None:
         runs_a_program(RealSpec(f"{__name__}:WebVisits"))
     with pytest.raises(ConfigError, match="the simulation runs no web server"):
         run(RunSpec(f"{__name__}:WebVisits", nodes=1, faults="none", time_s=1.0))
+
+
+async def raising(error):
+    raise error
+
+
+@pytest.mark.parametrize("package", ["httpx2", "httpcore"])
+def test_the_relatives_of_httpx_lose_replies_as_it_does(package):
+    error = type("NetworkError", (Exception,), {"__module__": package})()
+    assert asyncio.run(outcome_of_requests(raising(error))) == ("info", {"error": "NetworkError"})
+
+
+@pytest.mark.parametrize(
+    ("classify", "error"),
+    [(outcome_of_requests, httpx.ReadError("killed")), (outcome_of, NoQuorum("nothing happened"))],
+)
+def test_a_task_group_has_an_unknown_outcome_if_faults_explain_all_its_errors(classify, error):
+    group = ExceptionGroup("outer", [ExceptionGroup("inner", [error]), TimeoutError()])
+    assert asyncio.run(classify(raising(group))) == ("info", {"error": type(error).__name__})
+    with pytest.raises(ExceptionGroup):
+        asyncio.run(classify(raising(ExceptionGroup("with a bug", [error, KeyError("bug")]))))
