@@ -37,6 +37,7 @@ from quorate.presets import Preset
 from .checking import told
 from .results import Keep, Result, Which
 from .runner import RunSpec, run
+from .saved_operations import check_operations
 from .spec import AFTER_S
 
 MAX_SEEDS = 1_000_000
@@ -83,6 +84,7 @@ def check_spec(spec: RunSpec) -> None:
             f"a simulated run has at most {MAX_OPERATIONS:,} operations, but {spec.rate:,} per second for "
             f"{spec.time_s:g} s and {AFTER_S:g} s after the faults are more: lower the rate or the time"
         )
+    check_operations(spec)
     spec.settled()
 
 

@@ -44,7 +44,7 @@ _WHOLE = ("nodes", "members", "spares", "seed", "attempt", "client")
 _TYPES: Mapping[str, tuple[str, tuple[type, ...]]] = {
     **dict.fromkeys(_WHOLE, ("a whole number", (int,))),
     **dict.fromkeys(("time_s", "rate", "at_s"), ("a number", (int, float))),
-    **dict.fromkeys(("workload", "faults", "preset", "store", "aim"), ("a string", (str,))),
+    **dict.fromkeys(("workload", "faults", "preset", "store", "aim", "f"), ("a string", (str,))),
     "snapshot_after_bytes": ("a whole number or null", (int, type(None))),
     "fault_s": ("a number or null", (int, float, type(None))),
     "watchdog": ("true or false", (bool,)),
@@ -216,7 +216,7 @@ class RunSpec:
             if "operations" in record:
                 record["operations"] = tuple(PlannedOp.from_json(each) for each in record["operations"])
                 for each in record["operations"]:
-                    _check_types({"at_s": each.at_s, "client": each.client})
+                    _check_types({"at_s": each.at_s, "client": each.client, "f": each.f})
             return cls(**record)
         except (ValueError, TypeError, OverflowError, QuorateError) as error:
             raise ConfigError(f"this is not a saved run: {error}") from error
