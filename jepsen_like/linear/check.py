@@ -58,6 +58,7 @@ class LinearResult:
 
     `steps` is the number of configurations tried, and `states` the largest number of them held in memory.
     `explain_steps` were spent on slices and windows. `ignored` counts the operations that were left out.
+    `undecided` are the keys for which no order was found or ruled out, because the budget was used up, or another key was invalid first.
     The result is true only if its verdict is valid.
     """
 
@@ -67,6 +68,7 @@ class LinearResult:
     states: int = 0
     explain_steps: int = 0
     ignored: tuple[Ignored, ...] = ()
+    undecided: tuple[str | None, ...] = ()
 
     def __bool__(self) -> bool:
         return self.verdict.valid
@@ -117,6 +119,7 @@ def check_linearizable(
         states,
         sum(search.explain_steps for search in searches.values()),
         _ignored(recorded, model),
+        tuple(key for key, search in searches.items() if search.outcome is None),
     )
 
 

@@ -25,6 +25,7 @@ def document(file: Path, model: str, rules: str, result: LinearResult) -> dict[s
         **verdict,
         "windows": [asdict(window) for window in result.windows],
         "ignored": [asdict(one) for one in result.ignored],
+        "undecided": list(result.undecided),
         "steps": result.steps,
         "states": result.states,
     }
@@ -37,6 +38,10 @@ def print_result(file: Path, rules: str, history: History, result: LinearResult)
         out.print(printable(f"{verdict.summary}, rules {rules}"))
     for problem in verdict.problems[len(result.windows) :]:  # those with a window are printed below
         out.print(printable(problem))
+    if result.undecided and verdict.outcome == "invalid":  # otherwise they are among the problems
+        count, keys = len(result.undecided), ", ".join(map(str, result.undecided))
+        text = f"{count:,} key{'s' * (count != 1)} left undecided after the first error, and may be invalid too: {keys}"
+        out.print(printable(text))
     if total := sum(one.count for one in result.ignored):
         out.print(f"ignored {total:,} operation{'s' * (total != 1)}:")
     for one in result.ignored:

@@ -140,6 +140,7 @@ def test_json_is_one_document(bad: str, capsys: pytest.CaptureFixture[str]) -> N
         "summary": f"entry 5: {why} (3 answered operations, model cas-register)",
         "problems": [f"entry 5: {why}"],
         "ignored": [],
+        "undecided": [],
         "windows": [{"key": None, "indices": [0, 3, 4, 5], "culprit": 5, "why": why}],
     }
 
@@ -273,3 +274,20 @@ def test_without_a_command_it_shows_what_there_is(capsys: pytest.CaptureFixture[
 def test_other_commands_do_not_load_the_checkers() -> None:
     script = "import sys, quorate.cli.app; sys.exit(any('linear' in name for name in sys.modules))"
     assert subprocess.run([sys.executable, "-c", script], check=False).returncode == 0
+
+
+@pytest.mark.long
+def test_the_keys_that_are_left_undecided_after_an_error_are_listed(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    get = '{:process 99, :type :invoke, :f :get, :key "j"}\n{:process 99, :type :ok, :f :get, :key "j", :value "x"}\n'
+    events = [
+        f'{{:process {n}, :type {kind}, :f :put, :key "k", :value "{n}"}}\n'
+        for n in range(5000)
+        for kind in (":invoke", ":ok")
+    ]
+    path = written(tmp_path, get + "".join(events))
+    assert check(path, "--model", "kv") == VERDICT_CODES["invalid"]
+    assert "1 key left undecided after the first error, and may be invalid too: k" in capsys.readouterr().out
+    assert check(path, "--model", "kv", "--json") == VERDICT_CODES["invalid"]
+    assert json.loads(capsys.readouterr().out)["undecided"] == ["k"]
