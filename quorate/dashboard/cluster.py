@@ -326,7 +326,7 @@ class Cluster:
         )
         for node in lost[:LISTED]:
             at, count, partitions = losses[node]["at"], losses[node]["moved"], losses[node].get("partitions")
-            moved = placed(count, partitions, "") if partitions else f"{count:,}"
+            moved = placed(count, partitions) if partitions else f"{count:,}"
             text = f"{self.short(node)} {losses[node]['kind']} {time_of(at, self.now, utc_offset_s)}"
             yield text + f", {moved} moved" * bool(count), self.level(node) != CRITICAL
         if len(lost) > LISTED:

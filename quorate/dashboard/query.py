@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Self
 
+from quorate.consensus import KEY_LIMIT_BYTES
 from quorate.core import ConfigError
 
 VIEWS = {
@@ -25,7 +26,8 @@ ORDERS = {
     "jobs": ("state", "next", "name"),
     "processes": ("mailbox", "time", "memory"),
 }
-TEXT_LIMIT = 4096  # characters of a parameter
+# Characters of a parameter. An id has two digits for each character of a key's text, which has up to four for each byte of the key.
+TEXT_LIMIT = 9 * KEY_LIMIT_BYTES
 DAY_S = 24 * 3600
 
 
@@ -53,10 +55,13 @@ class Query:
     def parse(cls, given: Mapping[str, str]) -> Self:
         """Read the parameters of a URL. Raises `ConfigError`."""
         texts = {
-            name: given[name][:TEXT_LIMIT]
+            name: given[name]
             for name in ("view", "filter", "order", "open", "node", "kind", "after")
             if name in given
         }
+        for name, text in texts.items():
+            if len(text) > TEXT_LIMIT:  # a shortened id would stand for another name
+                raise ConfigError(f"{name} has {len(text):,} characters, over the limit of {TEXT_LIMIT:,}")
         try:
             numbers = {
                 name: int(given[name]) for name in ("offset", "limit", "utc_offset_s") if name in given

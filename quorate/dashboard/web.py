@@ -39,7 +39,7 @@ from .updates import Updates
 log = logging.getLogger("quorate.dashboard")
 
 STATIC = Path(__file__).with_name("static")
-BODY_LIMIT_BYTES = 16 * 1024
+BODY_LIMIT_BYTES = 64 * 1024  # an action has an id, and the name that confirms it
 HEADERS = {
     "content-security-policy": (
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; "

@@ -283,7 +283,7 @@ async def test_partitions_are_never_called_singletons(sim: Simulation, operator:
     sim.kill("b")
     assert f"{both} on a suspect node" in await operator.says()
     await sim.run_for(8)
-    assert (await operator.says()).endswith(f", {both} moved")
+    assert (await operator.says()).endswith(f", {both} of entities moved")
     events = await operator.events()
     assert f"{both} of entities moved from b to a, c: the session of b ended" in events
     assert not any("singletons" in event for event in events)

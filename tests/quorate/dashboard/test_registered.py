@@ -6,9 +6,9 @@ import json
 import pytest
 from rich.console import Console
 
-from quorate import GenServer
+from quorate import ConfigError, GenServer
 from quorate.dashboard.names import Names
-from quorate.dashboard.query import Query
+from quorate.dashboard.query import TEXT_LIMIT, Query
 from quorate.dashboard.terminal import Drawing
 from quorate.jepsen_like import Simulation
 from quorate.metrics import NodeCollector
@@ -109,3 +109,19 @@ async def test_pause_and_resume_restart_a_singleton_that_hangs(sim: Simulation, 
         await ledger.call(Ledger.post)
 
     await sim.start(VIEWER, cure())
+
+
+@operated
+async def test_the_longest_name_is_opened_from_a_url(sim: Simulation, operator: Operator) -> None:
+    async def hold() -> None:
+        await sim.node("b").registry.register("x" * 4080, await sim.node("b").start(Room))
+
+    await sim.start("b", hold())
+    (row,) = (await operator.data("names"))["rows"]
+    query = Query.parse({"view": "names", "open": row["id"]})
+    assert (await operator.data("names", open=query.open))["open"]["name"] == "x" * 4080
+
+
+def test_an_id_is_never_cut_to_that_of_another_name() -> None:
+    with pytest.raises(ConfigError, match="over the limit"):
+        Query.parse({"open": "00" * TEXT_LIMIT})

@@ -123,7 +123,7 @@ async def test_invalid_requests_are_told_what_is_wrong() -> None:
             assert (await client.get(f"/ops/view?{query}")).status_code == 200
         for body in (b"", b"[]", b'{"action": 1}', b'{"why": "\\ud800"}', b"[" * 10_000, b"{}"):
             assert (await client.post("/ops/actions", content=body, headers=OWN)).status_code == 400
-        assert (await client.post("/ops/actions", content=b" " * 20_000, headers=OWN)).status_code == 413
+        assert (await client.post("/ops/actions", content=b" " * 70_000, headers=OWN)).status_code == 413
         assert (await client.get("/ops/static/%2e%2e/web.py")).status_code == 404
 
 
