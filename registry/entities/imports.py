@@ -27,6 +27,8 @@ async def carry_out(shard: Home, key: bytes, args: tuple[Any, ...], *, runs: boo
             return ["refused", "the entity has only a checkpoint. Call it first, or delete it"]
         kernel = shard.site.kernel
         outcome, changes = await plan(order, shard.kind, parts, kernel.codec, kernel.config.message_elements)
+        if changes and order.dry_run:
+            await shard.stored().require_room(key, changes)
     except RecursionError:
         return ["refused", TOO_DEEP]
     except Exception as error:  # noqa: BLE001 -- a line may have anything, and the user's checks may raise anything

@@ -17,6 +17,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from functools import partial
 
 from quorate.consensus import KEY_LIMIT_BYTES, OPS_LIMIT, Delete, Get, Op, Put, Store, unchanged
+from quorate.consensus.state.commands import COMMAND_LIMIT_BYTES
 from quorate.core import QuorateError, TooLarge, slices
 from quorate.registry.records.keys import PARTS, sized, too_long
 from quorate.registry.records.txn_groups import TxnGroups
@@ -140,6 +141,22 @@ class CoordinationStates:
             }:
                 await self._write(owner, key, fence, partial(self._delete_replies, state, deleted))
 
+    async def require_room(self, owner: bytes, key: bytes, changes: Changes) -> None:
+        """Raises the `TooLarge` that `save` would raise, and writes nothing."""
+        state, size_bytes = _head(owner) + sized(key), 0
+        _require_short(owner, key)
+        for path, own in (await _split(state, changes))[0].items():
+            records = self._store.peek_range(path).value
+            ops = buckets.as_rows(path, records, own) if records and len(changes) <= ROWS_LIMIT else None
+            if ops is None:
+                # `save` moves the kept replies out of a bucket before it gives up.
+                replies = dict.fromkeys(part for part in buckets.parts_in(records) if part.startswith(REPLY))
+                ops = buckets.rewritten(path, records, replies | own)
+            size_bytes += sum(len(op.key) + len(op.value) for op in ops if isinstance(op, Put))
+            await asyncio.sleep(0)
+        if size_bytes > COMMAND_LIMIT_BYTES:
+            raise buckets.too_large("one change would rewrite", size_bytes, COMMAND_LIMIT_BYTES)
+
     async def _write(
         self, owner: bytes, key: bytes, fence: Fence, step: Callable[[], Awaitable[Step]] | None
     ) -> None:
@@ -164,11 +181,7 @@ class CoordinationStates:
             try:
                 result = await self._groups.txn(self._store.session.id, [guard], then, [Get(head)])
             except TooLarge as error:
-                if (excess_bytes := len(head + sized(key)) + 1 - KEY_LIMIT_BYTES) > 0:
-                    name = key or owner.removeprefix(REMINDERS)
-                    raise too_long(
-                        name, excess_bytes, " for a state or reminders in the coordination store"
-                    ) from None
+                _require_short(owner, key)
                 raise buckets.too_large(
                     "one change would rewrite", error.size_bytes, error.limit_bytes
                 ) from None
@@ -288,3 +301,9 @@ def _head(owner: bytes) -> bytes:
 def _end(key: bytes, start: int) -> int:
     """Where the `sized` part of a key ends that begins at `start`."""
     return start + 2 + int.from_bytes(key[start : start + 2], "big")
+
+
+def _require_short(owner: bytes, key: bytes) -> None:
+    if (excess_bytes := len(_head(owner) + sized(key)) + 1 - KEY_LIMIT_BYTES) > 0:
+        name = key or owner.removeprefix(REMINDERS)
+        raise too_long(name, excess_bytes, " for a state or reminders in the coordination store") from None

@@ -379,6 +379,11 @@ class Owned:
     def is_in_coordination_store(self) -> bool:
         return isinstance(self._home.states, CoordinationStates)
 
+    async def require_room(self, key: bytes, changes: Changes) -> None:
+        """Raises `TooLarge` if the store's limits would refuse this save. Only a write shows whether a database refuses a row."""
+        if not isinstance(states := self._home.states, CheckedStore):
+            await states.require_room(self.name, key, changes)
+
     def last_mark(self) -> list[Op]:
         """For the end of the ownership: what records its last change, unless the coordination store has that."""
         item = self._stores.store.peek(IN_USE + self.name).value

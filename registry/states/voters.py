@@ -221,6 +221,10 @@ class VoterStates:
         records = journal.records_of(sized(owner) + sized(key), changes) if changes else []
         await self._write(owner, fence, *records)
 
+    async def require_room(self, owner: bytes, key: bytes, changes: Changes) -> None:
+        """Raises the `TooLarge` that `save` would raise, and writes nothing."""
+        journal.records_of(sized(owner) + sized(key), changes)
+
     async def save_all(self, writes: Sequence[StateWrite]) -> Sequence[bool]:
         if self._size_bytes() >= journal.LIMIT_BYTES:
             return [False] * len(writes)

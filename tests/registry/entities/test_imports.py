@@ -477,3 +477,35 @@ def test_a_long_list_that_the_model_makes_too_large_is_refused_by_its_beginning(
     prices = ["9.90"] * 13_000 + ["1e99999"]  # encoding the last one would raise another error
     with pytest.raises(quorate.TooLarge, match="listed has more than"):
         asyncio.run(planned({"listed": prices}, ELEMENTS_LIMIT, Shop))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("states", "rows", "row_bytes", "fits"),
+    [
+        (None, 1, 1_100_000, False),
+        (None, 400, 10_000, False),
+        (None, 200, 10_000, True),
+        ("voters", 200, 10_000, False),
+        ("voters", 50, 10_000, True),
+    ],
+)
+def test_a_dry_run_knows_the_limits_of_the_store(states, rows, row_bytes, fits):
+    line = {"key": 1, "version": 0, "state": {f"part {at}": "x" * row_bytes for at in range(rows)}}
+
+    async def outcome(entities, dry_run):
+        try:
+            return await entities.import_state(line, create=True, dry_run=dry_run)
+        except ValueError as error:
+            assert "over the limit" in str(error)
+            return "refused"
+
+    async def main():
+        async with Simulation(nodes=1, exports=[Plain], start=False) as sim:
+            sim.configure("n1", states=states)
+            sim.restart("n1")
+            await sim.up("n1")
+            entities = sim.node("n1").entities(Plain)
+            return [await sim.start("n1", outcome(entities, dry_run)) for dry_run in (True, False)]
+
+    assert simulate(main) == ["created" if fits else "refused"] * 2
