@@ -2,6 +2,12 @@
 # For your own program, begin with this image, copy your modules to /app, and pass --export or --application.
 FROM python:3.12-slim
 
+# The base image decides the version.
+# hadolint ignore=DL3008
+RUN apt-get update \
+    && apt-get install --yes --no-install-recommends tini \
+    && rm -rf /var/lib/apt/lists/*
+
 WORKDIR /source
 COPY . .
 # The package is the local folder, so there is no version to pin.
@@ -17,5 +23,6 @@ VOLUME /data
 # The port of the node, and that of --metrics.
 EXPOSE 9101 9102
 # The node handles SIGTERM: it hands its singletons over before it exits.
-ENTRYPOINT ["quorate"]
+# tini passes that signal on. It also collects the orphans of ended subprocesses, which would stay as zombies.
+ENTRYPOINT ["tini", "--", "quorate"]
 CMD ["node", "--name", "node@127.0.0.1:9101", "--data-dir", "/data"]

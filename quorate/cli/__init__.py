@@ -30,6 +30,14 @@ def _run(given: list[str]) -> object:
     if given in ([], ["-h"], ["--help"]):  # these need neither the parser nor the library
         print(overview())
         return 0
+    if given in (
+        ["health"],
+        ["health", "--live"],
+    ):  # probes; loading the other commands would triple their cost
+        from .health import check_health
+
+        check_health(live="--live" in given)
+        return 0
     from typer.main import get_command
 
     from .app import app

@@ -6,14 +6,12 @@ from typing import Annotated, Any, cast
 import typer
 from typer.core import TyperGroup
 
-from quorate.core import ConfigError
-
 from . import connect, output
 from .backup import backup, recover, restore
 from .certs import certs_app
 from .dashboard import top, ui
 from .entities import entities
-from .failures import CommandFailed
+from .health import check_health
 from .jepsen import jepsen_app
 from .jobs import jobs_app
 from .members import members_app
@@ -141,7 +139,7 @@ def runner(
 @with_options
 def status(at: At = None, access: Access = ACCESS, json: Json = False) -> None:
     """Show a node, its store, its singletons, and what keeps failing."""
-    found = _expect(dict, connect.ask(at, "status", access=access), "status")
+    found = connect.expect(dict, connect.ask(at, "status", access=access), "status")
     if json:
         output.print_json(found)
     else:
@@ -159,13 +157,7 @@ def health(
     json: Json = False,
 ) -> None:
     """Check that a node is ready: it has a session, is up to date, and is not draining. Exit code 1 if not."""
-    found = _expect(dict, connect.ask(at, "health", access=access), "health")
-    if json:
-        output.print_json(found)
-    if not found.get("live" if live else "ready"):
-        raise CommandFailed(str(found.get("why")))
-    if not json:
-        typer.echo("live" if live else "ready")
+    check_health(live=live, at=at, access=access, json=json)
 
 
 @app.command()
@@ -177,7 +169,7 @@ def processes(
     json: Json = False,
 ) -> None:
     """List processes of a node, the longest mailboxes first."""
-    found = _expect(dict, connect.ask(at, "processes", limit, access=access), "processes")
+    found = connect.expect(dict, connect.ask(at, "processes", limit, access=access), "processes")
     if json:
         output.print_json(found)
     else:
@@ -249,7 +241,7 @@ def drain(
     if json:
         output.print_json(report)
         return
-    found = _expect(dict, report, "drain")
+    found = connect.expect(dict, report, "drain")
     output.say(output.drain_result(int(found.get("handed_over") or 0), found.get("left") or ()))
     if found.get("ends") is False:
         typer.echo("the node accepts no more singletons, and runs until its program stops it")
@@ -280,11 +272,3 @@ def demo(
             param_hint="--store",
         )
     raise typer.Exit(run_demo(plain=plain, as_json=json, store=store))
-
-
-def _expect(kind: type[Any], answer: object, op: str) -> Any:
-    if not isinstance(answer, kind):
-        raise ConfigError(
-            f"the node runs another version than this command: its reply to {op!r} has another format"
-        )
-    return answer

@@ -151,6 +151,15 @@ async def _ask_for_all(node: str | None, op: str, prefix: str, access: Access) -
                 return names
 
 
+def expect(kind: type[Any], answer: object, op: str) -> Any:
+    """Return the answer to `op`. Raises `ConfigError` if it has another type."""
+    if not isinstance(answer, kind):
+        raise ConfigError(
+            f"the node runs another version than this command: its reply to {op!r} has another format"
+        )
+    return answer
+
+
 def _another_version(node: str | None) -> ConfigError:
     return ConfigError(f"{node} runs another version than this command: use the command of that version")
 

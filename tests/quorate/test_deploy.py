@@ -203,3 +203,38 @@ def test_each_pod_meets_the_restricted_security_level(manifest):
             "allowPrivilegeEscalation": False,
             "capabilities": {"drop": ["ALL"]},
         }
+
+
+def test_the_image_has_an_init_program_that_collects_orphans() -> None:
+    text = (DEPLOY / "Dockerfile").read_text()
+    assert re.findall(r"^ENTRYPOINT (.*)", text, re.MULTILINE) == ['["tini", "--", "quorate"]']
+    assert re.search(r"apt-get install .* tini\b", text)
+
+
+PROBE = """
+import sys
+from quorate.cli import main
+code = main(sys.argv[1:])
+print(code, *sorted({"quorate.cli.app", "quorate.registry", "rich", "pydantic"} & set(sys.modules)))
+"""
+
+
+@pytest.mark.long
+def test_the_probes_load_neither_the_other_commands_nor_the_registry() -> None:
+    containers = [pod_of(manifest)["spec"]["containers"][0] for manifest in MANIFESTS]
+    probes = {
+        tuple(one[f"{kind}Probe"]["exec"]["command"])
+        for one in containers
+        for kind in ("liveness", "readiness")
+    }
+
+    async def printed() -> list[str]:
+        async with Node("a@127.0.0.1", cookie=COOKIE) as node:
+            await node.ready()
+            env = {**os.environ, "QUORATE_NODE": node.name, "QUORATE_COOKIE": COOKIE}
+            commands = [[sys.executable, "-c", PROBE, *words] for _, *words in sorted(probes)]
+            return [
+                await asyncio.to_thread(subprocess.check_output, one, env=env, text=True) for one in commands
+            ]
+
+    assert run(printed()) == ["ready\n0\n", "live\n0\n"]
