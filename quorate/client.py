@@ -24,13 +24,14 @@ from collections.abc import (
 )
 from contextlib import suppress
 from types import TracebackType
-from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, overload
 
 import quorate
 from quorate.consensus.engines.sql.port import Password
 from quorate.core import ConfigError, Entropy, GenServer, RealEntropy, Ref, ReplyStream, resolve_cookie
 from quorate.core.authentication.cookie import Cookie
 from quorate.core.authentication.tls import TLSArgument, resolve_tls
+from quorate.core.servers.ref import not_an_attribute
 from quorate.core.values.exports import declared, is_pool
 from quorate.registry import Name, Singleton, Topic
 from quorate.registry.description import description_of
@@ -136,6 +137,11 @@ class SyncRef(Generic[S_co]):
             return (await self._on(node)).stream(method, *args, **kwargs)
 
         return SyncStream(thread, thread.run(stream()))
+
+    if not TYPE_CHECKING:  # as in `Ref`
+
+        def __getattr__(self, name):
+            raise not_an_attribute(self, name, "ref.call")
 
     def within(self, timeout_s: float | None) -> "SyncRef[S_co]":
         """The same reference with another timeout for its calls, in seconds. None: no timeout."""

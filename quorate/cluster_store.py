@@ -35,7 +35,7 @@ from quorate.core import (
     Runtime,
 )
 from quorate.core.values.address import without_needless_brackets
-from quorate.core.values.passwords import only_scheme
+from quorate.core.values.passwords import only_scheme, refuse_missing_slashes
 
 if TYPE_CHECKING:
     from quorate.consensus import DataDir, MemberStore, MemoryStore, RaftStore
@@ -168,6 +168,7 @@ def chosen_engine(store: str | LogDatabase, voters: Sequence[str] | int, cluster
         return "raft"
     etcd = etcd_at(store) if isinstance(store, str) else None
     if isinstance(store, str) and etcd is None and store != "memory":
+        refuse_missing_slashes(store)
         raise ConfigError(
             f"unknown store {only_scheme(store)!r}: use raft, memory, pysyncobj, or an address such as "
             "etcd://10.0.0.1:2379/name, postgresql://db/app or sqlite://quorate.db"

@@ -20,6 +20,7 @@ from quorate.core.runtime.background import own_task
 from quorate.core.runtime.ports import Timer
 from quorate.core.values.frames import Internal
 from quorate.core.values.packing import pack, unpack
+from quorate.core.values.text import text_of_integer
 
 log = logging.getLogger("quorate.links")
 
@@ -41,8 +42,19 @@ def decode_request(payload: bytes) -> tuple[int, str, object]:
 
 
 def encode_reply(number: int, result: object) -> bytes:
-    """Raises `EncodeError` if `result` is not a plain value."""
-    return _pack([number, True, result], "the result")
+    """An integer beyond 64 bits is sent as text. Raises `EncodeError` if `result` is not a plain value."""
+    try:
+        return _pack([number, True, result], "the result")
+    except EncodeError:
+        return _pack([number, True, _with_integers_as_text(result)], "the result")
+
+
+def _with_integers_as_text(value: object) -> object:
+    if isinstance(value, list | tuple):
+        return list(map(_with_integers_as_text, value))
+    if isinstance(value, dict):
+        return {_with_integers_as_text(key): _with_integers_as_text(part) for key, part in value.items()}
+    return text_of_integer(value) if isinstance(value, int) and not -(2**63) <= value < 2**64 else value
 
 
 def encode_error(number: int, error: BaseException) -> bytes:

@@ -43,7 +43,7 @@ def report_crash(cell: Cell, error: BaseException) -> None:
     """Log that the code of a process raised `error`."""
     status, state = _status(cell, error)
     message = message_of(status, cell.last_message())
-    shown = "" if state is None else f"; state: {', '.join(f'{name}={text}' for name, text in state.items())}"
+    shown = "" if not state else f"; state: {', '.join(f'{name}={text}' for name, text in state.items())}"
     handling = "" if status.message is None else f"; last message: {message}"
     parent_info = cell.kernel.parents.get(cell.pid.serial)
     cell.log().error(

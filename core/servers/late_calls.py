@@ -16,6 +16,7 @@ from quorate.core.processes.kernel import Kernel
 from quorate.core.processes.refusals import LATE
 
 from .invocation import CallRejected, call_method
+from .repeats import name_whole_timeout
 
 UNTIL = " (with a deadline)"
 
@@ -83,7 +84,7 @@ async def call_until(ref: Target, method: Any, args: tuple[Any, ...], kwargs: Ma
     """`ref.call` for a method of a class that drops late calls."""
     kernel, timeout_s, name = ref._kernel, ref._timeout_s, method.__name__
     idempotent = getattr(method, "_quorate_idempotent", False)
-    call = ref.call
+    call, left_s = ref.call, timeout_s
     if timeout_s is not None:
         began, deadline = kernel.clock.monotonic(), kernel.clock.wall() + timeout_s
         try:
@@ -99,4 +100,8 @@ async def call_until(ref: Target, method: Any, args: tuple[Any, ...], kwargs: Ma
                     *(name, ref, left_s),
                 )
         call = ref.within(left_s).call
-    return await call(Variant(name, idempotent=idempotent), *args, **kwargs)
+    try:
+        return await call(Variant(name, idempotent=idempotent), *args, **kwargs)
+    except CallTimeout as error:
+        name_whole_timeout(error, left_s, timeout_s)
+        raise

@@ -220,6 +220,11 @@ class Ref(Generic[S_co]):
         """Lets a ref be a field of a pydantic model."""
         return {"type": "is-instance", "cls": cls}
 
+    if not TYPE_CHECKING:  # type checkers must go on reporting the mistake
+
+        def __getattr__(self, name):
+            raise not_an_attribute(self, name, "await ref.call")
+
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Ref) and self.pid == cast("Ref[GenServer]", other).pid
 
@@ -236,6 +241,14 @@ def method_name(method: object) -> str:
     if not isinstance(name, str):
         raise _not_a_method(method)
     return name
+
+
+def not_an_attribute(ref: object, name: str, call: str) -> AttributeError:
+    """The error for `ref.greet()`."""
+    text = f"{type(ref).__name__!r} object has no attribute {name!r}"
+    if not name.startswith("_"):
+        text += f". To call a method of the server, write `{call}(TheClass.{name})`"
+    return AttributeError(text)
 
 
 def _not_a_method(method: object) -> TypeError:

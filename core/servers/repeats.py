@@ -49,6 +49,14 @@ def is_break(error: BaseException) -> bool:
     return isinstance(error, NodeDown | CalleeExited | SaveInterrupted) and error.outcome == "unknown"
 
 
+def name_whole_timeout(error: QuorateError, left_s: float | None, timeout_s: float | None) -> None:
+    """An attempt had only `left_s` seconds of a call's time. Let its error name the timeout that the caller has set."""
+    if left_s is None or timeout_s is None or left_s == timeout_s:
+        return
+    if error.args and isinstance(text := error.args[0], str):
+        error.args = (text.replace(f" {left_s:g} s", f" {timeout_s:g} s"), *error.args[1:])
+
+
 @dataclass
 class Rule:
     """When a call is made again. This base class repeats after any error, up to `limit` times."""
@@ -104,6 +112,7 @@ async def repeat(
         try:
             return await attempt(left_s, again)
         except QuorateError as error:
+            name_whole_timeout(error, left_s, timeout_s)
             failures += rule.counts(error)
             again = rule.allows(error, failures)
             if again and (delay_s := min(rule.delay_s(failures), until - clock.monotonic())) > 0:

@@ -344,9 +344,15 @@ class Exports:
                 return None
             if (names := field_names_of(thing)) is not None:
                 return why_not_whole(thing, names)
+        elif (
+            runs_as(type(thing)) is not None
+            or isinstance(thing, Enum | Exception)
+            or field_names_of(type(thing))
+        ):
+            return f"export the class {type(thing).__qualname__}, not an instance of it"
         hint = ". To run a function, give it @quorate.only_one, @quorate.cron or @quorate.every, or export a quorate.Pool first"
         return (
-            "only GenServer and EventHandler classes, async def bodies, dataclasses, structs and models, named "
+            "only Singleton, Durable, GenServer and EventHandler classes, async def bodies, dataclasses, structs and models, named "
             "tuples, enums and exception types can be exported; for other classes, export quorate.register_type(...)"
         ) + hint * inspect.isfunction(thing)
 

@@ -2,6 +2,9 @@
 
 import re
 
+from quorate.core.errors import ConfigError
+
+_SCHEMES = "sqlite|postgres|postgresql|etcds?|rediss?"
 _KEYWORD = r"(?:password|passwd|pwd)\s*(?:=|%3[Dd])"
 # Where an address may have its password, within a message. A URL has lost a slash if it was taken for a path.
 _QUOTED = re.compile(
@@ -21,6 +24,12 @@ def only_scheme(text: str) -> str:
         return text
     scheme = re.match(r"[\w+]+(?::/+|//)", text)
     return f"{scheme[0] if scheme else ''}..."
+
+
+def refuse_missing_slashes(text: str) -> None:
+    """Raises `ConfigError` for an address such as sqlite:quorate.db. The message has only its scheme."""
+    if found := re.match(rf"\s*({_SCHEMES}):(?!//)", text):
+        raise ConfigError(f"the address {found[1]}:... lacks the two slashes of {found[1]}://")
 
 
 def without_password(address: str) -> str:

@@ -6,7 +6,7 @@ from dataclasses import fields, is_dataclass
 from itertools import islice, takewhile
 from typing import Any, TypeVar
 
-from quorate.core.errors import RemoteError
+from quorate.core.errors import QuorateError, RemoteError
 
 from .attachments import has_large
 
@@ -15,6 +15,7 @@ T = TypeVar("T")
 FRAMES_LIMIT = 50  # of a traceback
 _FIELDS = 16  # of a named tuple or a set, in which large bytes are looked for
 TEXT_LIMIT = 10_000  # characters of an exception's text
+REPR_LIMIT, OWN_ERROR_LIMIT = 200, 1_000
 
 
 def exception_parts(error: BaseException) -> tuple[str, str, str]:
@@ -56,8 +57,21 @@ def text_of(error: Exception) -> str:
         return type(error).__name__
 
 
-def safe_repr(value: object, limit: int = 200) -> str:
-    """`repr` for logs and messages, cut to `limit` characters. Never raises. It is fast even for a message of a gigabyte."""
+def text_of_integer(number: int) -> str:
+    """Decimal, or hexadecimal if Python refuses to convert so many digits."""
+    try:
+        return str(number)
+    except ValueError:
+        return hex(number)
+
+
+def safe_repr(value: object, limit: int | None = None) -> str:
+    """`repr` for logs and messages, cut to `limit` characters. Never raises. It is fast even for a message of a gigabyte.
+
+    The default limit is 200, or 1,000 for an error of this library, whose text ends with the cure.
+    """
+    if limit is None:
+        limit = OWN_ERROR_LIMIT if issubclass(type(value), QuorateError) else REPR_LIMIT
     try:
         text = repr(_Excerpt(limit).of(value))
     except BaseException as error:  # noqa: BLE001 -- the user's __str__ or __repr__ may raise anything

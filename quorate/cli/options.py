@@ -15,6 +15,7 @@ from quorate.consensus.engines.sql.address import database_at
 from quorate.consensus.engines.sql.port import LogDatabase
 from quorate.core import TLS, ConfigError, RealEntropy, resolve_cookie
 from quorate.core.authentication.tls import resolve_tls
+from quorate.core.values.passwords import refuse_missing_slashes
 from quorate.core.values.saved_text import setting, settings
 
 STORE_VARIABLE = "QUORATE_STORE"
@@ -76,6 +77,7 @@ class Access(Credentials):
             setting(os.environ.get(STORE_VARIABLE, "") if self.store is None else self.store)
         )
         if database is None and self.store is not None:
+            refuse_missing_slashes(self.store)
             raise ConfigError(
                 "--store must be postgresql://... or sqlite://PATH. With any other store, ask a node: use --node"
             )

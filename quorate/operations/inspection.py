@@ -2,6 +2,7 @@
 
 import heapq
 import re
+from collections.abc import Callable
 from dataclasses import asdict
 from typing import Any
 
@@ -137,7 +138,17 @@ def listed(found: Listed) -> dict[str, Any]:
 
 def _named(name: object) -> dict[str, object]:
     """A name as a value that JSON has too, or as text; and in the form that commands list and take."""
-    return {"name": name if isinstance(name, str | int | bytes) else repr(name), "listed": text_of_name(name)}
+    return {
+        "name": name if isinstance(name, str | int | bytes) else _text(name),
+        "listed": text_of_name(name),
+    }
+
+
+def _text(value: object, convert: Callable[[object], str] = repr) -> str:
+    try:
+        return convert(value)
+    except ValueError:  # it has an integer with thousands of digits
+        return text_of_name(value)
 
 
 def _plain_parts(value: object) -> object:
@@ -147,7 +158,7 @@ def _plain_parts(value: object) -> object:
     if isinstance(value, list | tuple):
         return [_plain_parts(part) for part in value]
     if isinstance(value, dict):
-        found = {str(key): _plain_parts(part) for key, part in value.items()}
+        found = {_text(key, str): _plain_parts(part) for key, part in value.items()}
         return found if len(found) == len(value) else _plain_parts(list(value.items()))  # as for 1 and "1"
     return safe_repr(value)
 

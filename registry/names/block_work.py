@@ -326,22 +326,22 @@ class BlockWork:
         others = [one for one in others if all_of_them or self._children[one].was_awaited]
         if others:
             log.warning(
-                "%s %s, but %d of the tasks that it has started go on, such as %s. "
-                "If they need the lock, start them in an asyncio.TaskGroup, or pass stop_all_tasks=True [advice]",
+                "%s %s. Its task `%s`%s keeps running without the lock. "
+                "If a task needs the lock, start it in an asyncio.TaskGroup, or pass stop_all_tasks=True [advice]",
                 self._who,
                 "has lost its claim" if self._lost else "was interrupted",
-                len(others),
                 getattr(self._children[others[0]], "__qualname__", others[0].get_name()),
+                _one_of(len(others)),
             )
 
     def _report_commands(self) -> None:
         if pids := [one.pid for one in self._errands if isinstance(one, Command) and one.has_commands()]:
             log.warning(
-                "%s was interrupted, but %d of the commands that it has started go on, such as process %s, because it was not "
-                "waiting for them to end. If they need the lock, end them in a `finally` block, or pass stop_all_tasks=True [advice]",
+                "%s was interrupted. Its subprocess %s%s keeps running without the lock, because the block was not "
+                "waiting for it to end. If a subprocess needs the lock, end it in a `finally` block, or pass stop_all_tasks=True [advice]",
                 self._who,
-                len(pids),
                 pids[0],
+                _one_of(len(pids)),
             )
 
     def _arm_deadline(self) -> None:
@@ -476,3 +476,7 @@ class _ChildSteps(Coroutine[Any, Any, Any]):
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._steps, name)
+
+
+def _one_of(count: int) -> str:
+    return f", one of {count}," if count > 1 else ""

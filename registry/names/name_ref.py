@@ -48,7 +48,7 @@ from quorate.core.processes.overload import Passage
 from quorate.core.scheduling.output_gate import OUTPUT_GATE
 from quorate.core.scheduling.tracing import CALL, CAST
 from quorate.core.servers.late_calls import call_until
-from quorate.core.servers.repeats import IDEMPOTENT, repeat
+from quorate.core.servers.repeats import IDEMPOTENT, name_whole_timeout, repeat
 from quorate.registry.errors import OwnerExited, OwnerTimeout, OwnerUnreachable
 from quorate.registry.groups.changes import Watchers
 from quorate.registry.records.keys import NAMES, decode_name
@@ -282,7 +282,7 @@ class NameRouter:
                 if found is None or (left_s is not None and left_s <= 0):
                     raise self._no_owner(address, timeout_s, refusal)
                 if isinstance(found, Ref):
-                    return await self._call_singleton(address, found, request, left_s)
+                    return await self._call_singleton(address, found, request, left_s, timeout_s)
                 owner = found
             overload, way = self.kernel.overload, (owner.node, "", request.method)
             passage = await overload.admit(owner, way, left_s, owner) if overload.watching else None
@@ -291,20 +291,22 @@ class NameRouter:
             except (NoProcess, NotConnected) as error:
                 refusal = error
             except (NodeDown, CalleeExited, CallTimeout) as error:
+                name_whole_timeout(error, left_s, timeout_s)
                 if lost is not None:
                     lost.append(owner)
                 raise _unknown(address, request.method, error) from error
             owner, tried = None, owner
 
     async def _call_singleton(
-        self, address: Address, ref: Ref[Any], request: Request, timeout_s: float | None
+        self, address: Address, ref: Ref[Any], request: Request, left_s: float | None, timeout_s: float | None
     ) -> Any:
         sent = self._singletons.access().addressed(ref, request)
         try:
-            return await self.kernel.ask(ref.pid, sent.method, sent.args, sent.kwargs, timeout_s, sent.trace)
+            return await self.kernel.ask(ref.pid, sent.method, sent.args, sent.kwargs, left_s, sent.trace)
         except NotConnected:
             raise
         except (NodeDown, CalleeExited, CallTimeout) as error:
+            name_whole_timeout(error, left_s, timeout_s)
             if error.outcome == "no":
                 raise NoProcess(str(error)) from error
             raise _unknown(address, request.method, error) from error

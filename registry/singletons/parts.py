@@ -292,7 +292,7 @@ class Parts:
         """Log that the session is lost, and whether that is because this node's event loop did not run."""
         now = self._clock.monotonic()
         stood_s = max(now - self._due, self._late_s[-1])
-        why, stack = "the store did not confirm it in time", None
+        why, stack = "this node could not renew its session in time", None
         overload = pace_of(self._clock).overload()
         if overload or stood_s >= STOOD_S:
             stack = self._node.kernel.scheduler.monitor.stack_since(now - stood_s - TICK_S)

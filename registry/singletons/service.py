@@ -228,7 +228,11 @@ class Singletons:
     def _checked(self, name: Name[S]) -> tuple[type[Singleton[Any]], bytes]:
         """The class and the encoded name of a singleton."""
         if not isinstance(name, Name):
-            raise NotASingleton(f"{name!r:.200} is not a Name(kind, key)")
+            kind_name = name.__name__ if isinstance(name, type) else "TheClass"
+            example = repr(name) if isinstance(name, str) and len(name) < 100 else '"some-name"'
+            raise NotASingleton(
+                f"a singleton needs both a class and a name: pass quorate.Name({kind_name}, {example}), not {name!r:.200}"
+            )
         if name.scope != "strong":
             raise ConfigError(
                 f"the singleton {name.key!r} has one owner in the cluster, so its name must be strong"

@@ -4,6 +4,7 @@ from quorate.consensus.engines.sql.port import LogDatabase, Password
 from quorate.consensus.engines.sql.postgres_url import is_postgres_url
 from quorate.consensus.engines.sql.sqlite_url import sqlite_path
 from quorate.core import ConfigError
+from quorate.core.values.passwords import refuse_missing_slashes
 from quorate.core.values.saved_text import setting
 from quorate.registry.records.old_data import old_states_file
 
@@ -35,6 +36,7 @@ def state_store(
     except ImportError as error:
         extra = "redis" if is_redis_url(url) else "postgres"
         raise ConfigError(f"states in {extra} need {error.name}: pip install 'quorate[{extra}]'") from None
+    refuse_missing_slashes(url)
     raise ConfigError(
         "states must be tables, voters, postgresql://HOST/DATABASE, redis://HOST:PORT or sqlite://PATH; leave it out to keep "
         "the states with the cluster's `store`"

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate import Name, Node, Singleton, Where
+from quorate import GenServer, Name, Node, Singleton, Where
 from quorate.cli import main as command
 from quorate.cli.failures import DONE, FAILED
 from quorate.cli.output import print_singletons
@@ -134,5 +134,26 @@ def test_names_and_whereis_say_why_a_singleton_runs_nowhere(
             assert "meets Where" in capsys.readouterr().out
             await cluster.prints("pause", "x")
             assert "paused" in await cluster.prints("names", "x")
+
+    run(main())
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("number", [2**64, 2**20_000], ids=["large", "huge"])
+def test_an_integer_beyond_64_bits_breaks_no_command(
+    number: int, capsys: pytest.CaptureFixture[str], tmp_path: Path
+) -> None:
+    async def main() -> None:
+        async with two_nodes(capsys, tmp_path) as cluster:
+            edge, text = cluster.edge, hex(number) if number > 2**100 else str(number)
+            metadata = {"id": number, number: [(number,)]}
+            for name in ("device", (number,)):
+                await edge.registry.register(name, await edge.start(GenServer), metadata=metadata)
+            await edge.singleton(Name(Gateway, 2**100))
+            found = json.loads(await cluster.prints("whereis", "device", "--json"))
+            assert found["metadata"]["id"] == text
+            assert str(2**100) in await cluster.prints("singletons", "--json")
+            for words in ("names", "status", "singletons", "whereis device", "release device --yes"):
+                assert await cluster.prints(*words.split())
 
     run(main())

@@ -166,7 +166,7 @@ def test_a_timeout_ends_commands_that_nobody_awaits_only_if_all_tasks_stop(
     try:
         run(main())
         assert [one.poll() is None for one in commands] == [error is KeyError or not stop_all_tasks] * 2
-        assert ("go on" in caplog.text) == (error is TimeoutError and not stop_all_tasks)
+        assert ("keeps running" in caplog.text) == (error is TimeoutError and not stop_all_tasks)
     finally:
         for one in commands:
             one.kill()
@@ -247,7 +247,7 @@ def test_a_timeout_ends_the_awaited_command_and_leaves_a_tunnel(place, limited, 
         dump.stdin.close()
         await dump.wait()
         assert (tunnel.returncode, dump.returncode) == (-signal.SIGKILL, -signal.SIGTERM)
-        assert f"go on, such as process {tunnel.pid}" in caplog.text
+        assert f"Its subprocess {tunnel.pid} keeps running" in caplog.text
 
     run(main())
 
@@ -304,7 +304,7 @@ def test_the_tunnel_of_a_thread_that_outlasts_the_exit_deadline_goes_on(cluster,
 
     asyncio.run(main())
     tunnels[0].communicate()
-    assert tunnels[0].returncode == 0 and "go on" in caplog.text
+    assert tunnels[0].returncode == 0 and "keeps running" in caplog.text
 
 
 async def probed_in_a_branch(tunnel, work):
@@ -410,7 +410,7 @@ def test_a_timeout_leaves_the_helper_of_an_awaited_thread_alone(patient, caplog)
 
     asyncio.run(main())
     helpers[0].communicate()
-    assert helpers[0].returncode == 0 and "go on" in caplog.text
+    assert helpers[0].returncode == 0 and "keeps running" in caplog.text
 
 
 def test_a_task_that_goes_on_after_a_timeout_keeps_its_commands(patient):
@@ -489,7 +489,7 @@ def test_a_task_that_may_be_shared_goes_on_after_another_timeout_with_a_warning(
                     await asyncio.wait([reader, ready], timeout=60, return_when=asyncio.FIRST_COMPLETED)
                 raise TimeoutError
         closed.set()
-        assert await reader and "go on" in caplog.text
+        assert await reader and "keeps running" in caplog.text
 
     asyncio.run(main())
 

@@ -131,12 +131,10 @@ class LeaderService:
             more = f" and {len(gone) - NAMED} more" if len(gone) > NAMED else ""
             log.warning(
                 "no sign of life from %s%s for %g s. The names registered there are released, and the singletons start on "
-                "other nodes (keys: %d, sessions: %s)",
+                "other nodes",
                 ", ".join(info.holder for info in gone[:NAMED]),
                 more,
                 max(info.ttl_s for info in gone),
-                outcome.orphan_count,
-                ", ".join(str(info.id) for info in gone[:NAMED]),
             )
 
     def _settled_time(self) -> float:

@@ -307,7 +307,7 @@ def test_a_timeout_cancels_no_task_that_asyncio_leaves_running(how, caplog):
                 )
                 await {"in a task": asyncio.gather, "in a group": in_group}.get(how, lambda one: one)(work())
         assert not tasks[0].cancelling() and not reader.cancelling()
-        assert "2 of the tasks that it has started go on" in caplog.text
+        assert "`, one of 2, keeps running without the lock" in caplog.text
         assert tasks[0].cancel() and reader.cancel()
 
     play(scenario)

@@ -193,7 +193,7 @@ def test_the_nodes_whose_sessions_have_expired_are_named_in_the_log(caplog: pyte
         assert record.getMessage().startswith(
             "no sign of life from n for 3 s. The names registered there are"
         )
-        assert record.getMessage().endswith(f"(keys: 2, sessions: {late})")
+        assert record.getMessage().endswith("start on other nodes")
 
     run(main())
 
