@@ -33,7 +33,7 @@ def _run(given: list[str]) -> object:
     if given in (
         ["health"],
         ["health", "--live"],
-    ):  # probes; loading the other commands would triple their cost
+    ):  # probes; loading the other commands would double their cost
         from .health import check_health
 
         check_health(live="--live" in given)
