@@ -106,6 +106,7 @@ class DependentGroup(Protocol):
     """Everything that the code of one gated process has started. `servers/dependents.py` implements it."""
 
     loop: asyncio.AbstractEventLoop
+    pid: Pid  # of that process
 
     def adopt(self, cell: "Cell") -> None: ...
 

@@ -597,7 +597,7 @@ class Kernel:
     # -- timers --------------------------------------------------------------------------------------------
 
     def uses_timers(self, pid: Pid) -> bool:
-        """Whether a timer was ever set for this local process."""
+        """Whether a timer was ever set for this local process. For a gated one, also by its code."""
         return pid.serial in self._timers
 
     def send_after(self, delay_s: float, to: Pid | RemoteName | Alias | str, message: object) -> MessageTimer:
@@ -616,6 +616,8 @@ class Kernel:
                 self.codec.encode(message)  # its error names the part of the message
                 raise
         act = when_due(partial(self._send_late, to), message)
+        if (group := DEPENDENTS.get()) is not None and self.find(group.pid) is not None:
+            self._timers.setdefault(group.pid.serial, {})
         if type(to) is not Pid or to.node != self.name:
             return MessageTimer(self.clock, delay_s, act)
         if self.find(to) is not None:

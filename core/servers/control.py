@@ -21,7 +21,7 @@ from quorate.core.runtime.ports import Clock
 from quorate.core.runtime.timers import REPRIEVE_S, timeout
 from quorate.core.scheduling.scheduler import Runnable
 from quorate.core.scheduling.system_exit import as_error
-from quorate.core.values.pid import Pid, RemoteName
+from quorate.core.values.pid import MonitorRef, Pid, RemoteName
 
 from .dependents import Dependents
 
@@ -77,6 +77,8 @@ class Controlled(Runnable, Protocol):
     mailbox: deque[Any] | None
     urgent: deque[Any] | None
     control: "ProcessControl | None"
+    links: dict[Pid, None] | None
+    monitors: dict[MonitorRef, Pid] | None
     context: Context
     server: Any
     scheduled: bool
@@ -131,6 +133,7 @@ class ProcessControl:
         "cell",
         "cut_off",
         "dependents",
+        "handled",
         "kept",
         "last_task",
         "observer",
@@ -146,6 +149,8 @@ class ProcessControl:
     def __init__(self, cell: Controlled) -> None:
         self.cut_off = False  # the gate has ended a message in the middle. Reentrant calls do not count
         self.dependents: Dependents | None = None  # what the process has started, if it is gated
+        self.handled = 0
+        """Grows with each message that begins, and with each early or deferred reply. A call that crashes is taken off again."""
         self.kept = False  # in use outside the process, so it must not be dropped
         self.last_task: Callable[[object], LastTask | None] | None = None  # gets the exit reason, once
         self.observer: Observer | None = None
@@ -394,12 +399,14 @@ class ProcessControl:
         if self._redirect is not None or self.screen is not None or (gate is not None and not gate.is_open()):
             return False
         self.used = True
+        self.handled += 1
         return True
 
     def begins(self, item: object) -> None:
         """The process starts to handle a message."""
         if type(item) is not SystemTask:
             self.used = True
+            self.handled += 1
         if self.observer is not None:
             self.observer.begins(item)
 

@@ -67,7 +67,6 @@ class Dependents:
         "_offshoots",
         "_over",
         "_owner",
-        "_pid",
         "_processes",
         "_stopped",
         "_tasks",
@@ -75,6 +74,7 @@ class Dependents:
         "_until",
         "loop",
         "not_before",
+        "pid",
         "program",
         "used",
     )
@@ -86,7 +86,7 @@ class Dependents:
         self._gate = gate
         self._gate_now = gate  # the gate of tasks and processes created from now on
         self._lasts_s = lasts_s  # for how many more seconds no other process can act in place of this one
-        self._pid, self._label = owner.pid, owner.label
+        self.pid, self._label = owner.pid, owner.label
         self._tasks: dict[asyncio.Task[Any], DependentSteps] = {}  # in the order in which they were created
         self._processes: dict[Cell, None] = {}
         self._offshoots: Offshoots | None = None  # until it is needed
@@ -179,7 +179,7 @@ class Dependents:
     ) -> Any:
         """Create a task that belongs to the process."""
         after = None if self.not_before is None else self.not_before()
-        gate = Gate(self._gate_of_next(), self._kernel, self._pid, self._lasts_s)
+        gate = Gate(self._gate_of_next(), self._kernel, self.pid, self._lasts_s)
         dependent = DependentSteps(gate, steps, self.program, after)
         dependent.shares_context = shares_context
         task = create(dependent)
@@ -233,10 +233,10 @@ class Dependents:
         )
 
     def _who(self) -> str:
-        return f"{self._pid} ({self._label})"
+        return f"{self.pid} ({self._label})"
 
     def _logger(self) -> SubjectLogger:
-        return self._kernel.summaries.about("quorate.process", subject_of(self._pid, self), self._label)
+        return self._kernel.summaries.about("quorate.process", subject_of(self.pid, self), self._label)
 
     def _gate_of_next(self) -> Callable[[], bool]:
         return _closed if self.program.closing else self._gate_now
@@ -294,7 +294,7 @@ class Dependents:
         if not overdue and (self._tasks or self._processes):
             logger.info(
                 "%s (%s) may already run on another node, so its %d remaining tasks and processes were abandoned",
-                self._pid,
+                self.pid,
                 self._label,
                 len(self._tasks) + len(self._processes),
             )
@@ -304,7 +304,7 @@ class Dependents:
                 logger.warning(
                     "%s, a task of %s (%s), did not finish within %g s, so it was abandoned",
                     task.get_name(),
-                    self._pid,
+                    self.pid,
                     self._label,
                     deadline_s,
                 )

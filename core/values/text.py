@@ -16,14 +16,13 @@ FRAMES_LIMIT = 50  # of a traceback
 _FIELDS = 16  # of a named tuple or a set, in which large bytes are looked for
 TEXT_LIMIT = 10_000  # characters of an exception's text
 REPR_LIMIT, OWN_ERROR_LIMIT = 200, 1_000
+_MEMBERS = "The types in this group: "  # begins the last line of a group's traceback. Other nodes parse it
 
 
 def exception_parts(error: BaseException) -> tuple[str, str, str]:
     """The type name, text and traceback text of an exception. Never raises."""
     if isinstance(error, RemoteError):
         return error.type_name, error.text, error.traceback_text
-    kind = type(error)
-    name = kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
     try:
         text = str(error)
     except BaseException:  # noqa: BLE001 -- the user's __str__ or __repr__ may raise anything
@@ -32,11 +31,34 @@ def exception_parts(error: BaseException) -> tuple[str, str, str]:
         frames = "".join(traceback.format_exception(error, limit=-FRAMES_LIMIT))
     except BaseException:  # noqa: BLE001 -- the user's __str__ or __repr__ may raise anything
         frames = ""
+    if isinstance(error, BaseExceptionGroup):
+        frames += f"{_MEMBERS}{', '.join(dict.fromkeys(type_names(error)))}\n"
     return (
-        replace_surrogates(name),
+        replace_surrogates(type_name(type(error))),
         replace_surrogates(text[:TEXT_LIMIT]),
         replace_surrogates(frames[-4 * TEXT_LIMIT :]),
     )
+
+
+def type_name(kind: type) -> str:
+    """As in `RemoteError.type_name`."""
+    return kind.__qualname__ if kind.__module__ == "builtins" else f"{kind.__module__}.{kind.__qualname__}"
+
+
+def type_names(error: BaseException) -> Iterator[str]:
+    """The name of an exception's type, also if a callee has raised it. For a group, those of its members.
+
+    A callee of 0.6.0 does not name the members of a group, so that has only its own name.
+    """
+    if isinstance(error, BaseExceptionGroup):
+        for member in error.exceptions:
+            yield from type_names(member)
+    elif isinstance(error, RemoteError):
+        last_line = error.traceback_text.removesuffix("\n").rpartition("\n")[2]
+        is_group = last_line.startswith(_MEMBERS)
+        yield from last_line.removeprefix(_MEMBERS).split(", ") if is_group else [error.type_name]
+    else:
+        yield type_name(type(error))
 
 
 def exception_summary(error: BaseException, limit: int = 500) -> str:

@@ -14,6 +14,7 @@ from quorate.jepsen_like.simulation.disk import SimDisk
 from quorate.node import Node
 from quorate.presets import Preset
 from quorate.registry.durable.convoy import ConvoyCell
+from quorate.registry.errors import NotASingleton
 from quorate.registry.states.layout import VOTERS
 
 from .children import SimChild
@@ -643,7 +644,7 @@ class Simulation:
         try:
             await boot.node.open()
         except Exception as error:  # noqa: BLE001 -- a program would print it and exit
-            if self._entering and isinstance(error, ConfigError):
+            if self._entering and isinstance(error, ConfigError | NotASingleton):
                 for future in (one for each in self._machines.values() for one in each.waiting):
                     if not future.done():
                         future.set_exception(error)

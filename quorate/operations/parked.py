@@ -69,4 +69,4 @@ def _missing(keeper: Keeper, shard: bytes) -> list[str]:
     histories = keeper.histories
     if not description_of(keeper.site.kind_of(shard)).hands_over:
         return []
-    return [one.node for one in histories.stored(shard).missing if not histories.left_nothing(one)]
+    return [one.node for one in histories.coming(shard)]

@@ -1,6 +1,8 @@
 """What this node knows of the earlier owners of shards: their histories and checkpoints, and which of their nodes are there."""
 
 import asyncio
+from collections.abc import Callable
+from functools import partial
 from math import inf
 
 from quorate.consensus import Compare, KeyValue, Put, StoreError, unchanged
@@ -19,21 +21,30 @@ from quorate.registry.records.singleton_records import (
 from quorate.registry.shards.lease import revision_of
 from quorate.registry.shards.site import Site
 
+from .deposits import Deposits
+from .machine import Outlook, outlook, without_void
+
 EXPIRY_S = 600.0  # for which a node may be away, before the states that it may have are given up
 DEAD_S = 1.0  # for which owners that start share the finding that a node is dead
 SESSIONS_S = 0.1  # for which owners that start share one read of the sessions
 
 
 class Histories:
-    """The records are read from this node's copy of the store. Whatever decodes one raises `DecodeError`."""
+    """The records are read from this node's copy of the store. Whatever decodes one raises `DecodeError`.
 
-    def __init__(self, site: Site) -> None:
+    `is_here(name, fence)` says whether this node has the state of an ownership, or may still get it from that.
+    """
+
+    def __init__(self, site: Site, deposits: Deposits, is_here: Callable[[bytes, int], bool]) -> None:
         self._site = site
+        self._deposits = deposits
+        self._is_here = is_here
         self._store = site.store
         self._members = site.directory.members
         self._session_since = inf
         self._sessions: asyncio.Task[set[str] | None] | None = None
-        self._watched: dict[str, None] = {}
+        self._watched: dict[str, int] = {}  # nodes that may have states, each with its last `nothing_before`
+        self._has_news = False
         self._dead: set[Pid] = set()
         self._decode = Recent(decode_history)  # a start also reads it several times
 
@@ -46,10 +57,44 @@ class Histories:
     def of(self, name: bytes) -> History:
         """The history without states that never existed. Otherwise, it would grow whenever an owner leaves nothing."""
         history = self.stored(name)
-        if not history.missing:
-            return history
-        void = {state.fence for state in history.missing if self._never_existed(state)}
-        return history.without(void) if void else history
+        return without_void(history, partial(self.outlook, name)) if history.missing else history
+
+    def coming(self, name: bytes) -> list[Missing]:
+        """The missing states that can still come."""
+        return [one for one in self.stored(name).missing if self.outlook(name, one).can_come]
+
+    def outlook(self, name: bytes, state: Missing) -> Outlook:
+        """See `machine.outlook`. If the answer may change, `has_news` will say when."""
+        is_own = state.node == self._site.node.name
+        found = outlook(
+            state,
+            self._members.get(state.node),
+            is_here=self._is_here(name, state.fence) if is_own else None,
+            is_away=not is_own and self.away_s(state.node) >= EXPIRY_S,
+            is_deposited=lambda: state.fence in self._deposits.fences(name),
+        )
+        if found is Outlook.ON_NODE:
+            self._watched.setdefault(state.node, self._nothing_before(state.node))
+        return found
+
+    def has_news(self) -> bool:
+        """Whether an `outlook` may have changed since the last call."""
+        changed = [
+            node
+            for node, before in self._watched.items()
+            if self._nothing_before(node) > before or self.away_s(node) >= EXPIRY_S
+        ]
+        for node in changed:
+            del self._watched[node]
+        has_news, self._has_news = self._has_news, False
+        return has_news or bool(changed)
+
+    def deposit_removed(self) -> None:
+        self._has_news = True
+
+    def _nothing_before(self, node: str) -> int:
+        member = self._members.get(node)
+        return 0 if member is None else member.nothing_before
 
     def checkpoint(self, name: bytes) -> KeyValue | None:
         return self._store.peek(CHECKPOINTS + name).value
@@ -65,7 +110,7 @@ class Histories:
 
     def put(self, name: bytes, history: History, fence: int, node: str | None) -> Put:
         """Write `history`, with `fence` as the last ownership (0: the one that begins now), which may leave a state on `node`."""
-        later = History(fence, node, history.missing, history.forgotten)
+        later = History(fence, node, history.missing, history.forgotten, history.given_up)
         return Put(HISTORIES + name, encode_history(self._site.codec, later))
 
     def put_checkpoint(self, name: bytes, fence: int, data: bytes) -> Put:
@@ -84,41 +129,17 @@ class Histories:
         left_at = self._site.directory.left_at.get(node, -inf)
         return max(0.0, self._site.now() - max(self._session_since, left_at))
 
-    def is_gone(self, node: str) -> bool:
-        """Whether a node has been away for so long that the states on it expire. If not, `any_gone` will say when."""
-        gone = self.away_s(node) >= EXPIRY_S
-        if not gone:
-            self._watched[node] = None
-        return gone
-
-    def any_gone(self) -> bool:
-        watched, self._watched = self._watched, {}
-        return bool([node for node in watched if self.is_gone(node)])
-
     def found_dead(self, host: Pid) -> None:
         """This host has no session, and nothing listens at its address."""
         if host not in self._dead:
             self._dead.add(host)
             self._site.clock.call_later(DEAD_S, self._dead.discard, host)
 
-    def is_worth_asking(self, state: Missing) -> bool:
+    def is_worth_asking(self, name: bytes, state: Missing) -> bool:
         if self._site.transport.never_links(state.node):
             return False  # that node fetches the singleton, if it has a state
         dead = state.node not in self._members and self._site.directory.hosts.get(state.node) in self._dead
-        return not (dead or self.left_nothing(state) or self.is_gone(state.node))
-
-    def left_nothing(self, state: Missing) -> bool:
-        """Whether a state that the store lists as missing certainly does not exist, because its node has none."""
-        member = self._members.get(state.node)
-        return member is not None and state.fence < member.nothing_before
-
-    def _never_existed(self, state: Missing) -> bool:
-        """Whether the ownership has certainly ended without any state that was not in the store.
-
-        Then no node has it either. A node that has started again since, or has lost its disk, cannot tell.
-        """
-        member = self._members.get(state.node)
-        return member is not None and 0 < member.since <= state.fence < member.nothing_before
+        return not dead and self.outlook(name, state) is Outlook.ON_NODE
 
     async def has_session(self, node: str) -> bool:
         """Whether a node has a session, though it may not be a member yet. True if the store does not say."""

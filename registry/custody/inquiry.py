@@ -13,6 +13,7 @@ from quorate.registry.routing.messages import ParkedStateOffer, ParkedStateReque
 from quorate.registry.shards.lease import RETRY_S, Lease
 
 from .keeper import Keeper
+from .machine import Outlook
 
 LINK_S = 1.0  # for a link that has to be made first, before the end of its session proves that a node is dead
 JUST_LEFT_S = 2.0  # a node that has been away for longer is dialled too, but a start does not wait for that
@@ -81,7 +82,7 @@ class Inquiry:
         while (
             left_s := max(began, self._keeper.bulk.progress_at(node)) + site.config.ask_s - site.now()
         ) > 0:
-            if not lease.valid() or histories.left_nothing(missing):
+            if not lease.valid() or histories.outlook(lease.name, missing) is not Outlook.ON_NODE:
                 return None
             there = site.pid if node == site.pid.node else site.directory.hosts.get(node)
             reachable = there is not None and site.transport.reachable(there)

@@ -9,19 +9,18 @@ That ends when the state is taken in or expires, or when its node finds that it 
 The key of a mark has the byte `VERSION`, the fence and the hash of the shard's name. Its value is that name.
 """
 
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable
 
-from quorate.consensus import Delete, KeyValue, Put, StoreError
-from quorate.core import slices
+from quorate.consensus import KeyValue, Put
 from quorate.hashing import hash64
 from quorate.registry.records.keys import MERGE_MARKS
 from quorate.registry.shards.lease import Lease
 from quorate.registry.shards.ledger import FENCE_BYTES, fence_bytes
 from quorate.registry.shards.site import Site
 
+from .sweep import Sweep
+
 VERSION = b"\1"
-SWEEP_S = 2.0
 AT_ONCE = 50  # marks checked in one turn of the loop
 _HEAD = MERGE_MARKS + VERSION
 
@@ -35,8 +34,7 @@ class MergeMarks:
 
     def __init__(self, site: Site, is_over: Callable[[bytes, int], bool]) -> None:
         self._site = site
-        self._is_over = is_over
-        self._sweep_at: float | None = site.now()  # None during a sweep
+        self._sweep = Sweep(site, _HEAD, lambda mark: is_over(mark.value, _fence_of(mark)), AT_ONCE)
 
     def has(self, name: bytes, fence: int) -> bool:
         return self._site.store.peek(mark_key(name, fence)).value is not None
@@ -47,20 +45,7 @@ class MergeMarks:
             await lease.txn([], [Put(mark_key(lease.name, lease.fence), lease.name)])
 
     def tick(self) -> None:
-        site = self._site
-        if self._sweep_at is None or site.now() < self._sweep_at:
-            return
-        self._sweep_at = site.now() + SWEEP_S
-        if site.store.session.valid() and (marks := site.store.peek_range(_HEAD).value):
-            self._sweep_at = None
-            site.task(self._sweep(marks))
-
-    async def _sweep(self, marks: Sequence[KeyValue]) -> None:
-        with suppress(StoreError):  # the next sweep tries again
-            async for some in slices(marks, AT_ONCE):
-                if over := [Delete(one.key) for one in some if self._is_over(one.value, _fence_of(one))]:
-                    await self._site.store.txn([], over)
-        self._sweep_at = self._site.now() + SWEEP_S
+        self._sweep.tick()
 
 
 def _fence_of(mark: KeyValue) -> int:

@@ -178,9 +178,9 @@ class Runtime:
             for name in server._quorate_description.jobs:
                 await tasks.run(_run_job, self, name, work)
 
-    def own_dependents(self) -> int:
-        """How many tasks and processes stand for `run`, which has one of each, and for the jobs between their runs."""
-        return 2 * self.is_in_run + len(self.server._quorate_description.jobs)
+    def own_processes(self) -> int:
+        """How many linked processes stand for `run` and for the jobs."""
+        return self.is_in_run + len(self.server._quorate_description.jobs)
 
     async def _take_over(self, state: object) -> None:
         result = self.server.take_over(await upgraded(self.server, state))

@@ -187,11 +187,12 @@ def schedules_of(kind: type) -> dict[str, Schedule]:
 class Work:
     """What a singleton does by itself: its jobs that run now. While it is held, no job begins."""
 
-    __slots__ = ("_open", "runners", "running")
+    __slots__ = ("_open", "runners", "running", "runs")
 
     def __init__(self) -> None:
         self.runners: set[Pid] = set()  # the processes of the jobs
         self.running: set[asyncio.Task[None]] = set()
+        self.runs = 0  # that have begun
         self._open = asyncio.Event()
         self._open.set()
 
@@ -212,6 +213,7 @@ class Work:
 
     async def do(self, job: Coroutine[Any, Any, None]) -> None:
         """Run a job, which must not be held. Raises what that raises."""
+        self.runs += 1
         with awaited_task(job) as task:
             self.running.add(task)
             task.add_done_callback(self.running.discard)

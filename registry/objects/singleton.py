@@ -13,6 +13,7 @@ from typing import (
     Any,
     ClassVar,
     Generic,
+    Literal,
     ParamSpec,
     Self,
     TypedDict,
@@ -63,6 +64,7 @@ P = ParamSpec("P")
 State = TypeVar("State")
 Arguments = TypeVarTuple("Arguments")
 Typed = TypeVar("Typed", bound=WithModel)
+KeptErrors = Literal["cluster_error", "any_error", "no_error"]
 
 # The fence of the state that this code, called by `reconcile`, merges.
 _MERGED: ContextVar[int | None] = ContextVar("merged", default=None)
@@ -198,6 +200,14 @@ class Singleton(GenServer, Generic[State]):
     Otherwise it is handled in turn, and with a model as one transaction. Unless this is False, a slow run logs a warning.
     """
 
+    keep_memory_on: ClassVar[KeptErrors] = "cluster_error"
+    """Which uncaught errors keep the unsaved changes of a class with `hand_over` and `reconcile`.
+
+    After any such error, the object starts again from its last saved state. If its memory is kept, `reconcile` then gets that,
+    with all that the failed method had changed. `"cluster_error"` keeps it after a failure of the cluster, such as `NodeDown`.
+    With `"any_error"`, it is also kept after a bug, and with `"no_error"` it is always dropped.
+    """
+
     state_version: ClassVar[int] = 0
     """Raise it when the form of the state changes, and define `upgrade(self, old: Versioned)`, which returns the new state.
 
@@ -251,6 +261,10 @@ class Singleton(GenServer, Generic[State]):
             raise TypeError(
                 f"{cls.__qualname__}.state_version must be an int from 0 on, not {cls.state_version!r:.100}"
             )
+        if cls.keep_memory_on not in get_args(KeptErrors):
+            raise TypeError(
+                f"{cls.__qualname__}.keep_memory_on must be one of {get_args(KeptErrors)}, not {cls.keep_memory_on!r:.100}"
+            )
         if cls.state_version:
             methods.pop("upgrade", None)
         is_called = cls.handle_info is not Singleton.handle_info or any(
@@ -283,7 +297,8 @@ class Singleton(GenServer, Generic[State]):
         """Start or continue with `state`.
 
         That is the last checkpoint, or what `hand_over` returned later; None if there never was any. Also called on
-        the same instance if a handoff was called off, and around `reconcile`. May be `async def`. No message is handled before it has
+        the same instance if a handoff was called off, and around the `reconcile` of an object that holds nothing.
+        May be `async def`. No message is handled before it has
         returned. If it raises, the singleton is started again after a delay.
 
         A class that does not define this method starts without its stored state, which is logged. Then the result of `hand_over`
@@ -339,15 +354,19 @@ class Singleton(GenServer, Generic[State]):
         May be `async def`. No other message or job begins meanwhile. A checkpoint that is made here counts as containing the
         parked state, so merge first.
 
-        The object's own state is saved before this method, by `hand_over` and `take_over`. So is the merged state afterwards, unless
-        this method makes a checkpoint. If it raises, the object starts again, and the parked state is offered again later.
-        An object with tasks, timers or work in progress is not saved, so there this method must not fail after it has changed the state.
+        An object that has `terminate`, or holds a timer, monitor, link, call or a task besides `run`, runs no other hook for a merge.
+        There, this method must not fail between its first change and its checkpoint, or that change counts twice.
+        Any other object is saved first, by `hand_over` and `take_over`, so a failure is undone. It is saved again afterwards, unless
+        this method makes a checkpoint. Quorate does not see the timers of `loop.call_later`, so cancel those in `hand_over` or `terminate`.
         A `Durable`, or a class without `hand_over`, handles this like any other message.
+
+        If this method raises, the object starts again, and the parked state is offered again later. Before each such repeat, the
+        object is saved, and restarted if it holds anything. An object also restarts once if its second `take_over` takes over 2 s.
 
         A state cannot be merged if this method raises errors of its own for 10 minutes, or if two owners may have merged it and their common base
         is unknown. A singleton then writes the state to a file, which the log names. An entity, or a singleton whose class sets
         `partitioned`, logs it, and keeps up to 32 refused states in the store for its next owner.
-        Its parked state and the base may have 1 MiB together.
+        A state that this node cannot decode, or that has a later `state_version`, waits for a node that can.
 
         The next owner of a class with `hand_over` waits up to 10 s for living nodes that may have a parked state.
         """
@@ -578,6 +597,11 @@ def check_singleton(kind: object, exports: Exports | None = None) -> type[Single
     """Return the class if it is a singleton class, and can be created if it is in `exports`. Raises `NotASingleton`."""
     if not (isinstance(kind, type) and issubclass(kind, Singleton)):
         raise NotASingleton(f"{kind!r:.200} is not a subclass of Singleton")
+    if kind.keep_memory_on == "any_error" and not description_of(kind).keeps_changes:
+        raise NotASingleton(
+            f'{kind.__qualname__} sets keep_memory_on = "any_error", but only a Singleton with hand_over and reconcile can keep '
+            "its memory. Define both, or remove that line"
+        )
     needed = _needed_arguments(kind.__init__)
     if needed and exports and kind in exports.servers().values() and not exports.factory_of(kind):
         raise NotASingleton(

@@ -22,6 +22,7 @@
     sh/<name>  its last owner, and missing states         durable, written by owners
     sl/<name>  parked states of nodes that have stopped   durable; see `custody/deposits.py`
     sm/...     an ownership may have unrecorded merges    durable; see `custody/merge_marks.py`
+    sg/...     parked states that fit into no record      durable; see `pieces.py`
     sj/<name>  the records of its periodic jobs           durable; see `job_records.py`
     sq/<name>  a command waits to change those records    in the session of the command's node
     sn/<name>  empty; a write gives a partition a new fence  in the session of the owner's node
@@ -75,6 +76,7 @@ FAILURES = b"sf/"
 HISTORIES = b"sh/"
 DEPOSITS = b"sl/"
 MERGE_MARKS = b"sm/"
+PIECES = b"sg/"
 JOBS = b"sj/"
 COMMANDS = b"sq/"
 NEW_FENCES = b"sn/"

@@ -5,7 +5,7 @@ is encoded separately. Decoders ignore unknown fields at the end, so that a late
 nodes of this version are running.
 """
 
-from collections.abc import Collection, Container, Sequence
+from collections.abc import Container, Sequence
 from dataclasses import dataclass, replace
 from sys import intern
 
@@ -136,37 +136,43 @@ class History:
 
     `fence` is the last ownership. `node` is where it ran, or None if it has ended and left nothing there. In
     the store, a `fence` of 0 stands for the revision of the record itself, which is written together with the
-    owner's record. `missing` has at most `MISSING_LIMIT` members, the latest ones; `forgotten` is the last
-    fence that was dropped from it, or has expired.
+    owner's record. `missing` has at most `MISSING_LIMIT` members, the latest ones.
+
+    A state that is not listed was taken in, unless its entry was deleted without that. `given_up` has the latest fences of such
+    entries, and all earlier ones are at most `forgotten`. A node that still has such a state sets it aside.
     """
 
     fence: int = 0
     node: str | None = None
     missing: tuple[Missing, ...] = ()
     forgotten: int = 0
+    given_up: tuple[int, ...] = ()
 
     def ended(self, base: int) -> "History":
         """The history after the last ownership has ended, when the checkpoint has the revision `base`."""
         if self.node is None:
             return self
         before = tuple([one.fence for one in self.missing])
-        without_node = History(self.fence, None, self.missing, self.forgotten)
+        without_node = History(self.fence, None, self.missing, self.forgotten, self.given_up)
         return without_node.lacking(Missing(self.fence, self.node, base, before))
 
     def lacking(self, state: Missing) -> "History":
         """The history with one more state that no later owner has received."""
         missing = (*self.missing, state)
-        dropped, kept = missing[:-MISSING_LIMIT], missing[-MISSING_LIMIT:]
-        return History(self.fence, self.node, kept, max(self.forgotten, *[one.fence for one in dropped], 0))
+        longer = History(self.fence, self.node, missing, self.forgotten, self.given_up)
+        dropped = [one.fence for one in missing[:-MISSING_LIMIT]]
+        return longer.expired(dropped) if dropped else longer
 
     def without(self, fences: Container[int]) -> "History":
         """The history after an owner has received the states of these ownerships."""
         missing = tuple([one for one in self.missing if one.fence not in fences])
-        return History(self.fence, self.node, missing, self.forgotten)
+        return History(self.fence, self.node, missing, self.forgotten, self.given_up)
 
-    def expired(self, fences: Collection[int]) -> "History":
-        """The history after an owner has given up the states of these ownerships. Their nodes will set them aside."""
-        return replace(self.without(fences), forgotten=max(self.forgotten, *fences))
+    def expired(self, fences: Container[int]) -> "History":
+        """The history after the states of these ownerships were given up."""
+        given_up = sorted({*self.given_up, *[one.fence for one in self.missing if one.fence in fences]})
+        forgotten = max([self.forgotten, *given_up[:-MISSING_LIMIT]])
+        return replace(self.without(fences), forgotten=forgotten, given_up=tuple(given_up[-MISSING_LIMIT:]))
 
     def find(self, fence: int) -> Missing | None:
         return next((one for one in self.missing if one.fence == fence), None)
@@ -176,8 +182,8 @@ class History:
         return (self.node is not None and fence == self.fence) or self.find(fence) is not None
 
     def knows(self, fence: int) -> bool:
-        """Whether `lacks` can tell. It cannot if this state or a later one was forgotten."""
-        return fence > self.forgotten or self.lacks(fence)
+        """Whether `lacks` can tell. It cannot if this state may have been given up."""
+        return (fence > self.forgotten and fence not in self.given_up) or self.lacks(fence)
 
 
 @record(frozen=True, slots=True)
@@ -329,8 +335,11 @@ def decode_checkpoint(codec: Codec, item: KeyValue) -> Checkpoint:
 
 
 def encode_history(codec: Codec, history: History) -> bytes:
+    """Earlier releases read four fields. For them, all states up to the last one that was given up are forgotten."""
     missing = [[one.fence, one.node, one.base, one.before] for one in history.missing]
-    return codec.encode([history.fence, history.node, missing, history.forgotten])
+    last = max((history.forgotten, *history.given_up))
+    later = [history.forgotten, list(history.given_up)] if history.given_up else []
+    return codec.encode([history.fence, history.node, missing, last, *later])
 
 
 def decode_history(codec: Codec, item: KeyValue | None) -> History:
@@ -338,9 +347,12 @@ def decode_history(codec: Codec, item: KeyValue | None) -> History:
     if item is None:
         return History()
     match codec.decode(item.value):
-        case [int(fence), (str() | None) as node, list(missing), int(forgotten), *_]:
+        case [int(fence), (str() | None) as node, list(missing), int(last), *later]:
             found = tuple([_decode_missing(one, item) for one in missing])
-            return History(fence or item.mod_revision, node, found, forgotten)
+            match later:
+                case [int(forgotten), list(given_up), *_]:
+                    return History(fence or item.mod_revision, node, found, forgotten, tuple(given_up))
+            return History(fence or item.mod_revision, node, found, last)
     raise _bad(item)
 
 

@@ -97,7 +97,8 @@ class DrainReport:
     """The result of a drain: how many singletons were handed over, and the names of the others.
 
     The state of the others is in their last checkpoint, or is parked on this node until their next owner can
-    take it. If this node has no disk, what is parked is lost when it stops.
+    take it. If this node has no disk, what is parked is lost when it stops. A partition is also `left` if one of its objects
+    could not hand over or be saved. The log names that object.
     """
 
     handed_over: int

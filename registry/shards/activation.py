@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from contextvars import Context
-from dataclasses import dataclass
 from functools import partial
 from inspect import CORO_CREATED, getcoroutinestate, isawaitable, iscoroutine
 from operator import methodcaller
@@ -27,7 +26,6 @@ from quorate.core import (
     Ref,
     Request,
     SubjectLogger,
-    sleep,
 )
 from quorate.core.distribution.signals import LARGE_BYTES
 from quorate.core.goals import reachable
@@ -63,10 +61,12 @@ from quorate.registry.states.owned import Owned, Pending
 from quorate.registry.states.records import SETTING
 from quorate.registry.transactions.way import is_repeated
 
-from .interruptions import is_interruption
+from .holdings import works_beside_messages
+from .interruptions import keeps_memory
 from .lease import GuardedRecord, Lease
 from .ledger import CREATOR, fence_in
 from .lifecycle import DELETED, MAY_HANDLE, MAY_SAVE, NEXT, Event, Stage
+from .merge_machine import MergeMachine
 from .message import URGENT, Message
 from .pacer import Countdown
 from .retirement import is_wanted_again, mark_retired
@@ -81,7 +81,6 @@ if TYPE_CHECKING:
     from .job_keeper import JobKeeper
 
 LOOK_S = 0.5  # how often to look whether the time limit of a `hand_over` has become shorter
-MERGE_S = 10.0  # for which a checkpoint waits for `reconcile`, which may need a lock of its caller
 USERS_ERRORS = (Exception, Exit, asyncio.CancelledError)  # whatever a hook may raise
 
 
@@ -106,18 +105,16 @@ class Handed(NamedTuple):
         return self.outcome
 
 
-@dataclass(slots=True)
-class Merging:
-    """How far an object has got with the parked state of this `fence`. See `merge_message.py`."""
+class Merging(Protocol):
+    """The merge of the parked state with this `fence`, as the object sees it. `merge_message.py` implements it."""
 
     fence: int
-    is_expendable: bool  # its own state is saved, so its memory is dropped if it exits now
-    handed: Handed | None = None  # its own state, on the way to the store
-    is_unclear: bool = False  # `reconcile` runs, and has not shown by a checkpoint that it has merged
-    holds_checkpoint: bool = False  # see `Activation._await_merge`
-    is_partly_saved: bool = False  # such a checkpoint could not wait any longer
-    has_returned: bool = False  # `reconcile` has, so each checkpoint contains the parked state
-    is_saved: bool = False  # the store has confirmed such a checkpoint
+    machine: MergeMachine
+    handed: Handed | None  # the object's whole state, while that is known without a further `hand_over`
+
+    async def admit_checkpoint(self, state: object, *, by_reconcile: bool) -> bool:
+        """Wait until a checkpoint may be written. Returns whether it contains the parked state. Raises `ClaimLost` and `EncodeError`."""
+        ...
 
 
 class Activation:
@@ -134,6 +131,7 @@ class Activation:
         "_jobs",
         "_retiring",
         "_returned",
+        "_saved_work",
         "_watch",
         "control",
         "dormant",
@@ -164,6 +162,9 @@ class Activation:
             True  # it began with a saved state, no message has begun, and only a merge can be next
         )
         self.merging: Merging | None = None  # it stays if the merge fails
+        self._saved_work: int | None = (
+            None  # `_work` at the last save. None: later changes cannot be ruled out
+        )
         self._acted = False  # see `used`
         self._has_only_copy = False  # of its state: it has taken over, and has not handed over since
         self._is_sealed = False  # see `_last_task`
@@ -227,6 +228,43 @@ class Activation:
     def keeps_changes(self) -> bool:
         """See `Description`."""
         return self.shard.description.keeps_changes and self.runtime is not None and self.runtime.hands_over
+
+    def has_changes(self, *, besides: int = 0) -> bool:
+        """Whether it may have finished any work since its last save. `besides` is the number of messages in progress."""
+        return not self.is_fresh and self._saved_work != self._work() - besides
+
+    def note_saved(self, *, is_saved: bool = True) -> None:
+        """Whether the store has all that its memory has now."""
+        self._saved_work = self._finished_work() if is_saved else None
+
+    def note_merged(self) -> None:
+        """The message in progress is a merge that the store has, so its end leaves nothing to keep."""
+        is_saved = self._saved_work is not None and self._saved_work == self._finished_work()
+        self._saved_work = self._work() if is_saved else None
+
+    def _work(self) -> int:
+        """Counts its messages and the runs of its jobs."""
+        assert self.control is not None and self.runtime is not None
+        return self.control.handled + (0 if self.runtime.work is None else self.runtime.work.runs)
+
+    def _finished_work(self) -> int | None:
+        """None while `run`, a task or a reentrant call may change its memory, which nobody counts."""
+        control, runtime = self.control, self.runtime
+        if control is None or runtime is None or not self.keeps_changes:
+            return None
+        if works_beside_messages(runtime, control):
+            return None
+        return self._work() - (control.cell.current_request() is not None)
+
+    def drops_memory(self, reason: object) -> bool:
+        """Whether it exits without a `hand_over`, if it does so now and for this reason."""
+        setting, merging = self.shard.kind.keep_memory_on, self.merging
+        if merging is None:
+            return not (keeps_memory(setting, reason) and self.has_changes())
+        if not merging.machine.keeps_memory:
+            return True
+        # Whatever fails in a merge, the object's own changes are not to blame.
+        return merging.machine.has_begun and setting == "no_error" and not keeps_memory(setting, reason)
 
     def step(self, event: Event) -> bool:
         """Pass an event to the state machine. Returns False if it comes too late."""
@@ -306,6 +344,7 @@ class Activation:
         assert self.runtime is not None and control is not None and control.dependents is not None
         if self.stage is Stage.HANDED:
             self.step(Event.TAKE_BACK)
+            self.note_saved(is_saved=False)
         control.dependents.allow()
         steps = self.runtime.start(state, control)
         return self._taking(steps, lambda _: gated(steps, control))
@@ -336,6 +375,8 @@ class Activation:
             self._failed(error)
 
     def _began(self) -> None:
+        if self.stage is Stage.STARTING and self.is_fresh:
+            self.note_saved()
         if self.step(Event.BEGAN):
             self.shard.began(self)
 
@@ -585,15 +626,15 @@ class Activation:
 
     def _last_task(self, reason: object) -> LastTask | None:
         """The process exits. If it was interrupted, or was merging, `terminate` must not save what `reconcile` will get."""
-        merging = self.merging
         if not self.keeps_changes or self.stage not in MAY_HANDLE:
             return None
-        if merging is None and (self.is_fresh or not is_interruption(reason)):
-            return None
-        self._is_sealed = True
-        if merging is not None and merging.is_expendable:
-            return None
-        return LastTask(self._rescue, self.hand_over_s())
+        drops = self.drops_memory(reason)
+        self._is_sealed = self.merging is not None or not drops
+        if self.merging is None and drops and keeps_memory(self.shard.kind.keep_memory_on, reason):
+            reachable("shards: an interrupted object has nothing to keep")
+            self._is_sealed = True
+            self.write_off()
+        return None if drops else LastTask(self._rescue, self.hand_over_s())
 
     async def _rescue(self) -> None:
         """Leave its state to the shard, which saves or parks it after the exit."""
@@ -685,20 +726,26 @@ class Activation:
         """Whether its memory may have changes that `hand_over` would have kept."""
         if not self._has_only_copy or self.runtime is None or not self.runtime.hands_over:
             return False
-        if self.shard.description.durable or (self.merging is not None and self.merging.is_expendable):
+        if self.shard.description.durable or (
+            self.merging is not None and not self.merging.machine.keeps_memory
+        ):
             return False
         is_parked = not self.key and self.shard.states.known() is not None
         return self.used and not self.is_fresh and not is_parked
 
     def _report_drop(self, reason: object) -> None:
         is_abandoned = self.stage not in MAY_HANDLE and not isinstance(reason, BaseException)
-        if self._is_sealed or is_abandoned:
+        if is_abandoned or (self._is_sealed and not self.drops_memory(reason)):
             drop = Drop.HAND_OVER
         else:
             drop = Drop.CRASH if isinstance(reason, BaseException) else Drop.EXIT
         why = type(reason).__name__ if isinstance(reason, BaseException) else failure_text(reason)
-        text = "%s has ended with %s before it handed over, so any changes since its last checkpoint are dropped [advice]"
-        self.shard.dropped(self.key, drop, text, why)
+        cure = ""
+        if drop is Drop.CRASH:
+            needs = "" if self.keeps_changes else ", with a reconcile(),"
+            cure = f' (keep_memory_on = "any_error"{needs} would keep its memory)'
+        text = "%s has ended with %s before it handed over%s, so any changes since its last checkpoint are dropped [advice]"
+        self.shard.dropped(self.key, drop, text, why, cure)
 
     # What the object asks of its host (`HostServices`)
 
@@ -714,46 +761,32 @@ class Activation:
             raise ClaimLost(self.term, fence)
 
     async def checkpoint(self, fence: int, state: object, merged: int | None) -> None:
+        if (merging := self.merging) is not None and self.stage in MAY_HANDLE and not self._is_sealed:
+            # Even a checkpoint that the end of the lease refuses shows that `reconcile` has merged.
+            contains = await merging.admit_checkpoint(state, by_reconcile=merged == merging.fence)
+            merged = merging.fence if contains else None
         self._require(fence)
         self._acted = True
-        merging = self.merging
-        if merging is not None and merging.has_returned:
-            merged = merging.fence
-        was_unclear = merging is not None and merging.is_unclear
-        if merging is not None and merged == merging.fence:
-            merging.is_unclear = False
-        elif merging is not None and merging.is_unclear and merging.is_expendable:
-            await self._await_merge(merging)
-            self._require(fence)
+        if merged is not None:
+            self.shard.states.hold(self, merged)
+        work = self._finished_work()
         listener = None if self.runtime is None else self.runtime.listener
         ended = None if listener is None else listener.checkpoints(state)
         try:
-            await self.shard.states.save(self, state, merged)
+            await self.shard.states.save(self, state)
         except Exception as error:
-            if merging is not None and isinstance(error, EncodeError):  # no merge was recorded
-                merging.is_unclear = was_unclear
             if ended is not None:
                 ended(error)
             if isinstance(error, ClaimLost):
                 raise ClaimLost(self.term, fence) from None
             raise
-        if merging is not None and merged == merging.fence:
-            merging.is_saved = True
+        self._saved_work = work
+        if merging is not None and merged is not None:
+            merging.machine.recorded()
         if ended is not None:
             ended(None)
         if self.shard.description.runs:
             self.shard.site.on_work()
-
-    async def _await_merge(self, merging: Merging) -> None:
-        """Hold a checkpoint of `run`, which may or may not contain the parked state. The end of the merge cancels the caller."""
-        site = self.shard.site
-        merging.holds_checkpoint = True
-        until = site.now() + MERGE_S
-        while self.merging is merging and site.now() < until:
-            await sleep(site.clock, LOOK_S)
-        if not merging.is_unclear:  # it would replace the merged state with an earlier one
-            raise ClaimLost(self.term, self.fence)
-        merging.is_partly_saved = True
 
     def children(self) -> "Children":
         if self._children is None:
@@ -862,7 +895,9 @@ class Activation:
         """It crashes, and the state will be offered again. So its `terminate` must not save what it has merged."""
         if self.control is not None and self.control.gate_open():
             reachable("shards: reconcile has failed")
-            if self.merging is None or self.merging.is_expendable:  # otherwise `_last_task` keeps its memory
+            if (
+                self.merging is None or not self.merging.machine.keeps_memory
+            ):  # otherwise `_last_task` decides
                 self.step(Event.DROP)
 
     def message_failed(self, error: BaseException) -> None:
@@ -919,7 +954,7 @@ class Activation:
             if self.remains() and not self.is_entity:
                 await mark_retired(self.shard.lease, self.name)
                 if self.shard.states.last(self) is not None:
-                    await self.shard.states.save(self, None, None)
+                    await self.shard.states.save(self, None)
             await self.shard.erase(self)
         except ClaimLost:
             return ClaimLost(self.term, self.fence)
@@ -977,15 +1012,24 @@ class States(Protocol):
 
     def last(self, activation: Activation) -> bytes | None: ...
 
-    async def save(self, activation: Activation, state: object, merged: int | None) -> None: ...
+    def hold(self, activation: Activation, fence: int) -> None:
+        """Its memory contains the parked state with this fence, so each later save records that merge."""
+
+    def holds(self, activation: Activation, fence: int) -> bool: ...
+
+    async def save(self, activation: Activation, state: object) -> None: ...
 
     def put_away(self, activation: Activation, handed: Handed) -> Coroutine[Any, Any, object] | None:
         """Take what it has handed over. Returns what is left to do for that, if anything."""
 
+    def carry(self, activation: Activation, handed: Handed) -> bool:
+        """Take a state that `put_away` has refused, for a later `reconcile`. Returns False if that is impossible too."""
+        ...
+
     def leave(self, activation: Activation, handed: Handed) -> None:
         """`put_away` for one that exits, and whose caller should not wait for the store. The rest follows when it is gone."""
 
-    async def secure(self, activation: Activation, handed: Handed, merged: int | None) -> None:
+    async def secure(self, activation: Activation, handed: Handed, *, has_merged: bool) -> None:
         """Save what it has handed over, although it goes on. Raises `EncodeError`, and as `Lease.txn` does."""
 
     def collected(self) -> Handed | None:

@@ -17,19 +17,20 @@ from typing import Any
 from weakref import WeakValueDictionary
 
 from quorate.consensus import KeyValue, OutcomeUnknown, Put, StoreError
-from quorate.core import Caller, NoProcess, TooLarge, sleep, timeout
+from quorate.core import Caller, DecodeError, EncodeError, NoProcess, TooLarge, sleep, timeout
 from quorate.core.goals import reachable
 from quorate.registry.errors import ClaimLost
 from quorate.registry.objects.runtime import LastSave
 from quorate.registry.objects.singleton import Parked
 from quorate.registry.objects.versions import Versioned, unmarked
 from quorate.registry.records.keys import decode_name, entity_key, holds_singletons
-from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
+from quorate.registry.records.singleton_records import CHECKPOINT_BYTES, LARGE_BYTES
 from quorate.registry.records.state_events import Drop, Step
 
 from .activation import Activation, Handed
 from .lease import GuardedRecord, Write
 from .ledger import CREATOR, FENCE_BYTES, Left, decide_without_base, fence_bytes, fence_in
+from .merge_message import read_state
 from .merges import Merges
 from .reconciliation import Merge, Restart
 from .shard import SAVED, Holder, Shard
@@ -135,14 +136,25 @@ class StatesByKey:
     def last(self, activation: Activation) -> bytes | None:
         return state_in(activation.record.last)
 
-    async def save(self, activation: Activation, state: object, merged: int | None) -> None:
+    def hold(self, activation: Activation, fence: int) -> None:
+        if self._merges is not None:
+            self._merges.ledger.hold(activation.key, fence)
+
+    def holds(self, activation: Activation, fence: int) -> bool:
+        return self._merges is not None and fence in self._merges.ledger.runs_in(activation.key)
+
+    def _has_merges(self, key: bytes) -> bool:
+        """Whether the memory of an object has a merge of which the store may not know. Later changes may have cancelled it out."""
+        return self._merges is not None and bool(self._merges.ledger.runs_in(key))
+
+    async def save(self, activation: Activation, state: object) -> None:
         data = None if state is None else self._shard.site.encode_state(state, "checkpoint")
-        if merged and self._merges is not None:
-            self._merges.ledger.hold(activation.key, merged)
         await self._save(activation.key, data)
 
     async def _save(self, key: bytes, data: bytes | None) -> None:
         """Save the memory of an object. That supersedes what it has handed over before."""
+        last = self.record(key).last
+        self._shard.advise_on_size(key, 0 if last is None else len(last.value), len(data or b""))
         await self._write(key, data, runs=() if self._merges is None else self._merges.ledger.runs_in(key))
         self._left.pop(key, None)
 
@@ -197,6 +209,8 @@ class StatesByKey:
         return written
 
     def tidy(self, paths: Sequence[bytes] = ()) -> None:
+        if self._merges is not None and not self._shard.over:
+            self._merges.tidy()
         if not self._holder.may_lack() and not self._shard.over:
             head, store = self._head, self._lease.site.store
             items = [store.peek(path).value for path in paths] or store.peek_range(head).value
@@ -220,11 +234,12 @@ class StatesByKey:
         if type(handed.state) is LastSave:
             return None
         if handed.interrupted:
-            changed = handed.outcome != state_in(record.last) or bool(record.doubt and self._merges)
+            is_unknown = bool(record.doubt and self._merges) or self._has_merges(key)
+            changed = is_unknown or handed.outcome != state_in(record.last)
             return self._leave_interrupted(activation, handed) if changed else None
         data = None if handed.state is None else handed.encoded()
         _require_small(key, data)
-        is_saved = record.doubt is None and data == state_in(record.last)
+        is_saved = record.doubt is None and data == state_in(record.last) and not self._has_merges(key)
         if not self._holder.may_lack():
             if is_saved:
                 return None
@@ -235,16 +250,31 @@ class StatesByKey:
         self._left[key] = self._leave(activation, data)
         return self._save_left(activation, data) if self._lease.valid() else None
 
+    def carry(self, activation: Activation, handed: Handed) -> bool:
+        """A state that fits into no checkpoint goes with the shard, or its object starts again with it."""
+        if self._merges is None or not isinstance(handed.outcome, bytes) or len(handed.outcome) > LARGE_BYTES:
+            return False
+        reachable("partitions: a state that is too large for a checkpoint is kept for reconcile")
+        self._left[activation.key] = self._leave(activation, handed.outcome)
+        return True
+
     def leave(self, activation: Activation, handed: Handed) -> None:
         """The key's next start finds the state, or `blocks` does. Raises as `put_away` does."""
-        if (saving := self.put_away(activation, handed)) is not None:
-            saving.close()
+        try:
+            saving = self.put_away(activation, handed)
+        except (EncodeError, TooLarge):
+            if not self.carry(activation, handed):
+                raise
+        else:
+            if saving is not None:
+                saving.close()
 
-    async def secure(self, activation: Activation, handed: Handed, merged: int | None) -> None:
+    async def secure(self, activation: Activation, handed: Handed, *, has_merged: bool) -> None:
         record = activation.record
         data = None if handed.state is None else handed.encoded()
-        if merged or record.doubt or record.lock().locked() or data != state_in(record.last):
-            await self.save(activation, handed.state, merged)
+        is_unknown = record.doubt or record.lock().locked() or self._has_merges(activation.key)
+        if has_merged or is_unknown or data != state_in(record.last):
+            await self._save(activation.key, data)
 
     def _leave(self, activation: Activation, data: bytes | None) -> Left:
         record = activation.record
@@ -270,6 +300,10 @@ class StatesByKey:
             return None
         if not isinstance(handed.outcome, bytes):
             self._shard.dropped(key, Drop.UNSAVABLE, f"{INTERRUPTED}: %s", handed.outcome)
+            return None
+        if len(handed.outcome) > LARGE_BYTES:
+            text = f"{INTERRUPTED}: its state has %d bytes, over the limit of %d"
+            self._shard.dropped(key, Drop.UNSAVABLE, text, len(handed.outcome), LARGE_BYTES)
             return None
         self._shard.kept_interrupted(key)
         left = self._leave(activation, state_in(activation.record.last))
@@ -359,6 +393,7 @@ class StatesByKey:
         shard, clock, remaining = self._shard, self._lease.site.clock, iter(left.items())
         while some := dict(islice(remaining, SAVED_AT_ONCE)):
             unused = [one for key in some if (one := shard.active.get(key)) and one.rests and not one.used]
+            unused = [one for one in unused if self._may_start_with(some[one.key])]
             self._adopting = {key for key in some if key not in shard.active} | {one.key for one in unused}
             try:
                 for one in unused:
@@ -388,11 +423,16 @@ class StatesByKey:
             ):  # a write in doubt may be one of the state's own, and decides about its base
                 async with record.lock():
                     await record.settle(self._lease)
-            if decide(left, record.last, unused=key in self._adopting) == Restart():
+            may_replace = key in self._adopting and self._may_start_with(left)
+            if decide(left, record.last, unused=may_replace) == Restart():
                 runs = () if merges is None else merges.ledger.runs_of(key, left)
                 if await self._write(key, left.state, runs=runs, based_on=left.revision):
                     reachable("partitions: a state that was left is saved by a later owner")
-                    shard.note(key, Step.RESTORED, f"left on {left.node or 'an earlier owner'}")
+                    node = left.node or "an earlier owner"
+                    shard.note(key, Step.RESTORED, f"left on {node}")
+                    shard.log(key).info(
+                        "%s takes over the state that was parked on %s", shard.describe(key), node
+                    )
                     return
             replaces: list[int] = []
             if merges is not None and left is self._left.get(key):
@@ -417,6 +457,18 @@ class StatesByKey:
         except TooLarge as error:
             text = "%s was left with a state that cannot be saved: %s"
             shard.dropped(key, Drop.UNSAVABLE, text, error, level=logging.ERROR)
+
+    def _may_start_with(self, left: Left) -> bool:
+        """False if the state has to wait for `reconcile`, even if its object is unused."""
+        if self._merges is None or not left.run:
+            return True
+        if left.interrupted or len(left.state or b"") > CHECKPOINT_BYTES:
+            return False
+        try:
+            read_state(self._shard, left.state)
+        except DecodeError:
+            return False
+        return True
 
 
 def entries_in(cargo: Any) -> dict[bytes, Left]:

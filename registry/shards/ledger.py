@@ -14,17 +14,21 @@ owner notes its revision.
     1, fence of the owner, hash of the key        ->  the revision
     2, eight zeros, hash of the key               ->  a fence: no state of an activation up to it counts, because the object has retired
 
+If a state and its base fit into no record, they are stored as pieces (`records/pieces.py`). In their place, the record has bytes that no
+release can decode, and at its end the hash of the data. So an owner of an earlier release leaves the state waiting.
+
 No encoded name begins with these bytes. Records of eight bytes are removed together with the empty ones of deleted objects.
 """
 
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
-from quorate.consensus import Compare, KeyValue, Put, Store, absent, unchanged
-from quorate.core import pack, unpack
+from quorate.consensus import VALUE_LIMIT_BYTES, Compare, KeyValue, Put, Store, absent, unchanged
+from quorate.core import DecodeError, pack, unpack
 from quorate.hashing import hash64
 from quorate.registry.objects.singleton import Parked
 from quorate.registry.records.keys import entity_key
+from quorate.registry.records.pieces import WAITING, Pieces, Whole, is_complete, joined, whole_of
 
 from .lease import revision_of
 from .reconciliation import NOT_KNOWN, Common, Leftover, Merge, NoBase, Restart, decide
@@ -32,6 +36,7 @@ from .reconciliation import NOT_KNOWN, Common, Leftover, Merge, NoBase, Restart,
 FENCE_BYTES = 8
 CREATOR = 0  # the fence in the record of the state with which a singleton was created
 _STATE, _REVISION, _RETIRED = b"\0", b"\1", b"\2"
+_ELSEWHERE = b"\xc1"  # msgpack never uses this byte
 
 
 class Left(NamedTuple):
@@ -77,6 +82,7 @@ class Ledger:
     def __init__(self, name: bytes, store: Store) -> None:
         self._name = name
         self._store = store
+        self._pieces = Pieces(store, WAITING)
         self.held: dict[bytes, list[Held]] = {}  # by key, until the store certainly knows
 
     def _path(self, sort: bytes, fence: int, key: bytes) -> bytes:
@@ -136,12 +142,40 @@ class Ledger:
 
     def addition(
         self, key: bytes, left: Left, base: bytes | None, at: float = 0.0
-    ) -> tuple[list[Compare], list[Put]]:
-        """The transaction after which a state waits for `reconcile`. Earlier releases ignore the time `at`."""
+    ) -> tuple[list[Compare], list[Put], list[Put]]:
+        """The transaction after which a state waits for `reconcile`, and the pieces to store first. Earlier releases ignore the time `at`."""
         path, retired = self._path(_STATE, left.run, key), self._path(_RETIRED, 0, key)
-        fields = [key, left.interrupted or left.state, left.run, left.node, base, bool(left.interrupted), at]
         guards = [absent(path), unchanged(retired, revision_of(self._store.peek(retired).value))]
-        return guards, [Put(path, fence_bytes(0) + pack(fields))]
+        state, later = left.interrupted or left.state, [bool(left.interrupted), at]
+        value = fence_bytes(0) + pack([key, state, left.run, left.node, base, *later])
+        if len(value) <= VALUE_LIMIT_BYTES:
+            return guards, [Put(path, value)], []
+        whole, pieces = self._pieces.split(self._name, left.run, key, pack([state, base]))
+        fields = [key, _ELSEWHERE, left.run, left.node, _ELSEWHERE, *later, whole.data_hash]
+        return guards, [Put(path, fence_bytes(0) + pack(fields))], pieces
+
+    def whole(self, item: KeyValue) -> Parked[bytes | None]:
+        """The state that waits in a record. Raises `DecodeError` if its pieces are missing."""
+        _, parked = decoded(item)
+        if (whole := _whole_in(item)) is None:
+            return parked
+        if not is_complete(pieces := self._pieces.of(self._name).get(whole, [])):
+            raise DecodeError("a part of it is missing in the store")
+        state, base = unpack(joined(pieces))
+        return Parked(state, parked.fence, parked.node, base, parked.interrupted)
+
+    def spare_pieces(self) -> list[KeyValue]:
+        """Those that belong to no waiting state."""
+        if not (pieces := self._pieces.of(self._name)):
+            return []
+        needed = set(map(_whole_in, self.waiting()))
+        return [one for whole, some in pieces.items() if whole not in needed for one in some]
+
+    def stays_spare(self, piece: KeyValue) -> list[Compare]:
+        """No late write has made a spare piece part of a waiting state."""
+        fence, key_hash, _ = whole_of(piece)
+        path = entity_key(self._name, _STATE + fence_bytes(fence) + fence_bytes(key_hash))
+        return [unchanged(path, revision_of(self._store.peek(path).value))]
 
     # The memory of an object
 
@@ -149,7 +183,7 @@ class Ledger:
         """The memory of an object contains this waiting state from now on."""
         item = self.waiting_of(key, run)
         if item is not None and run not in self.runs_in(key):
-            _, parked = decoded(item)
+            parked = self.whole(item)
             self.held.setdefault(key, []).append(Held(run, parked.state, parked.base))
 
     def runs_in(self, key: bytes) -> list[int]:
@@ -208,7 +242,13 @@ def waits_since(item: KeyValue) -> float | None:
     return next(iter(unpack(item.value[FENCE_BYTES:])[6:]), None)
 
 
+def _whole_in(item: KeyValue) -> Whole | None:
+    """Names the pieces of a waiting state, if it has any."""
+    key, _, run, *later = unpack(item.value[FENCE_BYTES:])
+    return Whole(run, hash64(key), later[4]) if later[4:] else None
+
+
 def decoded(item: KeyValue) -> tuple[bytes, Parked[bytes | None]]:
-    """The key of the object for which a state waits, and that state."""
+    """The key of the object for which a state waits, and that state, unless it is in pieces (`Ledger.whole`)."""
     key, *fields = unpack(item.value[FENCE_BYTES:])[:6]
     return key, Parked(*fields)

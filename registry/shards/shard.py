@@ -45,6 +45,7 @@ from quorate.registry.logs import log_about
 from quorate.registry.objects.runtime import runtime_of
 from quorate.registry.objects.singleton import Singleton
 from quorate.registry.records.keys import STORED, decode_name
+from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
 from quorate.registry.records.state_events import Drop, Step
 from quorate.registry.routing.messages import IF_EXISTS
 from quorate.registry.routing.route_machine import HELD_LIMIT, HELD_LIMIT_BYTES
@@ -66,6 +67,7 @@ if TYPE_CHECKING:
 
 _CANCELLED = "%s still has %s in progress after %.0f s, so they are cancelled"
 SAVED = "saved"  # the exit reason of an object that was stopped after it had handed its state over
+ADVISED_BYTES = CHECKPOINT_BYTES * 4 // 5  # of a saved state
 STOP_PATIENCES = 1.7  # for all activations to hand over and to save
 
 
@@ -75,9 +77,12 @@ class Holder(Protocol):
     @property
     def record(self) -> GuardedRecord: ...
 
-    async def checkpoint(self, data: bytes, merged: int | None = None) -> None: ...
+    def hold(self, fence: int) -> None:
+        """The singleton's memory contains the state with this fence, which it is merging."""
 
-    async def secure(self, data: bytes, merged: int | None) -> None:
+    async def checkpoint(self, data: bytes) -> None: ...
+
+    async def secure(self, data: bytes, *, has_merged: bool) -> None:
         """`checkpoint`, for a state of any size."""
 
     def last_save(self) -> bytes | None: ...
@@ -169,6 +174,7 @@ class Shard:
         "_intake",
         "_jobs_held",
         "_let_in",
+        "_may_stay",
         "_numbers",
         "_on_end",
         "_on_idle",
@@ -187,6 +193,7 @@ class Shard:
         "exceptions",
         "factory",
         "failure",
+        "has_lost_state",
         "holder",
         "is_open",
         "keys",
@@ -198,6 +205,7 @@ class Shard:
         "site",
         "states",
         "turn",
+        "unsavable",
         "used",
         "waiting",
         "was_durable",
@@ -224,6 +232,9 @@ class Shard:
         self.begun = self.is_open = self.over = self.used = False
         self.failure: object = None  # why it has not taken its state over
         self.crash: object = None  # what `run` has raised, if that has ended the shard
+        self.unsavable: str | None = None  # why the last `collect` was given up
+        self.has_lost_state = False  # since the last `collect` began, an object could not hand over
+        self._may_stay = False  # see `collect`
         self.turn = asyncio.Lock()  # separates handing the state over from taking one in
         self.exceptions = 0  # see `Doors`
         self._on_end: Callable[[], object] | None = on_end
@@ -271,6 +282,15 @@ class Shard:
         text = "%s was interrupted, so its state is kept for reconcile() [advice]"
         self.log(key).warning(text, self.describe(key))
 
+    def advise_on_size(self, key: bytes, before_bytes: int, size_bytes: int) -> None:
+        """Warn when the saved state of an object has grown close to its limit."""
+        if before_bytes < ADVISED_BYTES <= size_bytes <= CHECKPOINT_BYTES:
+            text = (
+                "the state of %s has %d bytes, and cannot be saved above %d. Make it smaller, or keep what grows in a Table of "
+                "a Durable [advice]"
+            )
+            self.log(key).warning(text, self.describe(key), size_bytes, CHECKPOINT_BYTES)
+
     def dropped(
         self, key: bytes, reason: Drop, text: str, *args: object, level: int = logging.WARNING
     ) -> None:
@@ -300,6 +320,7 @@ class Shard:
         """Handle messages, and run jobs."""
         if not self.over and self.states.cargo is None:
             self._quiescing, self._stragglers = False, None
+            self._may_stay = False
             self.admit(messages=True, jobs=not self._finishing)
             self.keys.opened()
 
@@ -338,10 +359,14 @@ class Shard:
         self._quiescing = False
         return await rest.break_off() or not self.policy.alone
 
-    async def collect(self) -> Handed | None:
-        """Have all activations hand over, some in each turn of the loop. Returns the cargo, or None if the shard ends instead."""
+    async def collect(self, *, may_stay: bool = False) -> Handed | None:
+        """Have all activations hand over, some in each turn of the loop. Returns the cargo, or None if the shard ends instead.
+
+        If it `may_stay`, an object whose state cannot be saved goes on. Then the result is None too, and `unsavable` says why.
+        """
         site, alone = self.site, self.policy.alone
-        self._quiescing = self.is_open = False
+        self._quiescing = self.is_open = self.has_lost_state = False
+        self._may_stay, self.unsavable = may_stay, None
         self.note_use()
 
         def limit_s() -> float:
@@ -351,9 +376,11 @@ class Shard:
         while self.keys.is_busy() or any(
             not alone or one.stage is not Stage.HANDED for one in self.active.values()
         ):
+            if self.unsavable is not None:
+                return None
             if staying := [one for one in self.active.values() if one.stage <= Stage.RUNNING]:
                 begun: asyncio.Future[None] = site.kernel.loop.create_future()
-                site.stops.add(self._leave, staying)
+                site.stops.add(self._leave_for_collect, staying)
                 site.stops.add(begun.set_result, [None])
                 await asyncio.shield(begun)
             elif countdown.left_s > 0:
@@ -366,8 +393,13 @@ class Shard:
                     decode_name(self.lease.name),
                 )
                 site.stops.add(lambda one: one.end("kill"), list(self.active.values()))
+                self.has_lost_state = True
                 break
-        return self.states.collected()
+        return None if self.unsavable is not None else self.states.collected()
+
+    def _leave_for_collect(self, one: Activation) -> None:
+        if self.unsavable is None:
+            self._leave(one)
 
     async def resume(self, reason: object) -> None:
         """The move was called off: take back what was handed over. Afterwards, the shard can `open`, or it ends."""
@@ -939,7 +971,18 @@ class Shard:
     def _handed(self, one: Activation, handed: Handed) -> Coroutine[Any, Any, object] | None:
         """Returns the save that is still needed. One that is alone stays until the move is certain."""
         one.step(Event.HANDED)
-        saving = None if one.stage in DELETED else self.states.put_away(one, handed)
+        try:
+            saving = None if one.stage in DELETED else self.states.put_away(one, handed)
+        except (EncodeError, TooLarge) as error:
+            if self._may_stay and self.lease.valid():
+                reachable("partitions: one stays, because a state cannot be saved")
+                self.unsavable = f"{one} cannot be saved: {error}"
+                one.take_over(handed.state)
+                self._changed()
+                return None
+            if not self.states.carry(one, handed):
+                raise
+            saving = None
         if saving is None and not (self.policy.alone and one.stage is Stage.HANDED):
             one.end(SAVED)
         return saving
@@ -955,6 +998,7 @@ class Shard:
         text = "hand_over of %s failed, so its state since its last checkpoint is lost"
         address = self.lease.name, one.key
         self.site.reports.dropped(address, reason, one.log, text, one, level=logging.ERROR, error=error)
+        self.has_lost_state = True
         one.write_off()
         one.end(error if self.policy.alone else SAVED)
 

@@ -34,6 +34,7 @@ from quorate.registry.states.owned import Stores
 from quorate.registry.states.port import StateStore
 
 from .deadline import Deadline
+from .merge_machine import Past
 from .message import Message
 from .pacer import Pacer
 from .state_reports import StateReports
@@ -100,7 +101,7 @@ class Site:
         self.post = Post(node, store, directory, ref, transport.task)
         self.failures = Failures(self.class_of)
         self.reports = StateReports(self.clock, self.failures)
-        self.failed_merges: set[tuple[bytes, bytes]] = set()  # by shard and key; see `merge_message.py`
+        self.merge_pasts: dict[tuple[bytes, bytes, int], Past] = {}  # by shard, key and the state's fence
         self.listener: ShardListener | None = None
         self.on_work: Callable[[], object] = lambda: None
         self.importer: Callable[..., Awaitable[object]]  # see `entities/imports.py`

@@ -80,14 +80,22 @@ class WholeState:
     def last(self, activation: Activation) -> bytes | None:
         return self._holder.last_save()
 
-    async def save(self, activation: Activation, state: object, merged: int | None) -> None:
+    def hold(self, activation: Activation, fence: int) -> None:
+        self._holder.hold(fence)
+
+    def holds(self, activation: Activation, fence: int) -> bool:
+        return False  # `Custody` ignores the offer of such a state
+
+    async def save(self, activation: Activation, state: object) -> None:
         data, control = self._shard.site.encode_state(state, "checkpoint"), activation.control
+        last = self._holder.record.last
+        self._shard.advise_on_size(b"", 0 if last is None else len(last.value), len(data))
         self._shard.note_use()
         is_alone = control is not None and not (control.dependents or control.reentrant_calls)
-        is_needed = activation.merging is None or not activation.merging.is_expendable
+        is_needed = activation.merging is None or activation.merging.machine.keeps_memory
         self._saving = data if is_alone and is_needed else None
         try:
-            await self._holder.checkpoint(data, merged)
+            await self._holder.checkpoint(data)
         except BaseException as error:
             if isinstance(error, Exception) or self._shard.lease.valid():  # so the singleton goes on
                 self._saving = None
@@ -101,8 +109,11 @@ class WholeState:
 
     leave = put_away
 
-    async def secure(self, activation: Activation, handed: Handed, merged: int | None) -> None:
-        await self._holder.secure(handed.encoded(), merged)
+    def carry(self, activation: Activation, handed: Handed) -> bool:
+        return False  # `put_away` refuses nothing
+
+    async def secure(self, activation: Activation, handed: Handed, *, has_merged: bool) -> None:
+        await self._holder.secure(handed.encoded(), has_merged=has_merged)
 
     def collected(self) -> Handed | None:
         return self.cargo

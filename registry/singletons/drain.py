@@ -49,17 +49,21 @@ LOOKED_AT_ONCE, NAMED_AT_ONCE = 100, 1000  # objects, in one turn of the loop
 
 async def drain(host: Host, demand: Demand, deadline_s: float) -> DrainReport:
     """See `Singletons.drain`. The member record says already that this node stops."""
-    site, parking, here = host.site, host.keeper.parking, dict.fromkeys(host.shards)
+    site, parking, here = host.site, host.keeper.parking, dict(host.shards)
     deadline = Deadline(site.now(), deadline_s, least_s=site.config.park_s, stop_s=_giving_up_s(site))
     host.moved.difference_update(here)  # they had moved away before, and have come back
     with Drain(host, demand, deadline) as steps:
         await steps.hand_over()
         await steps.finish()
-        here.update(dict.fromkeys(host.shards))
+        here.update(host.shards)
         until = await steps.give_up()
     seen_at = min(site.now() + LINGER_S, deadline.ends_at)
     await host.keeper.pass_on(until - site.now())
-    left = [name for name in here if name not in host.moved or name in host.releases]
+    left = [
+        name
+        for name, shard in here.items()
+        if name not in host.moved or name in host.releases or shard.has_lost_state
+    ]
     parked = [name for name in parking.names() if name not in here and host.keeper.only_here(name)]
     await _stay_for_others(site, deadline)
     await _stay_for_callers(host, seen_at)

@@ -228,8 +228,8 @@ class Host:
             self._searches_at, before, self._away = self.site.now() + FORGET_S, self._away, set()
             self._for_all(self._forget_routers, before)
         self.keeper.tick()
-        if self.keeper.histories.any_gone():
-            self._for_all(ShardOwner.expire)
+        if self.keeper.histories.has_news():
+            self._for_all(ShardOwner.prune_history)
         self.changed.set()
 
     def _check_waiting(self, count: int) -> None:

@@ -233,7 +233,7 @@ class Ticks(MergesInMemory):
         self.process.send_after(1, self.pid, message)
 
 
-class Holds(FailsMidway):
+class Holds(Merges):
     def take_over(self, state):
         super().take_over(state)
         self.world.rings[self.name].append("acquires")

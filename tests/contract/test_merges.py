@@ -227,7 +227,7 @@ class FailsOnceAfterTheMerge(MergesAndSavesInTerminate):
 
 @pytest.mark.long
 @pytest.mark.slow
-@on_stage(FailsOnceAfterTheMerge)
+@on_stage(FailsOnceAfterTheMerge, keep_memory_on="no_error")
 async def test_terminate_cannot_save_a_merge_that_has_failed(stage):
     await park(stage)
     await stage.pin(SECOND)

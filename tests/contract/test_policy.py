@@ -220,11 +220,11 @@ async def test_a_state_too_large_for_a_checkpoint_moves_only_with_an_owner_of_it
     await stage.tell("save", "a")
     await stage.tell("note", "x" * 1_100_000)
     await stage.pin(SECOND)
-    await stage.until_on(SECOND)
-    assert await stage.ask("read") == stage.by_kind(
-        singleton=["a", "x" * 20], partitioned=["a"], entity=["a"]
-    )
-    await assert_kept(stage, neighbours, [FIRST, SECOND])
+    await stage.sim.run_for(10)
+    owners = {one.key: stage.owner(one) for one in stage.subjects}
+    assert owners == stage.by_kind(singleton=SECOND, partitioned=FIRST, entity=FIRST)
+    assert await stage.ask("read") == stage.all_are(["a", "x" * 20])
+    assert await stage.ask("read", subjects=neighbours) == {one.key: [one.key[-20:]] for one in neighbours}
 
 
 class Stubborn(Probe):

@@ -16,7 +16,6 @@ from typing import Any, NamedTuple
 
 from quorate.consensus import Delete, Put, absent
 from quorate.consensus.state.commands import ExpireSessions, pack_txn
-from quorate.registry.custody.histories import Histories
 from quorate.registry.placement.creations import Creation, left_by
 from quorate.registry.placement.referrals import Referral
 from quorate.registry.records.keys import ASSIGNMENTS, CHECKPOINTS, HISTORIES, OWNERS, WANTS, encode_name
@@ -33,6 +32,7 @@ from quorate.registry.records.singleton_records import (
 )
 from quorate.registry.shards.lease import revision_of
 from quorate.registry.singletons.transactions import Transactions
+from tests.registry.custody.support import plain_histories
 
 from .ownership_world import CODEC, Store
 from .release_world import SESSIONS, member_record, write
@@ -137,7 +137,7 @@ def _plans(store: Store) -> Iterator[tuple[str, str, str, Any]]:
     if want and not facts.owner and facts.assigned in facts.takers:
         copy = SimpleNamespace(peek=lambda key: SimpleNamespace(value=read(key)))
         site = SimpleNamespace(store=copy, directory=SimpleNamespace(members=members), codec=CODEC)
-        keeper = SimpleNamespace(histories=Histories(site), parking=None)
+        keeper = SimpleNamespace(histories=plain_histories(site), parking=None)
         host = members[facts.assigned]
         txn = Transactions(None, CODEC, None, None, keeper).acquisition(NAME, host.host, host.session, place)
         yield host.node, ACQUISITION, "", txn

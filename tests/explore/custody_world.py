@@ -1,4 +1,4 @@
-"""The states that owners leave behind: the real `Custody`, `History` and `Histories`, with the decisions of a node that has such states.
+"""The states that owners leave behind: the real `Custody`, `History` and `outlook`, with the decisions of a node that has such states.
 
 `tests/registry/custody/model.py` stands in for the shells, and checks at each event that no change counts twice, that no confirmed
 checkpoint is lost, that no older memory replaces a checkpoint, and that a state is deleted only after it was taken in. When all is

@@ -226,7 +226,7 @@ class Home(Shard):
     """A `Shard` with one activation. It is also its own lease, site, kernel, pacer and `States`."""
 
     name, fence, now_s, clock, waiting, keys = KEY, FENCE, 0.0, None, {}, Keys(None)
-    is_open = over = was_durable = _quiescing = _jobs_held = False
+    is_open = over = was_durable = _quiescing = _jobs_held = _may_stay = False
     _change = _on_end = _waker = None
     lease = site = kernel = pacer = states = reports = property(lambda self: self)
     listener = kind = None
@@ -293,7 +293,7 @@ class Home(Shard):
         assert not self.void, f"its state is saved, although {self.void}"
         assert "_retire" not in self.tasks, "its state is saved while it is being deleted"
 
-    async def save(self, one: Activation, state: object, merged: int | None) -> None:
+    async def save(self, one: Activation, state: object) -> None:
         self.require_saveable()
         assert self.lease_valid, "it saves after its lease has ended"
 
@@ -308,6 +308,9 @@ class Home(Shard):
         if self.alone or not self.lease_valid:
             return None
         return Ready("no majority" if self.trouble == "the store does not take the state" else None)
+
+    def carry(self, one: Activation, handed: Handed) -> bool:
+        return False
 
     def began(self, one: Activation) -> None:
         self.handed = False

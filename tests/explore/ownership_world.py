@@ -37,7 +37,6 @@ from quorate.consensus import (
 from quorate.consensus.state.commands import Command, ExpireSessions, OpenSession, Request, encode, pack_txn
 from quorate.consensus.state.machine import Outcome, StoreMachine, error_of
 from quorate.core import Codec, Pid
-from quorate.registry.custody.histories import Histories
 from quorate.registry.errors import ClaimLost
 from quorate.registry.partitions.partition_machine import PartitionMachine
 from quorate.registry.partitions.releases import as_idle
@@ -53,6 +52,7 @@ from quorate.registry.shards.lease import GuardedRecord, Lease, Write
 from quorate.registry.singletons import ownership_machine as o
 from quorate.registry.singletons.ownership_machine import Ownership, Phase
 from quorate.registry.singletons.transactions import Transactions
+from tests.registry.custody.support import plain_histories
 
 from .forms import freeze, thaw
 from .world import State, Step, World
@@ -235,7 +235,7 @@ class Replay:
         self.shard = SimpleNamespace(idle_s=lambda: inf, last_marks=list, keys=SimpleNamespace(rest_s=float))
         self.last_save = call.copy.saved
         self.parking = SimpleNamespace(get=lambda name, fence: None)
-        self.histories = Histories(self.site)
+        self.histories = plain_histories(self.site)
         if call.process is not None:
             self.record: GuardedRecord = thaw(freeze(call.process.record))
             self.lease = Lease(self.site, NAME, call.process.fence, call.process.session)

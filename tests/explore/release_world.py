@@ -20,7 +20,6 @@ from typing import Any, NamedTuple
 from quorate.consensus import Delete, Put, unchanged
 from quorate.consensus.state.commands import ExpireSessions, pack_txn
 from quorate.core import Pid
-from quorate.registry.custody.histories import Histories
 from quorate.registry.partitions.partition_machine import Idle, PartitionMachine
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import (
@@ -37,6 +36,7 @@ from quorate.registry.records.singleton_records import SingletonSpec, assignment
 from quorate.registry.shards.lease import revision_of
 from quorate.registry.singletons.transactions import Transactions
 from quorate.registry.states.hints import Hint
+from tests.registry.custody.support import plain_histories
 
 from .ownership_world import CODEC, Store
 from .world import State, Step, World
@@ -104,7 +104,7 @@ class View:
         directory._owner(NAME, read(OWNERS + NAME), 0)
         directory._listener = self  # so it is current
         self.histories, self.parking = (
-            Histories(SimpleNamespace(store=copy, directory=directory, codec=CODEC)),
+            plain_histories(SimpleNamespace(store=copy, directory=directory, codec=CODEC)),
             None,
         )
         self.acquisition = Transactions(None, CODEC, None, None, self).acquisition

@@ -19,7 +19,7 @@ from .custody_world import (
 from .plants import assert_found, edited, mutant
 from .search import explore
 
-MACHINE, HISTORIES = "registry/custody/machine.py", "registry/custody/histories.py"
+MACHINE = "registry/custody/machine.py"
 
 MUTANTS = {
     "a state merged while one that it contains is being merged": (OVERLAPPING, "counts twice"),
@@ -47,7 +47,7 @@ EDITS = {
         (LARGE_STATE, "deleted before"),
     ),
     "a state taken for one that never existed, although it is later than the report": (
-        (HISTORIES, "0 < member.since <= state.fence < member.nothing_before", "True"),
+        (MACHINE, "member is not None and state.fence < member.nothing_before", "member is not None"),
         (REPORTS, "deleted before"),
     ),
 }

@@ -104,7 +104,7 @@ MUTANTS = (
     Mutant(
         "an expired state taken for one that an owner has received",
         "records/singleton_records.py",
-        "replace(self.without(fences), forgotten=max(self.forgotten, *fences))",
+        "replace(self.without(fences), forgotten=forgotten, given_up=tuple(given_up[-MISSING_LIMIT:]))",
         "self.without(fences)",
         first="singletons/test_leftovers.py::test_a_state_that_returns_after_its_expiry_is_set_aside",
     ),

@@ -1,32 +1,24 @@
 """Bugs in the reconciliation, a context manager each, and for each a probe that returns whether the library is right."""
 
-from contextlib import contextmanager
 from unittest.mock import patch
 
-from quorate.registry.shards import activation
-from quorate.registry.shards.merge_message import MergeMessage
+from quorate.registry.shards import interruptions
+from quorate.registry.shards.merge_machine import MergeMachine, Phase, Undo
+from quorate.registry.shards.merge_message import _Attempt
 
 
 def failed_call_crashes():
     """An error of the cluster counts as a bug of the object, which so does not hand over."""
-    return patch.object(activation, "is_interruption", lambda _: False)
+    return patch.object(interruptions, "is_interruption", lambda _: False)
 
 
-@contextmanager
 def merge_without_saves():
-    """The state of an owner that is cut off in a merge has no known base. A `reconcile` that raises still loses nothing."""
+    """A merge neither saves the object's own state first, nor keeps that if it is cut off."""
 
-    async def merge(self, one, control, reconcile, **_):
-        own = one._handed(await one.runtime.hand_over())
-        try:
-            await self._reconcile(reconcile)
-        except Exception:
-            if self._is_refused:
-                one.merging = activation.Merging(self._parked.fence, is_expendable=False, handed=own)
-            raise
+    async def prepared(shard, one, fence, **_):
+        return _Attempt(shard, one, fence, MergeMachine(Phase.RECONCILE, runs_hooks=False, undo=Undo.WHOLE))
 
-    with patch.object(MergeMessage, "_merge", merge), patch.object(activation.Activation, "merge_failed"):
-        yield
+    return patch.object(_Attempt, "prepared", prepared)
 
 
 def _words_after(story, style):

@@ -153,8 +153,8 @@ def handoff_loses_state() -> Planted:
     """A singleton that has handed its state over goes on with its messages until the new owner is there."""
     collect = Shard.collect
 
-    async def hasty(self: Shard) -> Handed | None:
-        cargo = await collect(self)
+    async def hasty(self: Shard, *, may_stay: bool = False) -> Handed | None:
+        cargo = await collect(self, may_stay=may_stay)
         if (one := self.active.get(b"")) is not None and one.control is not None and self.lease.valid():
             one.control.release()
         return cargo

@@ -14,7 +14,6 @@ from typing import Any
 
 from quorate.core import Pid
 from quorate.registry.custody import machine
-from quorate.registry.custody.histories import Histories
 from quorate.registry.custody.keeper import REFUSALS_LIMIT, offer_of
 from quorate.registry.custody.machine import Custody, Fate, Found, Refuse
 from quorate.registry.records.members import Member
@@ -90,16 +89,6 @@ class Owner:
     # Those that wait for the lock of the record. Each is given its outcome, and returns whether it is over.
     writes: list[Callable[["World", "Owner", str], bool]] = field(default_factory=list)
     merges: list[tuple[ParkedStateOffer, bytes | None]] = field(default_factory=list)
-
-
-class Known(Histories):
-    """The real `Histories`, with one history and these members."""
-
-    def __init__(self, history: History, members: dict[str, Member]) -> None:
-        self._history, self._members = history, members
-
-    def stored(self, name: bytes) -> History:
-        return self._history
 
 
 class Part:
@@ -192,12 +181,16 @@ class World:
             assert changes(self.saved.data) <= changes(data), "an older memory replaces a newer checkpoint"
             self.saved = Saved(data, by, self.saved.revision + 1)
 
-    def _of(self, history: History) -> History:
+    def _outlook(self, state: Missing, away: str = "") -> machine.Outlook:
         members = {
             name: Member(name, 1, HOST, since=since, nothing_before=before)
             for name, since, before in self.members
         }
-        known = Known(history, members).of(b"x")
+        member, is_away = members.get(state.node), state.node == away
+        return machine.outlook(state, member, is_here=None, is_away=is_away, is_deposited=bool)
+
+    def _of(self, history: History) -> History:
+        known = machine.without_void(history, self._outlook)
         if known != history:
             self.note(VOID)
         return known
@@ -287,7 +280,8 @@ class World:
             self._txn(history)
 
     def expire(self, me: Owner, name: str) -> None:
-        if me.started and name != me.node and me.custody.expire(self._of(me.history), name.__eq__):
+        outlook = partial(self._outlook, away=name)
+        if me.started and name != me.node and me.custody.expire(self._of(me.history), outlook):
             me.writes.append(World._record_expired)
 
     def _checkpoint(self, me: Owner, outcome: str, data: bytes, holds: tuple[int, ...]) -> bool:
@@ -557,7 +551,7 @@ class World:
         node.parked[me.fence], node.history = parked, me.history
 
     def _keep(self, me: Owner, parked: ParkedState) -> None:
-        if parked.data == parked.checkpoint:
+        if machine.adds_nothing(parked, NONE, keeps_changes=self.reconciles):
             self.parts[me.node].remove(me.fence)
         else:
             self._park(me, parked)

@@ -2,6 +2,7 @@
 
 from types import SimpleNamespace
 
+from quorate import Singleton
 from quorate.consensus import TxnResult
 from quorate.registry.description import Description
 from quorate.registry.shards.by_key import PERHAPS_SAVED, StatesByKey
@@ -21,13 +22,12 @@ def test_a_state_that_equals_its_checkpoint_is_kept_if_a_later_write_in_doubt_la
             store.put(put.key, put.value)
         return TxnResult(True, 0, (store.get(puts[0].key),))
 
-    site = SimpleNamespace(store=store, clock=SimpleNamespace(wall=float))
+    site = SimpleNamespace(store=store, clock=SimpleNamespace(wall=float), decode_state=bytes)
     lease = SimpleNamespace(name=b"partition", fence=FENCE, site=site, txn=txn)
     description = Description(reconciles=True, hands_over=True)
-    states = StatesByKey(
-        SimpleNamespace(lease=lease, site=site, active={}, description=description, note=lambda *_: None),
-        SimpleNamespace(may_lack=bool),
-    )
+    shard = SimpleNamespace(lease=lease, site=site, active={}, description=description, note=lambda *_: None)
+    shard.kind = Singleton
+    states = StatesByKey(shard, SimpleNamespace(may_lack=bool))
     store.put(states.record(b"key").key, fence_bytes(FENCE) + b"first")
     record = states._for_writing(b"key")
     record.doubt = Write(fence_bytes(FENCE) + b"second")

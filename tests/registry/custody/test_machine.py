@@ -42,13 +42,13 @@ STORIES = {
     "two_merges_overlap": f"{ALSO_ON_B}, acquire c, use, look a, wait, look a, look b, merge, merge",
     "an_unused_owner_needs_no_base": f"{ALSO_ON_B}, acquire c, expire a, move a, look b",
     "the_common_state_has_expired": f"{ALSO_ON_B}, acquire c, use, expire a, flush, look b, merge",
+    "the_common_state_has_expired_under_another_owner": f"{ALSO_ON_B}, acquire c, use, expire a, move a, look b",
 }
 # In each, the base of a state is unknown.
 OVERLAPS = {
     "the_common_state_is_on_a_third_node": (
         f"{ALSO_ON_B}, acquire c, use, {MERGES_A}, flush, look b, merge, cut_off, acquire a, look b, wait, look b, merge"
     ),
-    "the_common_state_has_expired_under_another_owner": f"{ALSO_ON_B}, acquire c, use, expire a, move a, look b",
     "a_checkpoint_lacks_the_merge": (
         f"{LEFT_ON_A}, acquire b, use, checkpoint, look a, merge, write, cut_off, acquire c, {MERGES_A}"
     ),

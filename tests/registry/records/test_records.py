@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -96,11 +97,7 @@ def test_a_state_that_no_owner_has_had_is_missing_or_known_to_be_forgotten(steps
     for fence, step in enumerate(steps, 1):
         history = singleton_records.decode_history(
             CODEC,
-            stored(
-                singleton_records.encode_history(
-                    CODEC, History(fence, "a@h:1", history.missing, history.forgotten)
-                )
-            ),
+            stored(singleton_records.encode_history(CODEC, replace(history, fence=fence, node="a@h:1"))),
         )
         if step != "dies" and history.missing:
             merged = history.missing[0 if step == "merges the oldest" else -1].fence

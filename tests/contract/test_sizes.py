@@ -1,0 +1,109 @@
+"""No size loses a state in a routine."""
+
+import pytest
+
+from quorate.registry.records.keys import PIECES
+from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
+
+from .probes import Probe
+from .stage import CLIENT, FIRST, SECOND, on_stage
+from .test_interruptions import NeedsThePeer
+from .test_merges import Merges, MergesInMemory, park, words
+
+NEARLY_ALL = "x" * (CHECKPOINT_BYTES - 100)
+TOO_MUCH = "x" * (CHECKPOINT_BYTES + 100)
+SHOWN = "x" * 20
+
+
+def pieces(stage):
+    return stage.sim.node(CLIENT).store.peek_range(PIECES).value
+
+
+@pytest.mark.long
+@on_stage(Merges)
+async def test_a_state_that_fits_a_checkpoint_is_merged_whatever_its_base(stage):
+    await stage.tell("save", NEARLY_ALL)
+    await park(stage)
+    await stage.pin(SECOND)
+    await stage.tell("note", "living")
+    stage.sim.heal()
+    await stage.sim.run_for(15)
+    assert await words(stage) == stage.all_are(["a", "living", "parked", SHOWN])
+    assert not pieces(stage)
+
+
+@pytest.mark.long
+@on_stage(NeedsThePeer)
+async def test_a_large_state_waits_in_the_store_while_its_nodes_are_replaced(stage, caplog):
+    await stage.tell("save", NEARLY_ALL)
+    await park(stage)
+    await stage.tell("save", "b")
+    await stage.sim.stop(SECOND)
+    stage.world.broken = "peer"
+    stage.sim.heal()
+    await stage.until(stage.sim.node(FIRST).store.session.valid, step_s=0.001)
+    await stage.sim.stop(FIRST, drain_s=10)
+    assert pieces(stage)
+    await stage.start(SECOND)
+    await stage.sim.run_for(10)
+    await stage.sim.stop(SECOND, drain_s=10)
+    stage.world.broken = None
+    await stage.start(FIRST)
+    await stage.sim.run_for(30)
+    assert await words(stage) == stage.all_are(["a", "b", "parked", SHOWN])
+    assert not pieces(stage)
+    assert "may be lost" not in caplog.text
+
+
+@pytest.mark.long
+@on_stage(Probe)
+async def test_a_partition_moves_when_its_state_can_be_saved_again(stage):
+    stage.subjects = [one for one in stage.subjects if one.kind != "singleton"]
+    await stage.tell("note", TOO_MUCH)
+    await stage.pin(SECOND)
+    await stage.sim.run_for(5)
+    singletons = stage.sim.node(FIRST).singletons
+    for one in stage.subjects:
+        assert one.key in singletons.status_of(stage.owned_as(one)).cannot_move
+    await stage.tell("close", subjects=[one for one in stage.subjects if one.kind == "entity"])
+    stage.subjects = [one for one in stage.subjects if one.kind == "entity"]
+    await stage.tell("note", "small")
+    await stage.until_on(SECOND)
+    assert await words(stage) == stage.all_are(["small"])
+
+
+@pytest.mark.long
+@on_stage(Probe, MergesInMemory)
+async def test_a_drain_lists_what_it_cannot_move_and_reconcile_still_gets_it(stage):
+    stage.subjects = [one for one in stage.subjects if one.kind == "entity"]
+    await stage.tell("save", "a")
+    await stage.tell("note", TOO_MUCH)
+    report = await stage.sim.start(FIRST, stage.sim.node(FIRST).drain(20))
+    assert set(report.left) == set(map(stage.owned_as, stage.subjects))
+    await stage.sim.stop(FIRST)
+    await stage.sim.run_for(10)
+    assert await words(stage) == {"entity/Probe": ["a"], "entity/MergesInMemory": ["a", SHOWN]}
+
+
+@pytest.mark.long
+@on_stage(MergesInMemory)
+async def test_a_state_that_is_too_large_for_a_checkpoint_survives_a_cut(stage):
+    await stage.tell("note", TOO_MUCH)
+    stage.sim.isolate(FIRST)
+    await stage.until_on(SECOND)
+    await stage.pin(SECOND)
+    await stage.tell("note", "living")
+    stage.sim.heal()
+    await stage.sim.run_for(15)
+    assert await words(stage) == stage.all_are(["living", SHOWN])
+
+
+@on_stage(Probe)
+async def test_a_state_close_to_its_limit_gets_advice_once(stage, caplog):
+    await stage.tell("save", "x" * (CHECKPOINT_BYTES * 79 // 100))
+    assert "cannot be saved above" not in caplog.text
+    await stage.tell("save", "y" * (CHECKPOINT_BYTES * 2 // 100))
+    await stage.tell("save", "z")
+    advised = [one for one in caplog.records if "cannot be saved above" in one.getMessage()]
+    assert sorted(one.quorate_name for one in advised) == sorted(one.key for one in stage.subjects)
+    assert all(one.getMessage().endswith("[advice]") for one in advised)
