@@ -48,8 +48,8 @@ QuorateError
 from functools import cached_property
 from typing import ClassVar, Literal, Self
 
-ERRORS_PAGE = "docs/errors.md"
-"""Where the errors are explained. Each class in an `errors.py` has an anchor there."""
+ERRORS_PAGE = "errors"
+"""The page of the manual that explains the errors. Each class in an `errors.py` has an anchor there."""
 
 ErrorOutcome = Literal["no", "unknown", "yes"]
 
@@ -82,12 +82,17 @@ class QuorateError(Exception):
     def __notes__(self) -> list[str]:  # type: ignore[override]  # a cached property can be assigned, too
         """What a traceback prints below the message. It is made on first use, so raising costs nothing."""
         link = link_to(type(self))
-        return [f"See {link}"] if link else []
+        return [f"See {cited(link)}"] if link else []
 
     def with_outcome(self, outcome: ErrorOutcome) -> Self:
         """Set the outcome of this one error, and return the error."""
         self.outcome = outcome
         return self
+
+
+def cited(link: str) -> str:
+    """How a message names a place in the manual, such as "errors#noquorum". Its reader may have only the installed package."""
+    return f"`quorate docs {link}`"
 
 
 def link_to(kind: type) -> str | None:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from .test_packaging import ROOT, SETUPTOOLS
+from .test_packaging import ROOT, SETUPTOOLS, is_picture_of_the_manual
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
@@ -79,6 +79,7 @@ def library_files(repository: Path) -> set[str]:
     """The files that users must get, by their paths in the package."""
     folders = SETUPTOOLS["package-dir"].values()
     listed = run("git", "ls-files", "--", *folders, folder=repository).splitlines()
+    listed = [path for path in listed if not is_picture_of_the_manual(ROOT / path)]
     return {path.removeprefix("quorate/") for path in listed if not (ROOT / path).is_symlink()}
 
 

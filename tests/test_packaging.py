@@ -16,6 +16,11 @@ PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 SETUPTOOLS = PROJECT["tool"]["setuptools"]
 
 
+def is_picture_of_the_manual(file: pathlib.Path) -> bool:
+    """Only the text of the manual is installed."""
+    return file.is_relative_to(ROOT / "docs") and file.suffix != ".md"
+
+
 def test_no_version_of_msgpack_is_allowed_that_a_small_message_can_make_allocate_gigabytes() -> None:
     (least,) = [
         one.removeprefix("msgpack>=") for one in PROJECT["project"]["dependencies"] if "msgpack" in one
@@ -24,7 +29,7 @@ def test_no_version_of_msgpack_is_allowed_that_a_small_message_can_make_allocate
 
 
 def test_every_package_is_listed() -> None:
-    found: set[str] = set()
+    found = {"quorate.docs"}  # it has no code
     for dotted, folder in SETUPTOOLS["package-dir"].items():
         for init in (ROOT / folder).rglob("__init__.py"):
             parts = init.parent.relative_to(ROOT / folder).parts
@@ -38,7 +43,7 @@ def test_files_that_are_no_python_are_declared() -> None:
         folder = ROOT.joinpath(SETUPTOOLS["package-dir"][root], *dotted[len(root) :].split(".")[1:])
         patterns = SETUPTOOLS["package-data"].get(dotted, [])
         for file in folder.iterdir():
-            if file.is_file() and file.suffix != ".py":
+            if file.is_file() and file.suffix != ".py" and not is_picture_of_the_manual(file):
                 assert any(file.match(pattern) for pattern in patterns), f"{file} is not installed"
 
 

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 
 from quorate.core import ConfigError
+from quorate.core.errors import cited
 from quorate.jepsen_like.runs.spec import require_fault_length
 from quorate.jepsen_like.workloads import Workload, find_workload
 from quorate.presets import Preset
@@ -102,7 +103,7 @@ class RealSpec:
         elif workload.leaves == "fixed keys":
             raise ConfigError(
                 f"{self.workload} could take the data of an earlier run for errors: set its attribute `leaves` "
-                "(docs/testing.md#what-a-run-writes)"
+                f"(see {cited('testing#what-a-run-writes')})"
             )
         for name, value in (
             ("attachment", attachment),

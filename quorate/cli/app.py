@@ -14,6 +14,7 @@ from .entities import entities
 from .health import check_health
 from .jepsen import jepsen_app
 from .jobs import jobs_app
+from .manual import docs
 from .members import members_app
 from .names import release, whereis
 from .node_options import NodeOptions
@@ -80,6 +81,7 @@ for command in (
     accept_states,
     cordon,
     uncordon,
+    docs,
 ):
     app.command()(with_options(command))
 

@@ -22,7 +22,7 @@ from quorate.core import (
     RemoteError,
     TLSMismatch,
 )
-from quorate.core.errors import link_to
+from quorate.core.errors import cited, link_to
 from quorate.core.runtime.escapes import printable
 from quorate.core.values.passwords import without_quoted_passwords
 
@@ -80,5 +80,5 @@ def complain(error: BaseException) -> None:
     """Print the message of an error as one line on stderr, with the link that explains it."""
     kind = getattr(quorate, error.type_name, None) if isinstance(error, RemoteError) else type(error)
     link = link_to(kind) if isinstance(kind, type) else None
-    see = f" (see {link})" if link else ""
+    see = f" (see {cited(link)})" if link else ""
     print(f"quorate: {printable(one_line(error))}{see}", file=sys.stderr, flush=True)

@@ -25,6 +25,7 @@ GROUPS = {
         "process": "Show what a process is doing, and what it waits for.",
         "ui": "Serve the operator's page on this machine.",
         "top": "Show the views of that page in this terminal.",
+        "docs": "Print a page of the manual, or the section that an error cites.",
     },
     "Steer": {
         "ensure": "Have a singleton run from now on.",

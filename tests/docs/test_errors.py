@@ -17,7 +17,7 @@ from .pages import DOCS
 
 PAGE = (DOCS / "errors.md").read_text()
 ENTRIES = re.findall(r"^### (\w+)$", PAGE, re.MULTILINE)
-LINK = "docs/errors.md#noquorum"
+LINK = "`quorate docs errors#noquorum`"
 
 
 def test_the_page_has_one_entry_for_each_public_error() -> None:
@@ -59,7 +59,7 @@ def test_a_subclass_of_a_user_links_to_its_base() -> None:
     class Mine(quorate.NoQuorum):
         pass
 
-    assert link_to(Mine) == LINK
+    assert link_to(Mine) == "errors#noquorum"
 
 
 @pytest.mark.parametrize(
