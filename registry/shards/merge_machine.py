@@ -15,14 +15,15 @@ and SAVE_MERGED if `reconcile` has made a checkpoint. A state that cannot be sav
 The lower way runs no hook but `reconcile`. The store may not hear of such a merge, so the ownership is marked first
 (`custody/merge_marks.py`). After a failure, the memory is kept, and what `reconcile` had changed before its checkpoint counts twice.
 
-A merge that cannot be prepared is POSTPONED. It ends in RESTART only if the object is not healthy, and its state is saved:
+A merge that cannot be prepared is POSTPONED. After a save, it ends in RESTART if the same instance cannot take its state over again:
 
-* Its second `take_over` fails or hangs. The next attempt runs no other hook, so there is no loop.
-* It has failed to merge this state before, and holds something. Without an undo, each further failure would double that again.
+* Its second `take_over` hangs. Later attempts take the lower way, so there is no loop.
+* It holds something, and has failed to merge this state before. It was saved, because each further failure would double that again.
+* It holds something, and a checkpoint had to wait for `reconcile`. That one has an outdated state, so its task must not go on.
 """
 
 from dataclasses import dataclass
-from enum import Enum, auto
+from enum import Enum, Flag, auto
 
 from quorate.core.goals import reachable
 
@@ -49,12 +50,12 @@ class Undo(Enum):
     SPOILT = auto()  # all of it, but perhaps with a part of the parked state
 
 
-class Past(Enum):
-    """How the last attempt to merge the same state has ended."""
+class Past(Flag):
+    """What has happened in earlier attempts to merge the same state."""
 
-    NONE = auto()
+    NONE = 0
     FAILED = auto()  # in the middle of `reconcile`
-    RESTARTED = auto()
+    HUNG = auto()  # a second `take_over` has failed or hung
 
 
 _BEFORE = frozenset({Phase.SAVE, Phase.TAKE_BACK, Phase.MARK, Phase.POSTPONED})
@@ -68,16 +69,17 @@ class MergeMachine:
     phase: Phase
     runs_hooks: bool  # it takes the upper way
     undo: Undo
+    before: Past = Past.NONE
     is_recorded: bool = False  # the store has confirmed a checkpoint that contains the parked state
 
     @classmethod
     def begin(cls, past: Past, *, holds: bool, has_changes: bool) -> "MergeMachine":
         """`has_changes`: the object's memory may have something that the store lacks."""
-        runs_hooks = not holds and past is not Past.RESTARTED
+        runs_hooks = not holds and Past.HUNG not in past
         if not has_changes:
-            return cls(Phase.RECONCILE if runs_hooks else Phase.MARK, runs_hooks, Undo.WHOLE)
-        saves = runs_hooks or past is Past.FAILED
-        return cls(Phase.SAVE if saves else Phase.MARK, runs_hooks, Undo.NONE)
+            return cls(Phase.RECONCILE if runs_hooks else Phase.MARK, runs_hooks, Undo.WHOLE, past)
+        saves = runs_hooks or Past.FAILED in past
+        return cls(Phase.SAVE if saves else Phase.MARK, runs_hooks, Undo.NONE, past)
 
     # What the shell asks
 
@@ -98,8 +100,9 @@ class MergeMachine:
 
     @property
     def holds_checkpoints(self) -> bool:
-        """Whether a checkpoint of `run` has to wait, because it might save half of the merge. SAVE_MERGED then cancels `run`."""
-        return self.phase is Phase.RECONCILE and self.runs_hooks and self.undo is not Undo.NONE
+        """Whether the checkpoint of a task has to wait, because it might save half of the merge. SAVE_MERGED then cancels the task."""
+        needs_undo = self.runs_hooks or Past.FAILED in self.before
+        return self.phase is Phase.RECONCILE and needs_undo and self.undo is not Undo.NONE
 
     @property
     def may_double(self) -> bool:
@@ -109,16 +112,19 @@ class MergeMachine:
     @property
     def past(self) -> Past:
         """What the next attempt has to know, if this one ends now."""
-        if self.phase in (Phase.TAKE_BACK, Phase.RESTART) and not self.is_recorded:
-            return Past.RESTARTED
-        return Past.FAILED if self.phase is Phase.RECONCILE else Past.NONE
+        if self.is_recorded or self.phase is Phase.DONE:
+            return Past.NONE
+        if self.phase in (Phase.TAKE_BACK, Phase.RESTART) and self.runs_hooks:
+            return self.before | Past.HUNG
+        return self.before | Past.FAILED if self.phase is Phase.RECONCILE else self.before
 
     # The ends of the steps
 
     def saved(self) -> None:
         """The store has what `hand_over` has returned."""
         if self.phase is Phase.SAVE_MERGED:
-            self.phase, self.is_recorded = Phase.GO_ON, True
+            self.is_recorded = True
+            self.phase = Phase.GO_ON if self.runs_hooks else Phase.RESTART
         else:
             self.undo = Undo.WHOLE
             self.phase = Phase.TAKE_BACK if self.runs_hooks else Phase.RESTART
@@ -152,7 +158,8 @@ class MergeMachine:
 
     def returned(self, *, holds: bool, is_awaited: bool) -> None:
         """`reconcile` has returned. `is_awaited`: a checkpoint is being held."""
-        if is_awaited or (self.runs_hooks and not holds and not self.is_recorded):
+        self.runs_hooks = self.runs_hooks and not holds
+        if is_awaited or (self.runs_hooks and not self.is_recorded):
             self.phase = Phase.SAVE_MERGED
         else:
             self.phase = Phase.DONE if self.is_recorded else Phase.MARK_MERGED

@@ -197,8 +197,22 @@ class ChangesAndFails(Terminates):
         await super().reconcile(parked)
 
 
+class FailsBesideASavingTask(Terminates):
+    async def run(self):
+        while True:
+            await asyncio.sleep(0.1)
+            await self._commit()
+
+    async def reconcile(self, parked):
+        if self.world.broken == "merge" and not parked.interrupted:
+            self.words.append("half")
+            await asyncio.sleep(0.5)
+            self.fail()
+        await super().reconcile(parked)
+
+
 @pytest.mark.long
-@on_stage(ChangesAndFails)
+@on_stage(ChangesAndFails, FailsBesideASavingTask)
 async def test_the_repeats_of_a_failing_merge_do_not_multiply_its_change(stage, caplog):
     stage.world.broken = "merge"
     await heal_with_unsaved(stage)
