@@ -437,6 +437,48 @@ MUTANTS = (
         "[left.run]",
         first="../explore/test_partition_world.py::test_each_change_counts_once[three owners]",
     ),
+    Mutant(
+        "hooks run around the merge of an object that holds something",
+        "shards/merge_machine.py",
+        "runs_hooks = not holds and ",
+        "runs_hooks = ",
+        first="../explore/test_merge_world.py::test_a_merge_keeps_its_rules[holding]",
+    ),
+    Mutant(
+        "half a merge kept although it can be undone",
+        "shards/merge_machine.py",
+        "return self.undo is Undo.NONE",
+        "return True",
+        first="../explore/test_merge_world.py::test_a_merge_keeps_its_rules[plain]",
+    ),
+    Mutant(
+        "a merge that the checkpoint of reconcile does not record",
+        "shards/merge_machine.py",
+        "return self.has_returned or (by_reconcile and self.phase is Phase.CHECKPOINT)",
+        "return self.has_returned",
+        first="../explore/test_merge_world.py::test_a_merge_keeps_its_rules[plain]",
+    ),
+    Mutant(
+        "a deposited state given up",
+        "custody/machine.py",
+        "    if is_deposited():\n",
+        "    if False:\n",
+        first="../explore/test_merge_world.py::test_a_merge_keeps_its_rules[diskless]",
+    ),
+    Mutant(
+        "the entry of a lost state kept for ever",
+        "custody/machine.py",
+        "in (Outlook.ON_NODE, Outlook.IN_STORE)]",
+        "is not Outlook.OVERDUE]",
+        first="../explore/test_merge_world.py::test_a_merge_keeps_its_rules[diskless]",
+    ),
+    Mutant(
+        "a state that was given up taken for received by earlier releases",
+        "records/singleton_records.py",
+        "last = max((history.forgotten, *history.given_up))",
+        "last = history.forgotten",
+        first="records/test_records.py::test_an_earlier_release_takes_no_state_that_was_given_up_for_received",
+    ),
 )
 
 REGISTRY = Group("registry", "registry", "tests/registry", (), MUTANTS, only_first=True)

@@ -110,6 +110,8 @@ class Part:
 class World:
     """A node sets a state aside after `refusals`. Unless `guarded`, a late write of the history replaces a later one."""
 
+    WITHOUT_OWNER: tuple[str, ...] = ("acquire", "look", "wait", "pass_on", "report")  # events that need none
+
     owner, history, saved = Part(None), Part(History()), Part(Saved())
     late = Part(None)  # a history whose write may still take effect
     found = Part(None)  # a node, and the state with which its next start begins
@@ -130,7 +132,8 @@ class World:
         guarded: bool = True,
     ) -> None:
         if parts is None:
-            parts = {name: part.first for name, part in vars(World).items() if isinstance(part, Part)}
+            members = [one for kind in type(self).__mro__ for one in vars(kind).values()]
+            parts = {part.name: part.first for part in members if isinstance(part, Part)}
             parts |= {name: Node() for name in NODES}
         self.parts, self.reconciles, self.refusals, self.guarded = parts, reconciles, refusals, guarded
         self.sent: list[ParkedStateOffer] = []
@@ -146,7 +149,7 @@ class World:
         """Run events such as "acquire a, use, cut_off"."""
         for step in filter(None, steps.split(", ")):
             event, *args = step.split()
-            if event in ("acquire", "look", "wait", "pass_on", "report"):
+            if event in self.WITHOUT_OWNER:
                 getattr(self, event)(*args)
             elif self.owner is not None:
                 getattr(self, event)(self.owner, *args)
@@ -182,12 +185,14 @@ class World:
             self.saved = Saved(data, by, self.saved.revision + 1)
 
     def _outlook(self, state: Missing, away: str = "") -> machine.Outlook:
-        members = {
-            name: Member(name, 1, HOST, since=since, nothing_before=before)
-            for name, since, before in self.members
-        }
-        member, is_away = members.get(state.node), state.node == away
+        member, is_away = self._member(state.node), state.node == away
         return machine.outlook(state, member, is_here=None, is_away=is_away, is_deposited=bool)
+
+    def _member(self, node: str) -> Member | None:
+        for name, since, before in self.members:
+            if name == node:
+                return Member(name, 1, HOST, since=since, nothing_before=before)
+        return None
 
     def _of(self, history: History) -> History:
         known = machine.without_void(history, self._outlook)
@@ -224,11 +229,17 @@ class World:
             if self.found is not None and self.found[1].fence == one.fence:
                 return self.found[1]
             offer = self.asked(one.node, one.fence) if one.node in answering else None
-            if offer is not None and me.custody.may_begin_with(offer, one, history):
+            if offer is None or self._must_wait(me, offer):
+                continue
+            if me.custody.may_begin_with(offer, one, history):
                 assert not offer.interrupted, "an owner begins with half a message"
                 self.note(BEGINS)
                 return offer
         return None
+
+    def _must_wait(self, me: Owner, offer: ParkedStateOffer) -> bool:
+        """Only `merge_model.py` has marks."""
+        return False
 
     def _begin(self, me: Owner, found: Found | None) -> None:
         me.custody.begin(found, me.last.revision, self._of(me.history))
@@ -314,10 +325,12 @@ class World:
             me.history = self.history
         return outcome == "confirmed"
 
-    def _record_held(self, me: Owner, outcome: str, began_with: bytes | None = None) -> bool:
+    def _record_held(
+        self, me: Owner, outcome: str, began_with: bytes | None = None, holds: tuple[int, ...] = ()
+    ) -> bool:
         if self.parts[me.node].is_unwritten(me.fence):
             return False
-        holds = me.custody.holds
+        holds = holds or me.custody.holds
         if began_with is not None and me.last.by < me.fence:
             done = self._write(me, outcome, began_with, holds)
         else:
@@ -388,7 +401,7 @@ class World:
 
     def offered(self, offer: ParkedStateOffer) -> None:
         me = self.owner
-        if me is None or not me.started or offer.fence >= me.fence:
+        if me is None or not me.started or offer.fence >= me.fence or self._must_wait(me, offer):
             return
         match me.custody.offered(offer, self._of(me.history), me.now, NODES, used=me.used):
             case Refuse(first):
@@ -401,10 +414,13 @@ class World:
                 self.found = me.node, offer
                 self._release(me)
             case Merge(base) if base == offer.state:
-                self._reconciled(me, offer)
+                self._dismiss(me, offer)
             case Merge(base):
                 me.used = True
                 me.merges.append((offer, base))
+
+    def _dismiss(self, me: Owner, offer: ParkedStateOffer) -> None:
+        self._reconciled(me, offer)
 
     def asked(self, name: str, fence: int) -> ParkedStateOffer | None:
         parked = self.parts[name].parked.get(fence)

@@ -60,6 +60,10 @@ def stored(value: bytes, key: bytes = b"n/sx") -> KeyValue:
             singleton_records.decode_history,
         ),
         (
+            singleton_records.encode_history(CODEC, History(6, None, (), 1, (3, 5))),
+            singleton_records.decode_history,
+        ),
+        (
             singleton_records.encode_failure(
                 CODEC, singleton_records.StartFailure("a@h:1", "why", 7, 5.0, 3, 60.0, (Pid("a@h:1", 1, 2),))
             ),
@@ -108,6 +112,32 @@ def test_a_state_that_no_owner_has_had_is_missing_or_known_to_be_forgotten(steps
         for ended in range(1, fence + 1):
             if ended not in taken:
                 assert history.lacks(ended) or not history.knows(ended)
+
+
+GIVEN_UP = History(9, "a@h:1", (Missing(4, "b@h:1", 2, (3,)),), forgotten=1, given_up=(3, 6))
+
+
+def test_a_history_keeps_the_states_that_were_given_up() -> None:
+    value = singleton_records.encode_history(CODEC, GIVEN_UP)
+    history = singleton_records.decode_history(CODEC, stored(value))
+    assert history == GIVEN_UP
+    assert [fence for fence in range(1, 10) if not history.knows(fence)] == [1, 3, 6]
+
+
+def test_an_earlier_release_takes_no_state_that_was_given_up_for_received() -> None:
+    """Up to 0.6.0, a node reads and writes four fields. It sets more states aside, and deletes none that no owner has had."""
+    fields = CODEC.decode(singleton_records.encode_history(CODEC, GIVEN_UP))
+    assert isinstance(fields, list)
+    history = singleton_records.decode_history(CODEC, stored(CODEC.encode(fields[:4])))
+    assert history == History(9, "a@h:1", GIVEN_UP.missing, forgotten=6)
+    assert [fence for fence in range(1, 10) if not history.knows(fence)] == [1, 2, 3, 5, 6]
+
+
+def test_a_history_forgets_the_oldest_states_that_were_given_up() -> None:
+    history, last = History(), MISSING_LIMIT + 2
+    for fence in range(1, last + 1):
+        history = history.lacking(Missing(fence, "a@h:1", 0)).expired([fence])
+    assert history == History(forgotten=2, given_up=tuple(range(3, last + 1)))
 
 
 def test_a_member_record_with_a_field_that_is_no_longer_written_is_read() -> None:
