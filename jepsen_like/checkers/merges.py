@@ -4,7 +4,7 @@ A kill may lose a change, but must not excuse other losses. So the checker follo
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from math import inf
 
 from quorate.jepsen_like.history import History, Op, Pair
@@ -14,78 +14,111 @@ from quorate.jepsen_like.verdict import Verdict, judge
 from .entries import key_of
 
 STOP_S = 5.0  # a fault that has ended so long before a node stops has not hindered its drain
+RECOVERED_S = 0.5  # in its place, if the node is known to have a session as it closes
+PARKED_S = 2.0  # after `hand_over` without a lease, until a working disk has the state
+LEFT_S = 10.0  # the same with a lease, which may end before the store has taken the state
+LEASE_S = 2.7  # with the preset "lan"; after a lost end of the log, no new owner starts sooner
+READ_S = 2.0  # at most, from the moment that a read shows until its note
 CUTS = ("partition", "link", "database", "pause", "kill", "crash", "disk")  # the last four, of the majority
 BROKEN_DISKS = ("disk-full", "disk-hang", "disk-stall", "disk-sync-error", "disk-write-error")
 LOST_DISKS = ("directory", "rot")
+DELAYS = ("disk", "pause", "cpu", "busy")  # of the way from `hand_over` to the disk
+
+Change = tuple[str, int]
+"""A key and an id."""
 
 
 def check_merges(history: History, final: Mapping[str, Sequence[int]]) -> Verdict:
     """Check that acknowledged changes count once, unknown ones at most once, and that a saved merge is not offered again.
 
-    Expects pairs of f "add" with {"id": int}. With "peer", the operation also adds the negative id to that key. `final` has the ids of
-    each key at the end. Notes of f "tally" are those of `workloads/tallies.py`. Notes of f "disk" say whether the node in their key has
-    one, and those of f "exit" how its process has ended.
+    Expects pairs of f "add" with {"id": int}. With "peer", the operation also adds the negative id to that key. Pairs of f "publish" are
+    additions that are never acknowledged, and those of f "delete" delete the object. `final` has the ids of each key at the end.
+    Notes of f "tally" are those of `workloads/tallies.py`. Notes of f "disk" say whether the node in their key has one, those of f
+    "closing" whether it has a session as it stops, and those of f "exit" how its process has ended. The last note of f "parked" has the
+    number of parked states by node, and each has to be 0.
 
-    A loss is excused only if the change is not known to be saved, and each node that had it has lost it in one of these ways: it was
-    killed, it stopped cut off without a working disk, or its disk was lost. A lost end of the log (`losses.py`) also excuses the
-    earlier changes that were not saved before it, and the unsaved changes of an object whose fence is from the lost time.
+    A change that is known to be saved has to count, as if it was acknowledged. One that was made before a deletion began must not.
+
+    A loss is excused only if the object may have been deleted since, or if the change is not known to be saved, and each node that had
+    it has lost it in one of these ways: it was killed before its disk could have the change, it stopped cut off without a working disk,
+    or its disk was lost. A lost end of the log (`losses.py`) also excuses the earlier changes that were not saved before it, and the
+    unsaved changes of an object whose fence is from the lost time.
     """
     trail = _Trail(history)
     counts = Counter((key, id_) for key, ids in final.items() for id_ in ids)
     problems: list[str] = []
     unread: set[str] = set()
-    acknowledged = excused = 0
-    for key, id_, pair in _changes(history):
-        count = counts.pop((key, id_), 0)
-        change = f"{key}: {id_} (entry {pair.invoked.index})"
-        acknowledged += pair.outcome == "ok"
-        if key not in final:
-            unread.add(key)
+    acknowledged = excused = deleted = 0
+    for change, first, outcome in _changes(history):
+        count = counts.pop(change, 0)
+        text = f"{change[0]}: {change[1]} (entry {first.index})"
+        acknowledged += outcome == "ok"
+        if change[0] not in final:
+            unread.add(change[0])
         elif count > 1:
-            problems.append(f"{change} counts {count} times")
-        elif count and pair.outcome == "fail":
-            problems.append(f"{change} failed, but it counts")
-        elif not count and pair.outcome == "ok":
-            if trail.excuses(id_):
-                excused += 1
+            problems.append(f"{text} counts {count} times")
+        elif count and outcome == "fail":
+            problems.append(f"{text} failed, but it counts")
+        elif count and (deletion := trail.deletion_of(change)) is not None:
+            problems.append(f"{text} was deleted (entry {deletion.index}), and is back")
+        elif not count and (outcome == "ok" or trail.is_due(change)):
+            if trail.may_be_deleted(change):
+                deleted += outcome == "ok"
+            elif trail.excuses(change):
+                excused += outcome == "ok"
             else:
-                problems.append(f"{change} was acknowledged, and is lost")
+                problems.append(f"{text} was {'acknowledged' if outcome == 'ok' else 'saved'}, and is lost")
     problems += [f"{key}: {id_} counts, but no client requested it" for key, id_ in counts]
+    problems += [*trail.repeated, *_still_parked(history)]
     interrupted = sum(note.value["interrupted"] for note in trail.merged.values())
     summary = (
         f"{len(trail.merged):,} merges, {interrupted:,} of interrupted states; reconcile failed {trail.refusals:,} times; "
-        f"{acknowledged:,} changes acknowledged, {excused:,} lost with a node or in a failover"
+        f"{acknowledged:,} changes acknowledged, {deleted:,} deleted, {excused:,} lost with a node or in a failover"
     )
     doubts = [f"{key} was changed and never read" for key in sorted(unread)]
-    return judge("merges", [*problems, *trail.repeated], acknowledged - excused, summary, doubts=doubts)
+    return judge("merges", problems, acknowledged - excused - deleted, summary, doubts=doubts)
 
 
-def _changes(history: History) -> Iterator[tuple[str, int, Pair]]:
+def _changes(history: History) -> Iterator[tuple[Change, Op, str]]:
+    """Yield each change with its first entry and its outcome."""
     for pair in history.pairs("add"):
         value = pair.invoked.value
-        yield key_of(pair.invoked), value["id"], pair
+        yield (key_of(pair.invoked), value["id"]), pair.invoked, pair.outcome
         if "peer" in value:
-            yield value["peer"], -value["id"], pair
+            yield (value["peer"], -value["id"]), pair.invoked, pair.outcome
+    for pair in history.pairs("publish"):
+        yield (key_of(pair.invoked), pair.invoked.value["id"]), pair.invoked, "info"
+    for note in history.notes("tally"):
+        if note.value.get("own"):
+            yield (key_of(note), note.value["ids"][0]), note, "info"
+
+
+def _still_parked(history: History) -> Iterator[str]:
+    for note in history.notes("parked")[-1:]:
+        for node, count in note.value.items():
+            if count:
+                yield f"{node} still has {count:,} parked states after the heal (entry {note.index})"
 
 
 class _Holdings:
-    """The ids that one node has."""
+    """The changes that one node has."""
 
     def __init__(self) -> None:
         self.has_disk = True
-        self.living: dict[str, set[int]] = {}  # by key: the memory of the latest object
-        self.handed: set[int] = set()  # they may be parked
-        self.on_disk: set[int] = set()  # from earlier processes
+        self.has_session = False  # as it closes
+        self.living: dict[str, set[Change]] = {}  # by key: the memory of the latest object
+        self.handed: list[tuple[Op, set[Change]]] = []  # they may be parked
+        self.on_disk: set[Change] = set()
 
-    def take_memory(self) -> set[int]:
-        ids = self.handed.union(*self.living.values())
+    def take_memory(self) -> set[Change]:
+        changes = set[Change]().union(*self.living.values(), *(changes for _, changes in self.handed))
         self.living.clear()
         self.handed.clear()
-        return ids
+        return changes
 
 
 class _Trail:
-    """Where the ids of a history have been. A parked state is known by its key and its fence."""
+    """Where the changes of a history have been. A parked state is known by its key and its fence."""
 
     def __init__(self, history: History) -> None:
         self.merged: dict[tuple[str, int], Op] = {}  # the last merge of each state
@@ -93,63 +126,104 @@ class _Trail:
         self.refusals = 0
         self._losses = lost_ends(history)
         self._nodes: defaultdict[str, _Holdings] = defaultdict(_Holdings)
-        self._holders: defaultdict[int, set[str]] = defaultdict(set)  # the nodes that must not lose an id
-        self._added: dict[int, Op] = {}
-        self._saved: dict[int, Op] = {}  # the first note that proves it
+        self._holders: defaultdict[Change, set[str]] = defaultdict(set)  # the nodes that must not lose it
+        self._added: dict[Change, Op] = {}
+        self._saved: dict[Change, Op] = {}  # the first note that proves it
         self._saved_merges: dict[tuple[str, int], Op] = {}
         self._starts: dict[int, Op] = {}  # by fence: the first, of any object
-        self._taken: dict[tuple[str, int], list[int]] = {}  # by key and fence, until the first change
+        self._empty_starts: dict[str, Op] = {}  # by key: the last start without a state
+        self._reads = {key_of(note): note for note in history.notes("counted")}  # the last of each key
+        self._taken: dict[tuple[str, int], set[Change]] = {}  # by key and fence, until the first message
         self._faults: Counter[tuple[str, tuple[str, ...]]] = Counter()  # in progress, by kind and nodes
         self._ended_s: dict[tuple[str, tuple[str, ...]], float] = {}
+        self._deletions: defaultdict[str, list[Pair]] = defaultdict(list)  # by key, unless they have failed
+        for pair in history.pairs("delete"):
+            if pair.outcome != "fail":
+                self._deletions[key_of(pair.invoked)].append(pair)
         for note in history.observations():
             match note.f:
                 case "tally":
                     self._follow(note)
                 case "disk":
                     self._nodes[key_of(note)].has_disk = note.value
+                case "closing":
+                    self._nodes[key_of(note)].has_session = note.value
                 case "exit":
                     self._exit(note)
                 case "fault" | "fault over":
                     self._fault(note)
 
-    def excuses(self, id_: int) -> bool:
-        added, saved = self._added.get(id_), self._saved.get(id_)
+    def is_due(self, change: Change) -> bool:
+        """Whether it was saved before the last read of its object."""
+        saved, read = self._saved.get(change), self._reads.get(change[0])
+        return saved is not None and read is not None and saved.time_s < read.time_s - READ_S
+
+    def deletion_of(self, change: Change) -> Op | None:
+        """Return the beginning of a deletion that has certainly ended this change."""
+        added = self._added.get(change)
+        for pair in self._deletions[change[0]]:
+            is_later = added is not None and added.index < pair.invoked.index
+            if is_later and pair.outcome == "ok" and not any(loss.may_hold(pair) for loss in self._losses):
+                return pair.invoked
+        return None
+
+    def may_be_deleted(self, change: Change) -> bool:
+        """A deletion of unknown outcome may take effect at any later time. One that has shows as a start without a state."""
+        added, start = self._added.get(change), self._empty_starts.get(change[0])
+        if added is None or start is None or start.index < added.index:
+            return False
+        return any(
+            pair.invoked.index < start.index
+            and (pair.completed is None or pair.outcome != "ok" or added.index < pair.completed.index)
+            for pair in self._deletions[change[0]]
+        )
+
+    def excuses(self, change: Change) -> bool:
+        added, saved = self._added.get(change), self._saved.get(change)
         if added is None:
             return False
-        if saved is None and not self._holders[id_]:
+        if saved is None and not self._holders[change]:
             return True
         if saved is None and self._is_taken_back(added.value["fence"]):
             return True  # the store has forgotten this owner, which answers until it notices that
         return any(loss.overlaps(added, saved or loss.note) for loss in self._losses)
 
     def _is_taken_back(self, fence: int) -> bool:
-        """Fences are revisions of one log. An entity may start long after its partition has got the fence."""
+        """Whether the record of this ownership may be among the lost rows. Its objects may still start until its lease ends.
+
+        Fences are revisions of one log. So a fence is kept if an object had started with it, or with a higher one, before the lost time.
+        """
+        start = self._starts.get(fence)
         for loss in self._losses:
-            lost = [one for one, start in self._starts.items() if loss.overlaps(start, start)]
-            if lost and min(lost) <= fence <= max(lost):
+            kept = max((one for one, note in self._starts.items() if note.time_s < loss.since_s), default=0)
+            if start is not None and fence > kept and start.time_s < loss.note.time_s + LEASE_S:
                 return True
         return False
 
     def _follow(self, note: Op) -> None:
         key, value = key_of(note), note.value
-        node, ids = self._nodes[value["node"]], value.get("ids", [])
+        node, changes = self._nodes[value["node"]], _changes_in(note)
         match value["what"]:
             case "taken over":
                 node.living[key] = set()
                 self._hold(note)
                 self._starts.setdefault(value["fence"], note)
-                self._taken.setdefault((key, value["fence"]), ids)
+                self._taken.setdefault((key, value["fence"]), changes)
                 self._save_merges(note)
+                if not changes:
+                    self._empty_starts[key] = note
             case "added":
                 self._hold(note)
-                self._added[ids[0]] = note
-                # An owner saves the state with which it began before it handles a message.
-                self._save(self._taken.get((key, value["fence"]), ()), note)
-                self._taken[key, value["fence"]] = []
+                self._added[key, value["ids"][0]] = note
+                if not value.get(
+                    "own"
+                ):  # an owner saves the state with which it began before it handles a message
+                    self._save(self._taken.get((key, value["fence"]), ()), note)
+                    self._taken[key, value["fence"]] = set()
             case "handed over":
-                node.handed.update(ids)
+                node.handed.append((note, changes))
             case "saved":
-                self._save(ids, note)
+                self._save(changes, note)
                 self._save_merges(note)
             case "offered":
                 self._offer(note)
@@ -159,21 +233,21 @@ class _Trail:
                 self.refusals += 1
 
     def _hold(self, note: Op) -> None:
-        name, ids = note.value["node"], note.value["ids"]
-        self._nodes[name].living.setdefault(key_of(note), set()).update(ids)
-        for id_ in ids:
-            self._holders[id_].add(name)
+        name, changes = note.value["node"], _changes_in(note)
+        self._nodes[name].living.setdefault(key_of(note), set()).update(changes)
+        for change in changes:
+            self._holders[change].add(name)
 
-    def _save(self, ids: Sequence[int], note: Op) -> None:
-        for id_ in ids:
-            self._saved.setdefault(id_, note)
+    def _save(self, changes: Iterable[Change], note: Op) -> None:
+        for change in changes:
+            self._saved.setdefault(change, note)
 
     def _save_merges(self, note: Op) -> None:
         for fence in note.value["merges"]:
             state = key_of(note), fence
             if state not in self._saved_merges:
                 self._saved_merges[state] = note
-                self._save(self.merged[state].value["ids"], note)
+                self._save(_changes_in(self.merged[state]), note)
 
     def _offer(self, note: Op) -> None:
         state = key_of(note), note.value["parked"]
@@ -187,18 +261,32 @@ class _Trail:
     def _exit(self, note: Op) -> None:
         name = key_of(note)
         node = self._nodes[name]
-        ids = node.take_memory()
-        faults = [
-            fault
-            for fault, count in self._faults.items()
-            if count or self._ended_s.get(fault, -inf) > note.time_s - STOP_S
-        ]
-        is_cut_off = any(kind.startswith(CUTS) for kind, _ in faults)
-        is_broken = any(kind.startswith(BROKEN_DISKS) and name in nodes for kind, nodes in faults)
+        for handed, changes in node.handed if node.has_disk else ():
+            if self._has_reached_disk(handed, note):
+                node.on_disk |= changes
+        changes = node.take_memory()
+        since_s = note.time_s - (RECOVERED_S if node.has_session else STOP_S)
+        node.has_session = False
+        is_cut_off = self._had_fault(CUTS, since_s)
+        is_broken = self._had_fault(BROKEN_DISKS, note.time_s - STOP_S, name)
         if note.value != "stopped" or is_broken or (is_cut_off and not node.has_disk):
-            self._lose(name, ids)
+            self._lose(name, changes - node.on_disk)
         else:
-            node.on_disk |= ids
+            node.on_disk |= changes
+
+    def _has_reached_disk(self, handed: Op, exit_: Op) -> bool:
+        """Whether a result of `hand_over` was parked or saved before its process ended. Earlier releases noted no cause."""
+        if "cause" not in handed.value or self._had_fault(DELAYS, handed.time_s, key_of(exit_)):
+            return False
+        return exit_.time_s - handed.time_s > (PARKED_S if handed.value["cause"] == "lease" else LEFT_S)
+
+    def _had_fault(self, kinds: tuple[str, ...], since_s: float, node: str | None = None) -> bool:
+        """Whether a fault of these kinds is in progress, or was after `since_s`. With a `node`, only its faults count."""
+        return any(
+            kind.startswith(kinds) and (node is None or node in nodes)
+            for (kind, nodes), count in self._faults.items()
+            if count or self._ended_s.get((kind, nodes), -inf) > since_s
+        )
 
     def _fault(self, note: Op) -> None:
         kind, names = note.value["kind"], tuple(note.value["nodes"])
@@ -210,7 +298,13 @@ class _Trail:
         if kind.startswith(LOST_DISKS):
             for name in names:
                 self._lose(name, self._nodes[name].on_disk)
+                self._nodes[name].on_disk = set()
 
-    def _lose(self, name: str, ids: set[int]) -> None:
-        for id_ in ids:
-            self._holders[id_].discard(name)
+    def _lose(self, name: str, changes: set[Change]) -> None:
+        for change in changes:
+            self._holders[change].discard(name)
+
+
+def _changes_in(note: Op) -> set[Change]:
+    key = key_of(note)
+    return {(key, id_) for id_ in note.value.get("ids", ())}

@@ -235,6 +235,7 @@ class Agent:
                 preset=setup.preset,
                 weight=0.0 if setup.only_calls else 1.0,
                 exports=self._workload.exports_at(self._context, setup.node, setup.boot),
+                version=self._workload.version_at(self._context, setup.node, setup.boot),
                 **self._store_options(),
             )
             await node.open()

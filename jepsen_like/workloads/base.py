@@ -103,6 +103,10 @@ class Workload(ABC):
         """Return the exports of a real node at its `start`-th start, from 1 on. A simulated node has `Simulation.configure` for that."""
         return self.exports
 
+    def version_at(self, context: RunContext, node: str, start: int) -> str:
+        """Return `Node(version=...)` of a real node at that start."""
+        return ""
+
     def command(self, context: RunContext, node: str) -> Sequence[str]:
         """Return the program that runs on a real machine, with the placeholders of `--node-command`. Empty: a `Node`."""
         return ()

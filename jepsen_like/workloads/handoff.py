@@ -1,37 +1,70 @@
 """The handoff workload: states reach their next owner, in planned moves and after long cuts.
 
 The ledgers of the singletons workload move all the time, with large states, which must arrive whole. Other clients change the objects
-of `tallies.py`, which save only now and then. Each change that a tally has acknowledged must count once at the end: see `check_merges`.
+of `tallies.py`, which save only now and then, and whose classes the seed draws. A few of them are also deleted, preferably while a
+state of theirs is parked. In some runs, a deploy raises the `state_version` of half of the classes (`deploys.py`).
+
+What must hold:
+
+* Each change that a tally has acknowledged counts once at the end, and none that was deleted does: see `check_merges`.
+* After the heal and the end of the deploy, no state stays parked.
+* A merge runs no other hook of a tally that holds something, and no tally keeps restarting: see `check_restarts`.
+
 A tally exists only if an operation names it.
 """
 
 import asyncio
 import itertools
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Sequence
 from dataclasses import replace
-from functools import partial
-from typing import Any, ClassVar
+from functools import cache, partial
+from typing import Any, ClassVar, get_args
 
-from quorate.core import CallError, Ref
+from quorate.core import CallError, Pid, Process, Ref
 from quorate.jepsen_like.checkers.merges import check_merges
+from quorate.jepsen_like.checkers.restarts import check_restarts
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.simulation import SimEvent, Stream
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
-from quorate.registry import Name
+from quorate.registry import Name, SingletonConflict, SingletonError
 
-from .base import CLIENTS_PER_NODE, PlannedOp, on_all, planned, probe
+from .base import CLIENTS_PER_NODE, PlannedOp, Skipped, on_all, planned, probe
 from .context import Outcome, RunContext
-from .singletons import KEYS, PADDING, READ_S, READY_S, Ledger, SingletonsWorkload, own_subclass
-from .tallies import MERGING, OFFERED, PEER_S, TALLIES, EntityTally, Tally
+from .deploys import NEW, Deploy
+from .drawn_classes import neighbours, note_shapes, with_shapes
+from .shape import ADDS, CALLS, SAVES, Kind, draw_tally, method_name
+from .singletons import KEYS, PADDING, READ_S, READY_S, Ledger, SingletonsWorkload
+from .tallies import MERGING, OFFERED, PEER_S, Addition, Tally, tally_class
 
-ADD_S = 0.8
-CALLS, SAVES, MOVES = 0.3, 0.2, 0.006  # their shares of the operations on tallies
-MERGED_S = 150.0  # after the heal, until all states are merged
+CLASSES: dict[str, Kind] = {f"tally/{number}": kind for number, kind in enumerate(get_args(Kind) * 6)}
+"""A class has the name of its first object. That object calls only later ones, so that no calls wait for each other."""
+WITH_NEIGHBOURS = 12  # of the first classes, each has a second object, which may be deleted
+FULL_CHANCE = 0.1  # that a run has a class whose states fill a checkpoint
+
+ADD_S, DELETE_S = 0.8, 2.0
+CALL_SHARE, SAVE_SHARE, MOVE_SHARE, DELETE_SHARE = 0.2, 0.2, 0.006, 0.004  # of the operations on tallies
+PUBLISH_RATE, ORPHAN_RATE = 1.0, 1.0  # times the rate of the run; most of these operations are skipped
+REST_S = 12.0  # a new state of a deleted object could keep the old one from coming back
+MIXED_S = 8.0  # after the heal, for which an old node may be offered a state that it cannot read
+MERGED_S = 150.0  # after that, until all states are merged
 LOOK_S = 2.0
 EXITS = ("killed", "crashed", "failed", "stopped")
+
+
+@cache
+def deletable_keys() -> tuple[str, ...]:
+    """These objects neither call others nor are called by them. Each shares its partition, if it has one, with the first of its class."""
+    return tuple(
+        f"{name}/1" if CLASSES[name] == "singleton" else next(neighbours(name, name, prefix=name))
+        for name in list(CLASSES)[:WITH_NEIGHBOURS]
+    )
+
+
+def _class_name(key: str) -> str:
+    return key if key in CLASSES else key.rpartition("/")[0]
 
 
 class LargeLedger(Ledger):
@@ -52,107 +85,282 @@ class HandoffWorkload(SingletonsWorkload):
     """The workload that the module docstring describes."""
 
     name = "handoff"
-    doc = "as singletons, with many moves of large states, and merges of unsaved states after long cuts"
+    doc = "as singletons, with many moves of large states, and merges of unsaved states in classes that the seed draws"
     ledger: ClassVar[type[Ledger]] = LargeLedger
     keys: ClassVar[tuple[str, ...]] = (*KEYS, *SingletonsWorkload.others)
     moves = 0.2
     moments: ClassVar[tuple[str, ...]] = ("routing: a message is forwarded after a move", OFFERED)
     long_cuts_at = MERGING
 
+    context: RunContext
+    _deploy: Deploy
+
     def __init__(self) -> None:
         super().__init__()
-        own = {kind: own_subclass(kind) for kind in TALLIES.values()}
-        self._tallies = {key: own[kind] for key, kind in TALLIES.items()}
+        self.players: dict[str, Pid] = {}
+        self.cut_off: dict[str, str] = {}
+        self._ledgers = self.exports
+        self._old: dict[str, type[Tally]] = {}  # by name, before the deploy
+        self._new: dict[str, type[Tally]] = {}  # and after it
+        self._nodes: dict[str, Node] = {}  # of the latest starts
         self._offers: Counter[tuple[str, int]] = Counter()
-        self.exports = (*self.exports, *own.values())
+        self._orphans: deque[str] = deque()  # deletable keys whose owners have lost their leases
+        self._resting_until_s: dict[str, float] = {}  # by key: no client changes it until then
+
+    def choose(self, stream: Stream) -> None:
+        super().choose(stream)
+        self._draw(stream)
+
+    def _draw(self, stream: Stream) -> None:
+        full = stream.choice(list(CLASSES)) if stream.chance(FULL_CHANCE) else None
+        for name, kind in CLASSES.items():
+            shape = draw_tally(stream, kind, fills_checkpoint=name == full)
+            self._old[name] = self._new[name] = tally_class(shape, name, self)
+            if shape.is_upgraded:
+                self._new[name] = tally_class(shape, name, self, state_version=1)
+        self._deploy = Deploy.draw(stream)
+        self.exports = (*self._ledgers, *self._old.values())
+
+    def _prepare(self, context: RunContext) -> None:
+        """On real processes, `choose` is not called, and each object of the workload draws the same classes."""
+        self.context = context
+        if not self._old:
+            self._draw(Stream(context.seed, "choices"))
 
     def plan(self, stream: Stream, nodes: Sequence[str], time_s: float, rate: float) -> tuple[PlannedOp, ...]:
-        ids, keys = itertools.count(1), list(TALLIES)
+        ids, firsts, deletable = itertools.count(1), list(CLASSES), deletable_keys()
 
-        def draw(stream: Stream) -> tuple[str, str, Any]:
-            key, *later = keys[stream.below(len(keys)) :]
-            if stream.chance(MOVES):
+        def change(stream: Stream) -> tuple[str, str, Any]:
+            key = stream.choice([*firsts, *deletable])
+            if stream.chance(MOVE_SHARE):
                 return "move", key, stream.choice([*nodes, None])
+            if stream.chance(DELETE_SHARE):
+                return "delete", stream.choice(deletable), None
             value: dict[str, Any] = {"id": next(ids)}
-            if later and stream.chance(CALLS):
+            later = firsts[firsts.index(key) + 1 :] if key in CLASSES else []
+            if later and stream.chance(CALL_SHARE):
                 value["peer"] = stream.choice(later)
-            if stream.chance(SAVES):
+            elif stream.chance(SAVE_SHARE):
                 value["saves"] = True
             return "add", key, value
 
+        def publication(stream: Stream) -> tuple[str, str, Any]:
+            return "publish", stream.choice(firsts), {"id": next(ids)}
+
         ops = list(super().plan(stream, nodes, time_s, rate / 2))
         clients = CLIENTS_PER_NODE * len(nodes)
-        ops += [
-            replace(op, client=op.client + clients) for op in planned(stream, nodes, time_s, 2.5 * rate, draw)
+        others = [
+            *(  # so that all objects have unsaved changes before the first fault
+                PlannedOp(0.0, number % clients, "add", key, {"id": next(ids)})
+                for number, key in enumerate([*firsts, *deletable])
+            ),
+            *planned(stream, nodes, time_s, 2.5 * rate, change),
+            *planned(stream, nodes, time_s, PUBLISH_RATE * rate, publication),
         ]
+        deletions = planned(stream, nodes, time_s, ORPHAN_RATE * rate, lambda _: ("delete orphan", "", None))
+        ops += [replace(op, client=op.client + clients) for op in others]
+        ops += [replace(op, client=op.client + 2 * clients) for op in deletions]
         return tuple(sorted(ops, key=lambda op: op.at_s))
+
+    # -- the nodes -----------------------------------------------------------------------------------------
+
+    def version_at(self, context: RunContext, node: str, start: int) -> str:
+        self._prepare(context)
+        return self._deploy.version_at(context.nodes.index(node), len(context.nodes), start)
+
+    def exports_at(self, context: RunContext, node: str, start: int) -> Sequence[Any]:
+        is_new = self.version_at(context, node, start) == NEW
+        return *self._ledgers, *(self._new if is_new else self._old).values()
 
     def enter(self, context: RunContext, node: str) -> None:
         super().enter(context, node)
-        for kind in self._tallies.values():
-            kind.context = context
-            kind._find = self._find_tally
-            kind._count_offer = self._count_offer
-        context.note("world", "disk", node, context.node(node).runtime.disk is not None)
+        self._prepare(context)
+        here = self._nodes[node] = context.node(node)
+        context.note("world", "disk", node, here.runtime.disk is not None)
+        self.players.pop(here.name, None)
+        context.on(node, self._start_player)
+
+    async def _start_player(self, context: RunContext, node: str) -> None:
+        async def play(process: Process) -> None:
+            await process.receive()
+
+        here = self._nodes[node]
+        self.players[here.name] = here.spawn(play)
+
+    async def begin(self, context: RunContext) -> None:
+        """A simulated cluster has started with the old version, so its canary is replaced now."""
+        self._prepare(context)
+        note_shapes(context, {name: kind.shape for name, kind in self._old.items()})
+        if context.real:
+            return
+        for node in context.nodes:
+            await context.node(node).ready()  # or the first node to be ready gets all objects
+            self._configure(context, node)
+            if self.version_at(context, node, 1) == NEW:
+                await self._upgrade(context, node)
+        context.started_s = context.now
+
+    async def _upgrade(self, context: RunContext, node: str) -> None:
+        """Replace a simulated node."""
+        context.sim.configure(node, exports=(*self._ledgers, *self._new.values()), version=NEW)
+        await context.sim.stop(node, drain_s=None)
+        context.sim.restart(node)
+        await (await context.sim.up(node)).ready()
+
+    def _configure(self, context: RunContext, node: str) -> None:
+        """Prepare the next start of a simulated node."""
+        start = context.sim.boot(node) + 1
+        exports, version = self.exports_at(context, node, start), self.version_at(context, node, start)
+        context.sim.configure(node, exports=exports, version=version)
 
     def happened(self, context: RunContext, event: SimEvent) -> None:
         if event.kind in EXITS:
             context.note("witness", "exit", event.node, event.kind)
+        elif event.kind == "closing":
+            context.note("witness", "closing", event.node, self._nodes[event.node].store.session.valid())
+        elif event.kind == "started" and not context.real:
+            self._configure(context, event.node)
+
+    # -- the clients ---------------------------------------------------------------------------------------
 
     async def act(self, context: RunContext, node: str, process: int, op: PlannedOp) -> bool:
-        if op.f != "add":
+        here = context.node(node)
+        if op.f == "delete orphan":
+            if not here.store.session.valid() or (key := await context.ask(self._next_orphan)) is None:
+                raise Skipped
+            op = replace(op, f="delete", key=key, value={"is_orphan": True})
+        if op.f == "add" and op.key not in CLASSES and await context.ask(self._rests, op.key):
+            raise Skipped
+        if op.f == "publish" and not self._kind(here, op.key).shape.joins_group:
+            raise Skipped
+        action = {"add": self._add, "publish": self._publish, "delete": self._delete}.get(op.f)
+        if action is None:
             return await super().act(context, node, process, op)
-        add = partial(self._add, context.node(node), op)
-        return await context.operation(process, "add", op.key, op.value, add)
+        return await context.operation(process, op.f, op.key, op.value, partial(action, here, op))
 
     async def _add(self, node: Node, op: PlannedOp) -> Outcome:
-        ref = await self._find_tally(node, op.key)
+        addition: Addition = {"id": op.value["id"]}
+        method = SAVES if "saves" in op.value else ADDS
+        if "peer" in op.value:
+            addition["peer"], method = op.value["peer"], CALLS
         try:
-            await ref.within(ADD_S).call(Tally.add, op.value["id"], op.value.get("peer"), "saves" in op.value)
+            await self.call(node, op.key, method, addition, ADD_S)
         except CallError as error:
             return "fail" if error.outcome == "no" else "info", {**op.value, "error": type(error).__name__}
+        except SingletonConflict as error:  # it was removed, and has not stopped yet
+            return "fail", {**op.value, "error": type(error).__name__}
         return "ok", op.value
 
+    async def _publish(self, node: Node, op: PlannedOp) -> Outcome:
+        members = node.groups.publish(op.key, op.value["id"])
+        return "ok" if members else "fail", op.value
+
+    async def _delete(self, node: Node, op: PlannedOp) -> Outcome:
+        kind = self._kind(node, op.key)
+        try:
+            if kind.shape.kind == "entity":
+                await node.entities(kind, timeout_s=DELETE_S).delete(op.key)
+            else:
+                await node.singletons.remove(op.key, timeout_s=DELETE_S)
+        except (CallError, SingletonError) as error:
+            if op.value is not None and isinstance(error, CallError):
+                self.context.tell(self._delete_again, op.key)
+            has_failed = isinstance(error, CallError) and error.outcome == "no"
+            return "fail" if has_failed else "info", {"error": type(error).__name__}
+        return "ok", None
+
+    async def call(self, node: Node, key: str, method: int, addition: Addition, within_s: float) -> None:
+        ref = await self._find_tally(node, key)
+        await ref.within(within_s).call(getattr(self._kind(node, key), method_name(method)), addition)
+
+    def _kind(self, node: Node, key: str) -> type[Tally]:
+        return (self._new if node.version == NEW else self._old)[_class_name(key)]
+
     async def _find_tally(self, node: Node, key: str) -> Ref[Tally]:
-        kind = self._tallies[key]
-        if issubclass(kind, EntityTally):
-            return node.entity(self._tallies[key], key)
+        kind = self._kind(node, key)
+        if kind.shape.kind == "entity":
+            return node.entity(kind, key)
         return await node.singleton(Name(kind, key), timeout_s=PEER_S)
 
     def owned_as(self, node: Node, key: str) -> object:
-        kind = self._tallies.get(key)
-        if kind is not None and issubclass(kind, EntityTally):
-            return node.singletons.partition_of(kind, key)
+        if CLASSES.get(_class_name(key)) == "entity":
+            return node.singletons.partition_of(self._kind(node, key), key)
         status = node.singletons.status_of(key)
         return key if status is None or status.partition is None else status.partition
 
-    def _count_offer(self, context: RunContext, key: str, fence: int) -> int:
-        """In the harness, because the owners of several nodes may get one state."""
+    # -- in the harness, because the objects of several nodes share them -----------------------------------
+
+    def count_offer(self, context: RunContext, key: str, fence: int) -> int:
+        """Return how often this state has been offered."""
         self._offers[key, fence] += 1
         return self._offers[key, fence]
+
+    def orphan(self, context: RunContext, key: str) -> None:
+        """The owner of this object has lost its lease. It is usually deleted then, and often left alone afterwards."""
+        if key not in CLASSES and context.stream.chance(0.9):
+            self._orphans.append(key)
+            if context.stream.chance(0.8):
+                self._resting_until_s[key] = context.now + REST_S
+
+    def _delete_again(self, context: RunContext, key: str) -> None:
+        if self._rests(context, key):
+            self._orphans.append(key)
+
+    def _next_orphan(self, context: RunContext) -> str | None:
+        return self._orphans.popleft() if self._orphans else None
+
+    def _rests(self, context: RunContext, key: str) -> bool:
+        return context.now < self._resting_until_s.get(key, 0.0)
+
+    # -- the end -------------------------------------------------------------------------------------------
 
     async def settle(self, context: RunContext) -> None:
         """A failed merge is tried again after a delay, so this reads the tallies until nothing is parked or missing."""
         await super().settle(context)
+        keys = sorted({str(op.key) for op in context.history if op.f in ("add", "tally")})
+        if not keys:
+            return
+        await self._end_deploy(context)
         until_s = context.now + MERGED_S
-        while context.history.pairs("add") and context.now < until_s:
+        while context.now < until_s:
             parked = await on_all(context, self._parked)
-            await context.on(next(iter(parked)), self._read_tallies)
+            context.note("witness", "parked", None, parked)
+            await context.on(next(iter(parked)), self._read_tallies, keys)
             if not any(parked.values()) and _check_tallies(context.history).outcome != "invalid":
                 return
             await context.sleep(LOOK_S)
 
+    async def _end_deploy(self, context: RunContext) -> None:
+        """Leave all objects to the new nodes, if there are any. Only they can read all states."""
+        versions = await on_all(context, self._version)
+        old = [node for node, version in versions.items() if version != NEW]
+        if len(old) == len(versions):
+            starts = {} if context.real else {node: context.sim.boot(node) for node in context.nodes}
+            if all(self.version_at(context, node, start) != NEW for node, start in starts.items()):
+                return
+            await self._upgrade(context, old.pop())  # the new nodes have refused to start from damaged disks
+        if old:
+            await context.sleep(MIXED_S)
+        for node in old:
+            await context.on(node, self._drain)
+
+    async def _version(self, context: RunContext, node: str) -> str:
+        return context.node(node).version
+
+    async def _drain(self, context: RunContext, node: str) -> None:
+        context.node(node).singletons.draining = True
+
     async def _parked(self, context: RunContext, node: str) -> int:
         return context.node(node).singletons.parked()
 
-    async def _read_tallies(self, context: RunContext, node: str) -> None:
+    async def _read_tallies(self, context: RunContext, node: str, keys: Sequence[str]) -> None:
         async def read(key: str) -> None:
             ref = await self._find_tally(context.node(node), key)
             context.note("witness", "counted", key, await ref.within(READ_S).call(Tally.read))
 
         when = f"at {context.now:.0f} s"
         await asyncio.gather(
-            *(probe(context, node, f"{key} {when}", READY_S, partial(read, key)) for key in TALLIES)
+            *(probe(context, node, f"{key} {when}", READY_S, partial(read, key)) for key in keys)
         )
 
     def check(self, context: RunContext) -> tuple[list[Verdict], list[Window]]:
@@ -161,7 +369,9 @@ class HandoffWorkload(SingletonsWorkload):
         verdicts.append(_check_arrivals(history))
         if history.pairs("add"):
             verdicts.append(_check_tallies(history))
-        return verdicts, windows
+        if history.pairs("add") and history.notes("shape"):  # earlier releases did not record what this needs
+            verdicts.append(check_restarts(history))
+        return [with_shapes(verdict, history) for verdict in verdicts], windows
 
 
 def _check_arrivals(history: History) -> Verdict:

@@ -6,16 +6,20 @@ Given a kind and a way to keep the state, `draw_shape` draws each other dimensio
 * An object that saves before it assigns, assigns immediately afterwards.
 * A `Durable` needs neither checkpoints nor `hand_over`, and only a class with `hand_over` has states to `reconcile`.
 * An entity has no job, and only a singleton with an owner of its own hands over more than a checkpoint can hold.
+
+`draw_tally` draws the classes of `tallies.py`, which all have `hand_over` and `reconcile`. They differ in what a merge has to leave alone.
 """
 
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Literal, NamedTuple
+from typing import Literal, NamedTuple, get_args
 
 from quorate.jepsen_like.simulation import Stream
 
 Kind = Literal["singleton", "partitioned singleton", "entity"]
 Keeping = Literal["Durable", "checkpoints", "hand_over"]
+Tie = Literal["monitor", "timer", "task"]
+"""What `take_over` may acquire, and the object then holds until it stops."""
 METHODS, RARE_METHODS = 3, 3
 MOMENTS_S = (0.0, 0.002, 0.02, 0.3)
 """How long programs and their callers wait. They share these, so that their steps often coincide."""
@@ -24,6 +28,8 @@ LARGE_BYTES, HUGE_BYTES = (
     300_000,
     1_100_000,
 )  # over the limits of a message between nodes, and of a checkpoint
+SLOW_S = 2.5  # a `take_over` that outlasts the patience of its callers
+ADDS, SAVES, CALLS = range(3)  # the methods of a tally
 
 
 class Verb(StrEnum):
@@ -38,6 +44,8 @@ class Verb(StrEnum):
     EXPIRE = "start a task that retires after {:g} s, unless a call cancels it"
     REMIND = "set the reminder for {:g} s"
     SPAWN = "start the task"
+    ADD = "add"
+    CALL = "call the peer"
 
 
 class Step(NamedTuple):
@@ -46,7 +54,7 @@ class Step(NamedTuple):
 
     @property
     def awaits(self) -> bool:
-        return self.verb not in (Verb.DEBIT, Verb.CREDIT, Verb.RAISE, Verb.EXPIRE, Verb.SPAWN)
+        return self.verb not in (Verb.DEBIT, Verb.CREDIT, Verb.ADD, Verb.RAISE, Verb.EXPIRE, Verb.SPAWN)
 
     def __str__(self) -> str:
         return self.verb.format(self.seconds)
@@ -86,7 +94,7 @@ class Hook:
 
 @dataclass(frozen=True, slots=True)
 class Shape:
-    """What is None, the class does not have. The last `RARE_METHODS` of its `methods` raise or retire."""
+    """What is None, the class does not have."""
 
     kind: Kind
     durable: bool
@@ -102,6 +110,26 @@ class Shape:
     missed: Literal["once", "skip"] = "once"
     idle_after_s: float | None = None
     padding_bytes: int = 0  # in the result of `hand_over`
+    ties: tuple[Tie, ...] = ()
+    joins_group: bool = False
+    keep_memory_on: Literal["cluster_error", "any_error"] = "cluster_error"
+    fills_checkpoint: bool = False  # each of its states is just under the limit
+    is_upgraded: bool = False  # a deploy raises its `state_version`
+
+    @property
+    def may_be_busy(self) -> bool:
+        """Whether it may hold something during a merge. Then a `reconcile` that fails is not undone."""
+        has_calls = any(method.concurrent for method in self.methods)
+        return bool(self.terminate or self.ties or self.job or self.task or has_calls)
+
+    @property
+    def starts_slowly(self) -> bool:
+        return self.take_over == Hook(SLOW_S)
+
+    @property
+    def is_slow_to_restart(self) -> bool:
+        """Whether each restart needs a new ownership, and either `terminate` or a slow `take_over`."""
+        return self.kind == "singleton" and (self.terminate is not None or self.starts_slowly)
 
     @property
     def may_start_from_parked(self) -> bool:
@@ -114,6 +142,15 @@ class Shape:
             parts.append(f"idle after {self.idle_after_s:g} s")
         if self.padding_bytes:
             parts.append(f"hands over {self.padding_bytes:,} bytes")
+        if self.fills_checkpoint:
+            parts.append("its state fills a checkpoint")
+        if self.is_upgraded:
+            parts.append("a deploy raises its state_version")
+        if self.keep_memory_on != "cluster_error":
+            parts.append(f"keep_memory_on={self.keep_memory_on}")
+        if self.joins_group:
+            parts.append("joins a group")
+        parts += [f"holds a {tie}" for tie in self.ties]
         for number, method in enumerate(self.methods):
             marks = "@reentrant " * method.concurrent + "@idempotent " * method.idempotent
             parts.append(f"{marks}{method_name(number)}: {method}")
@@ -135,7 +172,7 @@ def method_name(number: int) -> str:
 
 
 def draw_shape(stream: Stream, kind: Kind, keeping: Keeping) -> Shape:
-    """Return a class that the manual allows."""
+    """Return a class that the manual allows. The last `RARE_METHODS` of its methods raise or retire."""
     durable, hands_over = keeping == "Durable", keeping == "hand_over"
 
     def hook(present: bool) -> Hook | None:
@@ -196,3 +233,58 @@ def _method(stream: Stream, starts: list[Step], last: Verb | None, *, durable: b
     if last is not None:
         steps.append(Step(last, stream.choice(MOMENTS_S[:3]) if last is Verb.EXPIRE else WRITES_S))
     return Program(tuple(steps), concurrent, idempotent=stream.chance(0.3))
+
+
+def draw_tally(stream: Stream, kind: Kind, *, fills_checkpoint: bool = False) -> Shape:
+    """Return a class with the methods `ADDS`, `SAVES` and `CALLS`. Each of its programs makes its change in one step.
+
+    A third of these classes hold nothing. Another third hold only one thing, so that nothing else hides its effect on a merge.
+    """
+    holdings = stream.choice(("nothing", "one", "any"))
+    only = stream.choice(("terminate", "monitor", "monitor", "timer", "task"))
+    makes_checkpoints = stream.chance(0.75)
+
+    def holds(share: float, what: str = "") -> bool:
+        return what == only if holdings == "one" else holdings == "any" and stream.chance(share)
+
+    def hook(present: bool = True) -> Hook | None:
+        return Hook(stream.choice((None, None, None, *MOMENTS_S))) if present else None
+
+    def save(share: float) -> list[Step]:
+        return [Step(Verb.SAVE)] if makes_checkpoints and stream.chance(share) else []
+
+    def background(present: bool, *, concurrent: bool = True) -> Program | None:
+        steps = Step(Verb.ADD), *save(0.0 if fills_checkpoint else 0.8)
+        return Program(steps, concurrent) if present else None
+
+    def method(*later: Step) -> Program:
+        wait = [Step(Verb.WAIT, stream.choice(MOMENTS_S[:3]))] if stream.chance(0.2) else []
+        return Program((Step(Verb.ADD), *later, *wait), concurrent=holds(0.1))
+
+    reminder, task = background(stream.chance(0.2), concurrent=False), background(holds(0.2))
+    starts = [Step(Verb.REMIND, stream.choice((0.02, 0.3, 5.0)))] * bool(reminder)
+    starts += [Step(Verb.SPAWN)] * bool(task)
+    has_bug = stream.chance(0.1)
+    return Shape(
+        kind,
+        durable=False,
+        methods=(
+            method(),
+            method(*save(1.0), *starts, *[Step(Verb.RAISE)] * has_bug),
+            method(Step(Verb.CALL), *save(0.3)),
+        ),
+        take_over=Hook(SLOW_S) if stream.chance(0.06) else hook(),
+        hand_over=hook(),
+        reconcile=Hook(stream.choice((0.0, 0.0, 0.005, 0.3))),
+        terminate=hook(holds(0.7, "terminate")),
+        run=background(stream.chance(0.25)),
+        job=background(kind != "entity" and holds(0.3)),
+        reminder=reminder,
+        task=task,
+        idle_after_s=stream.choice((0.5, 4.0, 4.0, None)) if kind == "entity" else None,
+        ties=tuple(tie for tie in get_args(Tie) if holds(0.3, tie)),
+        joins_group=stream.chance(0.25),
+        keep_memory_on="any_error" if has_bug else "cluster_error",
+        fills_checkpoint=fills_checkpoint,
+        is_upgraded=stream.chance(0.5),
+    )

@@ -1,24 +1,24 @@
-"""Turns a `Shape` into a class of singletons or entities, whose objects report what they do as `checkers/states.py` expects.
+"""The objects of `shapes.py`, which report what they do as `checkers/states.py` expects.
 
 The programs of one object take turns, by a lock. So none saves half of another's change, or a checkpoint that lacks another's.
 """
 
 import asyncio
 import itertools
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Iterable
 from contextlib import suppress
 from datetime import datetime
 from typing import Any, ClassVar
 
-from quorate.core import QuorateError, reentrant, sleep, timeout
+from quorate.core import QuorateError, timeout
 from quorate.core.goals import reachable
 from quorate.jepsen_like.history import Completion
-from quorate.registry import Durable, Parked, Singleton, every, idempotent
+from quorate.registry import Durable, Parked
 
 from .context import RunContext
+from .drawn_classes import Drawn, class_of
 from .shape import Hook, Program, Shape, Step, Verb, method_name
 
-PERIOD_S = 1  # of `run` and of the job
 SENT_S = 0.0003
 FAILURES = 0.25  # the share of the calls of a flaky hook that raise
 
@@ -46,10 +46,9 @@ class Witness:
         self.calm = False
 
 
-class Shaped(Singleton[Any]):
+class Shaped(Drawn):
     """Carries out the programs of its `shape`. A subclass keeps the state."""
 
-    shape: ClassVar[Shape]
     witness: ClassVar[Witness]
 
     def __init__(self) -> None:
@@ -102,9 +101,6 @@ class Shaped(Singleton[Any]):
         """Report a moment when the write that begins now has usually left the node."""
         self.node.runtime.clock.call_later(SENT_S, lambda: reachable(moment))
 
-    def _wait(self, seconds: float | None) -> Awaitable[None]:
-        return sleep(self.node.runtime.clock, seconds) if seconds else asyncio.sleep(0)
-
     # Programs
 
     def _begin(self, what: str, program: Program) -> int:
@@ -114,6 +110,7 @@ class Shaped(Singleton[Any]):
         return change
 
     def _called(self, number: int, id_: int | None) -> int:
+        """Reports an `id_` as applied."""
         if self._expiry is not None:
             self._expiry.cancel()
         if id_ is not None:
@@ -155,7 +152,7 @@ class Shaped(Singleton[Any]):
             case Verb.EXPIRE:
                 self._expiry = asyncio.create_task(self._expire(step.seconds))
             case Verb.REMIND:
-                return self.set_reminder(getattr(self, "reminder"), after_s=step.seconds)  # noqa: B009 -- not of each class
+                return self._remind(step.seconds)
             case Verb.SPAWN:
                 assert self.shape.task is not None
                 self._tasks.add(task := asyncio.create_task(self._in_background("task", self.shape.task)))
@@ -203,7 +200,7 @@ class Shaped(Singleton[Any]):
     async def _run(self) -> None:
         assert self.shape.run is not None
         while True:
-            await self._wait(PERIOD_S)
+            await self._wait(self.period_s)
             await self._in_background("run", self.shape.run)
 
     async def _remember(self) -> None:
@@ -309,56 +306,7 @@ def _side(books: Books | None, side: str) -> Iterable[int]:
     return () if books is None else books[side]
 
 
-def class_of(shape: Shape, name: str, witness: Witness) -> type[Shaped]:
+def shaped_class(shape: Shape, name: str, witness: Witness) -> type[Shaped]:
     """Return a new class with this shape."""
     base = ShapedDurable if shape.durable else ShapedWithCheckpoints
-    members: dict[str, Any] = {method_name(n): _method(n, program) for n, program in enumerate(shape.methods)}
-    for hook in ("take_over", "hand_over", "terminate"):
-        if (form := getattr(shape, hook)) is not None:
-            members[hook] = _hook(form, getattr(base, f"_{hook}"))
-    if shape.reconcile is not None:
-        members["reconcile"] = ShapedWithCheckpoints._reconcile
-    if shape.run is not None:
-        members["run"] = Shaped._run
-
-    async def job(self: Shaped, at: datetime) -> None:
-        await self._do_job(at)
-
-    async def reminder(self: Shaped) -> None:
-        await self._remember()
-
-    if shape.job is not None:
-        members["job"] = every(PERIOD_S, missed=shape.missed)(job)
-    if shape.reminder is not None:
-        members["reminder"] = reminder
-    settings = {"partitioned": shape.kind == "partitioned singleton", "idle_after_s": shape.idle_after_s}
-    own = {"__module__": __name__, "shape": shape, "witness": witness}
-    return type(name, (base,), members | settings | own)
-
-
-def _method(number: int, program: Program) -> Callable[..., Any]:
-    """The method returns the number of its change. It reports an `id_` as applied."""
-
-    def plain(self: Shaped, id_: int | None) -> int:
-        change = self._called(number, id_)
-        for step in program.steps:
-            self._take(step, change)
-        return change
-
-    async def awaiting(self: Shaped, id_: int | None) -> int:
-        return await self._perform(program, self._called(number, id_))
-
-    method: Any = awaiting if program.awaits else plain
-    method.__name__ = method.__qualname__ = method_name(number)
-    method = reentrant(method) if program.concurrent else method
-    declared: Callable[..., Any] = idempotent(method) if program.idempotent else method
-    return declared
-
-
-def _hook(form: Hook, body: Callable[..., Any]) -> Callable[..., Any]:
-    async def awaiting(self: Shaped, *args: object) -> object:
-        await self._wait(form.wait_s)
-        result = body(self, *args)
-        return await result if asyncio.iscoroutine(result) else result
-
-    return body if form.wait_s is None else awaiting
+    return class_of(base, shape, name, witness=witness)

@@ -24,13 +24,11 @@ from typing import Any, get_args
 
 from quorate.core import CallError, Ref, RemoteError, timeout
 from quorate.jepsen_like.checkers import check_effects, check_fences, check_liveness, check_states
-from quorate.jepsen_like.history import History
 from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.simulation import Stream
 from quorate.jepsen_like.verdict import Verdict
 from quorate.node import Node
 from quorate.registry import Name, SingletonError
-from quorate.registry.records.keys import encode_name, partition_of
 
 from .base import (
     CLIENTS_PER_NODE,
@@ -43,8 +41,9 @@ from .base import (
     probe,
 )
 from .context import Outcome, RunContext
+from .drawn_classes import neighbours, note_shapes, with_shapes
 from .shape import METHODS, MOMENTS_S, RARE_METHODS, WRITES_S, Keeping, Kind, draw_shape, method_name
-from .shaped_classes import AHEAD, MIDWAY, RETIRING, SAVING, Shaped, Witness, class_of
+from .shaped_classes import AHEAD, MIDWAY, RETIRING, SAVING, Shaped, Witness, shaped_class
 
 SORTS: list[tuple[Kind, Keeping]] = [
     *itertools.product(get_args(Kind), get_args(Keeping)),
@@ -70,10 +69,8 @@ READY_S = 40.0  # after the heal, until an object can be read; failed starts are
 @cache
 def keys_of(name: str) -> tuple[str, ...]:
     """The names of a class's objects. If it has partitions, they are in the same one."""
-    keys = (f"{name}/{number}" for number in itertools.count())
-    first = next(keys)
-    shared = partition_of(name, encode_name(first))
-    others = (key for key in keys if partition_of(name, encode_name(key)) == shared)
+    first = f"{name}/0"
+    others = neighbours(name, first, prefix=name)
     return first, *itertools.islice(others, 0 if CLASSES[name][0] == "singleton" else IN_PARTITION - 1)
 
 
@@ -91,7 +88,7 @@ class ShapesWorkload(Workload):
 
     def choose(self, stream: Stream) -> None:
         self.exports = tuple(
-            class_of(draw_shape(stream, *both), name, self._witness) for name, both in CLASSES.items()
+            shaped_class(draw_shape(stream, *both), name, self._witness) for name, both in CLASSES.items()
         )
         self._kinds = {key: kind for kind in self.exports for key in keys_of(kind.__name__)}
         self.request_s = draw_request_s(stream)
@@ -141,8 +138,7 @@ class ShapesWorkload(Workload):
         self._witness.context = context
 
     async def begin(self, context: RunContext) -> None:
-        for kind in self.exports:
-            context.note("witness", "shape", kind.__name__, str(kind.shape))
+        note_shapes(context, {kind.__name__: kind.shape for kind in self.exports})
         await context.on(context.nodes[0], self._start_entities)
 
     async def _start_entities(self, context: RunContext, node: str) -> None:
@@ -277,15 +273,9 @@ class ShapesWorkload(Workload):
             check_liveness(history, limit_s=READY_S),
             no_surprises(context, len(history)),
         ]
-        return [_with_shapes(verdict, history) for verdict in verdicts], []
+        return [with_shapes(verdict, history) for verdict in verdicts], []
 
 
 def _is_unexpected(error: Exception) -> bool:
     """Whether a method has raised what neither its shape nor the library explains."""
     return isinstance(error, RemoteError) and error.outcome == "yes" and "Failure" not in str(error)
-
-
-def _with_shapes(verdict: Verdict, history: History) -> Verdict:
-    """Add the shapes of the classes that its problems name."""
-    named = [op for op in history.notes("shape") if any(f"{op.key}/" in text for text in verdict.problems)]
-    return replace(verdict, problems=(*verdict.problems, *(f"{op.key} is: {op.value}" for op in named)))

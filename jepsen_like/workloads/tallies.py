@@ -1,149 +1,290 @@
 """The tallies of `handoff.py`: objects that acknowledge changes before they save them, and rely on `reconcile`.
 
-They catch no error. A merge adds all that a state has beyond its base, so a wrong base or a second offer shows as a repeated id.
-Their notes are those that `checkers/merges.py` reads.
+The seed draws their classes (`shape.py`). They catch no error of a message. A merge adds all that a state has beyond its base, so a wrong
+base or a second offer shows as a repeated id. Their notes are those that `checkers/merges.py` and `checkers/restarts.py` read.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from typing import Any, ClassVar, TypedDict
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
+from datetime import datetime
+from typing import ClassVar, NotRequired, Protocol, TypedDict
 
-from quorate.core import Ref
+from quorate.core import Pid, QuorateError
 from quorate.core.goals import reachable
+from quorate.jepsen_like.nemesis.cuts import SUCCESSOR
 from quorate.jepsen_like.simulation import Stream
-from quorate.registry import Parked, Singleton
+from quorate.node import Node
+from quorate.registry import Parked, Versioned
+from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
 
 from .context import RunContext
+from .drawn_classes import Drawn, class_of
+from .shape import ADDS, SLOW_S, Program, Shape, Step, Tie, Verb
 
 OFFERED = "handoff: a tally is offered a state"
 MERGING = "handoff: a tally with changes of its own begins to merge"
 PEER_S = 0.6  # for a call of another tally, which so fails before a session ends
-SAVE_S = 2.5  # between two checkpoints of `run`
+TICK, TICK_S = "tick", 1.0
+QUEUED_S = 1.0  # for which a message may wait for others; idleness counts from its arrival
 FAILURES = (0,) * 32 + (1,) * 6 + (2, 3)  # of `reconcile` for one state
+OWN_IDS = 1 << 48  # the lowest id of a change that no client has requested
+NUMBER_BYTES, FRAME_BYTES = 9, 200  # at most: an encoded id or fence, and the rest of a state
 
 
 class Counted(TypedDict):
     ids: list[int]
     merges: list[int]  # the fences of the parked states in it
+    padding: NotRequired[bytes]
 
 
-class Tally(Singleton[Counted]):
-    """Keeps ids in memory. Each run has a subclass of its own, on which the workload sets these attributes."""
+class Addition(TypedDict):
+    """The argument of a method. One that calls adds the negative id to the `peer`."""
 
-    _is_busy = False
+    id: int
+    peer: NotRequired[str]
+
+
+class Surroundings(Protocol):
+    """What a tally needs of its workload."""
+
     context: RunContext
-    _find: Callable[[Any, str], Awaitable["Ref[Tally]"]]
-    _count_offer: Callable[[RunContext, str, int], int]
+    players: dict[str, Pid]
+    """By node: a process that tallies can monitor."""
+    cut_off: dict[str, str]
+    """By key: the node that has lost its lease, until the next start. Only in a simulation do the nodes share this."""
+
+    async def call(self, node: Node, key: str, method: int, addition: Addition, within_s: float) -> None: ...
+    def owned_as(self, node: Node, key: str) -> object: ...
+    def count_offer(self, context: RunContext, key: str, fence: int) -> int: ...
+    def orphan(self, context: RunContext, key: str) -> None: ...
+
+
+class Tally(Drawn):
+    """Keeps ids in memory, and carries out the programs of its `shape`."""
+
+    period_s = 3
+    around: ClassVar[Surroundings]
 
     def __init__(self) -> None:
+        self._ids: list[int] = []
+        self._merges: list[int] = []
         self._has_added = False
-
-    def take_over(self, state: Counted | None) -> None:
-        self._ids = list(state["ids"]) if state else []
-        self._merges = list(state["merges"]) if state else []
-        self._tell("taken over", **self._state())
-
-    def hand_over(self) -> Counted:
-        self._tell("handed over", ids=self._ids)
-        return self._state()
-
-    async def add(self, id_: int, peer: str | None = None, saves: bool = False) -> None:
-        """Add an id here, and its negative to the `peer`."""
-        self._ids.append(id_)
-        self._has_added = True
-        self._tell("added", ids=[id_])
-        if peer is not None:
-            ref = await self._find(self.node, peer)
-            await ref.within(PEER_S).call(Tally.add, -id_)
-        if saves:
-            await self._save()
+        self._peers: dict[int, str] = {}  # by change
+        self._releases: list[Callable[[], object]] = []  # of its ties
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._session = 0  # of its node, when it started
+        self._called_s = self.node.runtime.clock.monotonic()
 
     def read(self) -> list[int]:
         return list(self._ids)
 
-    async def reconcile(self, parked: Parked[Counted]) -> None:
-        context = self.context
-        self._tell("offered", parked=parked.fence)
-        offers = await context.ask(self._count_offer, str(self.name), parked.fence)
-        choices = Stream(context.seed, f"merge {self.name} {parked.fence}")
-        fails = offers <= choices.choice(FAILURES)
-        if self._has_added and not fails:  # a cut now puts two states at risk
-            reachable(MERGING)
-        reachable(OFFERED)
-        await context.sleep(choices.choice((0.0, 0.0, 0.005, 0.3)))
-        if (choices.chance(0.5) or self._is_busy) and fails:
-            self._fail("before")
-        known = set(parked.base["ids"] if parked.base else ())
-        self._ids += [id_ for id_ in parked.state["ids"] if id_ not in known]
-        if fails:
-            self._fail("after")
-        self._merges.append(parked.fence)
-        self._tell("merged", parked=parked.fence, ids=self._ids, interrupted=parked.interrupted)
-        if choices.chance(0.5) or self._is_busy:
-            await self._save()
+    def handle_info(self, message: object) -> None:
+        if message == TICK:
+            self._set_timer()
+        elif isinstance(message, int):  # from its group
+            self._add(message)
 
-    def _fail(self, when: str) -> None:
+    def upgrade(self, old: Versioned[Counted]) -> Counted:
+        return old.state
+
+    # Hooks
+
+    def _take_over(self, state: Counted | None) -> None:
+        self._ids = list(state["ids"]) if state else []
+        self._merges = list(state["merges"]) if state else []
+        self._session = self._session or self.node.store.session.id
+        self._release()
+        if self.shape.joins_group:
+            self.node.groups.join(self.name, self.pid)
+        holds: list[str] = [tie for tie in self.shape.ties if self._acquire(tie)]
+        holds += ["terminate"] * bool(self.shape.terminate)
+        facts = {"holds": holds, "is_slow": self.shape.starts_slowly, "session": self._session}
+        self._tell("taken over", ids=self._ids[:], merges=self._merges[:], **facts)
+        if (
+            self.around.cut_off.pop(self.name, self.pid.node) != self.pid.node
+            and self.shape.is_slow_to_restart
+        ):
+            reachable(SUCCESSOR)
+
+    def _hand_over(self) -> Counted:
+        cause = self._cause_of_stop()
+        self._tell("handed over", ids=self._ids[:], cause=cause)
+        if cause == "lease":
+            self.around.cut_off[self.name] = self.pid.node
+            self.around.context.tell(self.around.orphan, str(self.name))
+        self._release()
+        return self._state()
+
+    def _terminate(self, reason: object) -> None:
+        self._release()
+
+    async def _reconcile(self, parked: Parked[Counted]) -> None:
+        assert self.shape.reconcile is not None
+        context = self.around.context
+        self._tell("offered", parked=parked.fence)
+        with self._failures_told():
+            offers = await context.ask(self.around.count_offer, str(self.name), parked.fence)
+            choices = Stream(context.seed, f"merge {self.name} {parked.fence}")
+            fails = offers <= choices.choice(FAILURES)
+            if self._has_added and not fails:  # a cut now puts two states at risk
+                reachable(MERGING)
+            reachable(OFFERED)
+            await self._wait(self.shape.reconcile.wait_s)
+            if (choices.chance(0.5) or self.shape.may_be_busy) and fails:
+                self._refuse("before")
+            known = set(parked.base["ids"] if parked.base else ())
+            self._ids += [id_ for id_ in parked.state["ids"] if id_ not in known]
+            if fails:
+                self._refuse("after")
+            self._merges.append(parked.fence)
+            self._tell("merged", parked=parked.fence, ids=self._ids[:], interrupted=parked.interrupted)
+            if choices.chance(0.5) or self.shape.may_be_busy:
+                await self._save()
+
+    def _refuse(self, when: str) -> None:
         self._tell("refused")
         raise RuntimeError(f"reconcile fails on purpose, {when} it changes the memory")
+
+    # Programs
+
+    def _called(self, number: int, addition: Addition) -> int:
+        self._called_s = self.node.runtime.clock.monotonic()
+        if "peer" in addition:
+            self._peers[addition["id"]] = addition["peer"]
+        return addition["id"]
+
+    async def _perform(self, program: Program, change: int) -> int:
+        with self._failures_told():
+            for step in program.steps:
+                if (rest := self._take(step, change)) is not None:
+                    await rest
+        return change
+
+    def _take(self, step: Step, change: int) -> Awaitable[object] | None:
+        match step.verb:
+            case Verb.ADD:
+                self._add(change)
+            case Verb.WAIT:
+                return self._wait(step.seconds)
+            case Verb.SAVE:
+                return self._save()
+            case Verb.RAISE:
+                self._tell("failed", error="RuntimeError")
+                raise RuntimeError("the method fails on purpose")
+            case Verb.CALL:
+                return self._call_peer(change)
+            case Verb.REMIND:
+                return self._remind(step.seconds)
+            case Verb.SPAWN:
+                self._tasks.add(task := asyncio.create_task(self._do_task()))
+                task.add_done_callback(self._tasks.discard)
+        return None
+
+    def _add(self, id_: int) -> None:
+        self._ids.append(id_)
+        self._has_added = True
+        self._tell("added", ids=[id_], own=id_ >= OWN_IDS)
+
+    async def _call_peer(self, change: int) -> None:
+        await self.around.call(self.node, self._peers.pop(change), ADDS, {"id": -change}, PEER_S)
 
     async def _save(self) -> None:
         state = self._state()
         await self.checkpoint(state)
-        self._tell("saved", **state)
+        self._tell("saved", ids=state["ids"], merges=state["merges"])
+
+    async def _do(self, program: Program | None) -> None:
+        """Make a change that no client has requested."""
+        assert program is not None
+        await self._perform(program, OWN_IDS + self.around.context.stream.below(OWN_IDS))
+
+    async def _run(self) -> None:
+        while True:
+            await self._wait(self.period_s)
+            await self._do(self.shape.run)
+
+    async def _do_job(self, at: datetime) -> None:
+        await self._do(self.shape.job)
+
+    async def _remember(self) -> None:
+        await self._do(self.shape.reminder)
+
+    async def _do_task(self) -> None:
+        with suppress(QuorateError):
+            await self._do(self.shape.task)
+
+    # Ties
+
+    def _acquire(self, tie: Tie) -> bool:
+        """Returns False if the node has no process to monitor yet."""
+        match tie:
+            case "monitor":
+                if (player := self.around.players.get(self.pid.node)) is None:
+                    return False
+                monitor = self.process.monitor(player)
+                self._releases.append(lambda: self.process.demonitor(monitor))
+            case "timer":
+                self._set_timer()
+                self._releases.append(lambda: self._timer.cancel())
+            case "task":
+                self._releases.append(asyncio.create_task(asyncio.Event().wait()).cancel)
+        return True
+
+    def _set_timer(self) -> None:
+        self._timer = self.process.send_after(TICK_S, self.pid, TICK)
+
+    def _release(self) -> None:
+        while self._releases:
+            self._releases.pop()()
+
+    # Reports
 
     def _state(self) -> Counted:
-        return {"ids": list(self._ids), "merges": list(self._merges)}
+        state: Counted = {"ids": self._ids[:], "merges": self._merges[:]}
+        if self.shape.fills_checkpoint:
+            used_bytes = FRAME_BYTES + NUMBER_BYTES * (len(self._ids) + len(self._merges))
+            state["padding"] = bytes(max(0, CHECKPOINT_BYTES - used_bytes))
+        return state
+
+    def _cause_of_stop(self) -> str | None:
+        """Return why the object has to hand over, as far as its node shows that."""
+        node, idle_after_s = self.node, self.shape.idle_after_s
+        if not node.store.session.valid() or node.store.session.id != self._session:
+            return "lease"
+        status = node.singletons.status_of(self.around.owned_as(node, self.name))
+        if status is None or status.assigned != node.name or status.phase != "running":
+            return "move"
+        if node.singletons.draining:
+            return "drain"
+        waited_s = QUEUED_S + (SLOW_S if self.shape.starts_slowly else 0.0)
+        quiet_s = node.runtime.clock.monotonic() - self._called_s + waited_s
+        if idle_after_s is not None and quiet_s >= idle_after_s:
+            return "idleness"
+        return None
+
+    @contextmanager
+    def _failures_told(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:
+            self._tell("failed", error=type(error).__name__)
+            raise
 
     def _tell(self, what: str, **facts: object) -> None:
-        value = {"what": what, "node": self.context.short(self.pid.node), "fence": self.fence, **facts}
-        self.context.note("world", "tally", str(self.name), value)
+        context = self.around.context
+        value = {"what": what, "node": context.short(self.pid.node), "fence": self.fence, **facts}
+        context.note("world", "tally", str(self.name), value)
 
 
-class SavingTally(Tally):
-    """Also makes checkpoints in the background."""
-
-    async def run(self) -> None:
-        while True:
-            await self.context.sleep(SAVE_S)
-            await self._save()
-
-
-class PartitionedTally(Tally):
-    partitioned = True
-
-
-class SavingPartitionedTally(SavingTally):
-    partitioned = True
-
-
-class EntityTally(Tally):
-    idle_after_s: ClassVar[float | None] = 4.0
-
-
-class SavingEntityTally(SavingTally, EntityTally):
-    """See the base classes."""
-
-
-class BusyTally(Tally):
-    """Has a task, so nothing is saved around its merges. Its `reconcile` fails only before a change, and always saves."""
-
-    _is_busy = True
-
-    def take_over(self, state: Counted | None) -> None:
-        super().take_over(state)
-        self._task = asyncio.create_task(asyncio.Event().wait())
-
-
-class BusyPartitionedTally(BusyTally):
-    partitioned = True
-
-
-class BusyEntityTally(BusyTally, EntityTally):
-    """See the base classes."""
-
-
-_BUSY = (BusyTally, BusyPartitionedTally, BusyEntityTally)
-_PLAIN = (Tally, PartitionedTally, EntityTally)
-_SAVING = (SavingTally, SavingPartitionedTally, SavingEntityTally)
-TALLIES = {f"tally/{number}": kind for number, kind in enumerate((*_PLAIN, *_SAVING, *_BUSY, *_PLAIN * 3))}
-"""By key. A tally calls only later ones, so that no calls wait for each other."""
+def tally_class(shape: Shape, name: str, around: Surroundings, *, state_version: int = 0) -> type[Tally]:
+    """Return a new class with this shape, which the cluster knows by `name`."""
+    return class_of(
+        Tally,
+        shape,
+        name,
+        known_as=name,
+        around=around,
+        state_version=state_version,
+        keep_memory_on=shape.keep_memory_on,
+    )

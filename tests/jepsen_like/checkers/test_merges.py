@@ -25,14 +25,17 @@ OFFER = tally("offered", "n2", 2, parked=1)
 MERGE = tally("merged", "n2", 2, parked=1, interrupted=True)
 
 
-def checked(notes, final, outcome="ok", **value):
-    """The id 1 is added on n1, and a note follows every ten seconds."""
+def checked(notes, final, outcome="ok", gap_s=10, **value):
+    """The id 1 is added on n1, and a note follows every `gap_s` seconds."""
     history = History()
     invoked = history.invoke(0, 0, "add", "t", {"id": 1, **value})
     history.note(0, "world", *tally("added"))
     history.complete(0, invoked, outcome)
     for number, note in enumerate(notes, 1):
-        history.note(10 * number, "world", *note)
+        if note[0] == "delete":
+            history.complete(gap_s * number, history.invoke(gap_s * number, number, "delete", "t"), note[1])
+        else:
+            history.note(gap_s * number, "world", *note)
     return check_merges(history, {"t": final, "u": []})
 
 
@@ -53,6 +56,8 @@ def test_the_change_of_a_callee_counts_too_and_nothing_else_does():
     [
         [KILL],
         [tally("handed over"), RESTART, KILL],
+        [NO_DISK, tally("handed over", cause="lease"), KILL],
+        [fault("disk-stall"), tally("handed over", cause="lease"), KILL],
         [NO_DISK, CUT, STOP],
         [CUT, STOP, fault("directory-lost")],
         [tally("saved"), failover(5)],
@@ -75,6 +80,8 @@ def test_a_documented_loss_is_excused(notes):
         [CUT, STOP, KILL],
         [NO_DISK, CUT, HEAL, STOP],
         [tally("saved"), failover(15)],
+        [tally("handed over", cause="lease"), KILL],
+        [tally("handed over", cause="lease"), tally("taken over", fence=2), KILL],
     ],
 )
 def test_no_other_loss_is_excused(notes):
@@ -92,4 +99,49 @@ def test_a_state_is_offered_again_only_until_its_merge_is_saved(proof):
 def test_a_failover_excuses_later_changes_only_of_an_owner_that_it_has_lost(since_s, is_excused):
     neighbour = "tally", "u", RESTART[2]
     verdict = checked([neighbour, failover(since_s), RESTART, tally("added", fence=2)], [])
+    assert (not verdict.problems) == is_excused
+
+
+def test_a_kill_excuses_a_state_that_was_on_its_way_to_the_disk():
+    assert checked([tally("handed over", cause="lease"), KILL], [], gap_s=1).problems == ()
+
+
+@pytest.mark.parametrize("has_session", [True, False])
+def test_a_node_without_a_disk_is_not_cut_off_once_it_has_its_session_back(has_session):
+    verdict = checked([NO_DISK, CUT, HEAL, ("closing", "n1", has_session), STOP], [], gap_s=1)
+    assert bool(verdict.problems) == has_session
+
+
+@pytest.mark.parametrize(("outcome", "counts"), [("ok", [0]), ("info", [0, 1]), ("fail", [1])])
+def test_a_deleted_change_counts_as_the_outcome_of_the_deletion_says(outcome, counts):
+    notes = [("delete", outcome), RESTART]
+    assert [count for count in range(3) if not checked(notes, [1] * count).problems] == counts
+
+
+@pytest.mark.parametrize(
+    "notes",
+    [
+        [("delete", "info"), tally("taken over", fence=2)],
+        [("delete", "ok"), RESTART, tally("added", fence=2), tally("taken over", fence=3, ids=())],
+    ],
+)
+def test_a_deletion_excuses_nothing_if_it_had_no_effect_or_was_over(notes):
+    assert checked(notes, []).problems == ("t: 1 (entry 0) was acknowledged, and is lost",)
+
+
+def test_a_change_that_no_client_has_requested_counts_at_most_once_and_once_if_it_was_saved():
+    added, saved = tally("added", ids=[9], own=True), tally("saved", ids=[1, 9])
+    for notes, counts in (([added], [0, 1]), ([added, saved, ("counted", "t", [])], [1])):
+        assert [count for count in range(3) if not checked(notes, [1] + [9] * count).problems] == counts
+
+
+def test_no_state_may_be_parked_at_the_last_look():
+    waiting, none = ("parked", None, {"n1": 0, "n2": 2}), ("parked", None, {"n1": 0, "n2": 0})
+    assert checked([waiting, none], [1]).valid
+    assert checked([waiting], [1]).problems == ("n2 still has 2 parked states after the heal (entry 3)",)
+
+
+@pytest.mark.parametrize(("gap_s", "is_excused"), [(1, True), (10, False)])
+def test_an_owner_that_a_failover_has_lost_may_start_only_until_its_lease_ends(gap_s, is_excused):
+    verdict = checked([failover(0.5), RESTART, tally("added", fence=2)], [], gap_s=gap_s)
     assert (not verdict.problems) == is_excused

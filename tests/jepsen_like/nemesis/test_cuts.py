@@ -1,6 +1,6 @@
 """The long cuts of the workload `handoff`."""
 
-from quorate.jepsen_like.nemesis.cuts import CUTS, OUTAGES, long_cuts
+from quorate.jepsen_like.nemesis.cuts import CUTS, DRAIN, KILL, OUTAGES, SUCCESSOR, long_cuts
 from quorate.jepsen_like.runs.spec import RunSpec
 from quorate.jepsen_like.simulation import Stream
 
@@ -18,9 +18,20 @@ def test_cuts_outlast_a_session_and_overlap_and_one_is_aimed():
 
 
 def test_only_the_selected_kinds_are_used():
-    kinds = {*CUTS, *OUTAGES}
+    kinds = {*CUTS, *OUTAGES, KILL, DRAIN}
     assert {cut.kind for seed in range(50) for cut in cuts_of(seed, kinds)} == kinds
     assert cuts_of(1, ["kill-one"]) == ()
+
+
+def test_a_kill_waits_for_a_successor_and_the_nodes_that_are_cut_off_stop_last():
+    for seed in range(50):
+        first, second, _, *others = cuts_of(seed, ["partition-one", KILL, DRAIN])
+        assert all(fault.moment.mark == SUCCESSOR for fault in others if fault.kind == KILL)
+        stops = [fault for fault in others if fault.kind == DRAIN]
+        if stops:
+            assert sorted(fault.nodes for fault in stops) == [("n1",), ("n2",), ("n3",)]
+            assert all(fault.at_s < second.until_s < fault.until_s for fault in stops)
+            assert min(stops, key=lambda fault: fault.at_s).nodes not in (first.nodes, second.nodes)
 
 
 def test_a_saved_run_gets_no_further_faults_or_operations():

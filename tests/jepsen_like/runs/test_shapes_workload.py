@@ -30,7 +30,10 @@ def test_each_shape_is_one_that_the_manual_allows():
 
 
 def test_each_step_is_drawn_and_each_hook_is_present_in_some_shapes_and_absent_in_others():
-    assert {step.verb for shape in SHAPES for one in programs(shape) for step in one.steps} == set(Verb)
+    assert {step.verb for shape in SHAPES for one in programs(shape) for step in one.steps} == {*Verb} - {
+        Verb.ADD,
+        Verb.CALL,
+    }
     for part in ("take_over", "hand_over", "reconcile", "terminate", "run", "job", "reminder", "task"):
         assert {getattr(shape, part) is None for shape in SHAPES} == {True, False}, part
 

@@ -1,0 +1,121 @@
+"""Restarts: a merge never ends a healthy object, and no object keeps restarting.
+
+An object that stops drops its mailbox and leaves its groups, and a second `take_over` doubles what the first one has acquired.
+No count of changes shows that, so this checker looks at the hooks. It judges only stops for which the object has seen no cause.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import pairwise
+
+from quorate.jepsen_like.history import History, Op
+from quorate.jepsen_like.verdict import Verdict, judge
+
+from .entries import key_of
+
+RESTARTS_LIMIT = (
+    3  # in a row; a move that is called off, or a parked state for an unused object, may cause one
+)
+
+
+@dataclass(slots=True)
+class _Run:
+    """The notes of an object from one `take_over` until the next."""
+
+    start: Op
+    notes: list[Op] = field(default_factory=list)
+
+    def first(self, *whats: str) -> Op | None:
+        return next((note for note in self.notes if note.value["what"] in whats), None)
+
+    def is_followed_in_place(self, later: "_Run") -> bool:
+        return all(self.start.value[fact] == later.start.value[fact] for fact in ("node", "session"))
+
+    def has_cause_to_stop(self) -> bool:
+        return any(note.value["what"] == "failed" or note.value.get("cause") for note in self.notes)
+
+
+def check_restarts(history: History) -> Verdict:
+    """Check that no hook runs around the merge of an object that holds something, that no merge restarts an object unless its
+    `take_over` is slow, and that no object restarts again and again.
+
+    Expects the notes of f "tally" that `workloads/tallies.py` makes. A restart is a `take_over` on the node and in the session of the
+    one before. Its causes are an error of the object, and a `hand_over` that names one.
+    """
+    runs: defaultdict[str, list[_Run]] = defaultdict(list)
+    for note in history.notes("tally"):
+        own = runs[key_of(note)]
+        if note.value["what"] == "taken over":
+            own.append(_Run(note))
+        elif own and own[-1].start.value["fence"] == note.value["fence"]:
+            own[-1].notes.append(note)
+    faults = [note for note in history.observations() if note.f in ("fault", "fault over")]
+    problems: list[str] = []
+    for key, own in runs.items():
+        problems += [f"{key}: {text}" for text in (*_disturbed_merges(own, faults), *_loops(own))]
+    starts = sum(map(len, runs.values()))
+    merges = sum(
+        bool(run.start.value["holds"] and run.first("merged")) for own in runs.values() for run in own
+    )
+    return judge("restarts", problems, starts, f"{starts:,} starts; {merges:,} held something as they merged")
+
+
+def _restarts(runs: Sequence[_Run]) -> Iterator[tuple[_Run, _Run]]:
+    """Yield the two sides of each restart without a cause."""
+    for run, later in pairwise(runs):
+        if run.is_followed_in_place(later) and not run.has_cause_to_stop():
+            yield run, later
+
+
+def _disturbed_merges(runs: Sequence[_Run], faults: Sequence[Op]) -> Iterator[str]:
+    for run, later in _restarts(runs):
+        handed = run.first("handed over")
+        if handed is None or not _is_beside_merge(handed, run, later) or _awaits_repeat(runs, handed):
+            continue
+        start, entries = run.start.value, f"(entries {handed.index} and {later.start.index})"
+        is_new = later.start.value["fence"] != start["fence"]
+        if start["holds"]:
+            yield f"a merge has called hand_over and take_over {entries}, although the object has: {', '.join(start['holds'])}"
+        elif (
+            is_new and not start["is_slow"] and _is_calm(faults, handed, later.start)
+        ):  # a fault may fail the save
+            yield f"a merge has restarted the object {entries}"
+
+
+def _is_calm(faults: Sequence[Op], first: Op, last: Op) -> bool:
+    """Whether each fault that began before the `last` entry was over before the `first`."""
+    begun = sum(note.f == "fault" and note.index < last.index for note in faults)
+    return begun == sum(note.f == "fault over" and note.index < first.index for note in faults)
+
+
+def _is_beside_merge(handed: Op, run: _Run, later: _Run) -> bool:
+    """An unused object may restart with one parked state, and then merge another."""
+    if not run.first("added", "merged"):
+        return False
+    steps = [note for note in (*run.notes, *later.notes) if note.value["what"] != "saved"]
+    whats, place = [note.value["what"] for note in steps], steps.index(handed)
+    return whats[place - 1] == "merged" or whats[place + 1 : place + 2] == ["offered"]
+
+
+def _awaits_repeat(runs: Sequence[_Run], now: Op) -> bool:
+    """Whether `reconcile` has raised for a state, and not merged it since. Any object is saved before the repeat."""
+    last = {
+        note.value["parked"]: note.value["what"]
+        for run in runs
+        for note in run.notes
+        if "parked" in note.value and note.index < now.index
+    }
+    return "offered" in last.values()
+
+
+def _loops(runs: Sequence[_Run]) -> Iterator[str]:
+    """The restarts around a call of `reconcile` are no loop."""
+    row: list[_Run] = []
+    for run, later in _restarts(runs):
+        if run.first("offered") or later.first("offered"):
+            continue
+        row = [*row, later] if row and row[-1] is run else [later]
+        if len(row) == RESTARTS_LIMIT + 1:
+            entries = ", ".join(str(one.start.index) for one in row)
+            yield f"it keeps restarting on {later.start.value['node']} without a cause (entries {entries})"
