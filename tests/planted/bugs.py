@@ -8,6 +8,7 @@ from typing import Any
 from quorate.jepsen_like.runs.spec import RunSpec
 
 from . import convoy_plants as convoy
+from . import custody_plants as custody
 from . import merge_plants as merges
 from . import outbox_plants as outbox
 from . import pool_plants as pools
@@ -41,10 +42,18 @@ class PlantedBug:
     store: str = "raft"
 
 
-def _by_default(name: str, what: str, plant: Callable[[], AbstractContextManager[Any]]) -> PlantedBug:
-    """A bug that `quorate jepsen sim --workload shapes` has to find without any further option."""
+def _by_default(
+    name: str,
+    what: str,
+    plant: Callable[[], AbstractContextManager[Any]],
+    workload: str = "shapes",
+    store: str = "raft",
+) -> PlantedBug:
+    """A bug that `quorate jepsen sim` has to find without any option but `--workload` and `--store`."""
     usual = RunSpec()
-    return PlantedBug(name, what, plant, "shapes", usual.faults, usual.nodes, usual.time_s, usual.rate)
+    return PlantedBug(
+        name, what, plant, workload, usual.faults, usual.nodes, usual.time_s, usual.rate, store=store
+    )
 
 
 _ALL = (
@@ -252,6 +261,37 @@ _ALL = (
         faults="partition-one,database-cut",
         nodes=5,
         store="sql",
+    ),
+    _by_default(
+        "merge-restarts-for-ever",
+        "after two lost owners, a singleton restarts for a merge, and then waits for the second state anew",
+        custody.merge_restarts_for_ever,
+        "handoff",
+    ),
+    _by_default(
+        "later-version-is-refused",
+        "a parked state with a later `state_version` counts as an error of `reconcile`",
+        custody.later_version_is_refused,
+        "handoff",
+    ),
+    _by_default(
+        "deleted-state-comes-back",
+        "the record of a deletion is removed although a node without a disk has left a state in the store",
+        custody.deleted_state_comes_back,
+        "handoff",
+        store="sql",
+    ),
+    _by_default(
+        "merge-doubles-monitors",
+        "a merge calls `take_over` again on an object that has monitors",
+        custody.merge_doubles_monitors,
+        "handoff",
+    ),
+    _by_default(
+        "merge-ends-the-process",
+        "a merge restarts an object that has `terminate`, which so misses the messages of its groups",
+        custody.merge_ends_the_process,
+        "handoff",
     ),
     _by_default(
         "older-memory-wins",

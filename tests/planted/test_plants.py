@@ -65,7 +65,15 @@ from tests.registry.names.test_registry import Names
 from tests.registry.support import Ledger, Singles, next_write
 from tests.support import ManualClock, SeededEntropy, run
 
-from . import convoy_plants, merge_plants, outbox_plants, pool_plants, reminder_plants, stream_plants
+from . import (
+    convoy_plants,
+    custody_plants,
+    merge_plants,
+    outbox_plants,
+    pool_plants,
+    reminder_plants,
+    stream_plants,
+)
 from .bugs import BUGS
 
 ABC = Configuration(frozenset("abc"))
@@ -610,6 +618,11 @@ RIGHT: dict[str, Callable[[], bool]] = {
     ),
     "failed-call-crashes": merge_plants.a_failed_call_loses_nothing,
     "merge-without-saves": merge_plants.a_cut_in_a_merge_loses_nothing,
+    "merge-restarts-for-ever": custody_plants.a_state_is_merged_after_two_lost_owners,
+    "later-version-is-refused": custody_plants.a_later_version_leaves_the_owner_alone,
+    "deleted-state-comes-back": custody_plants.a_deletion_outlasts_a_stop_of_all_nodes,
+    "merge-doubles-monitors": custody_plants.a_merge_leaves_monitors_alone,
+    "merge-ends-the-process": custody_plants.a_merge_leaves_the_process_alone,
     "sent-before-the-commit": outbox_plants.an_unsaved_message_has_no_effect,
     "receiver-forgets-at-a-start": outbox_plants.a_repeated_message_has_one_effect,
     "read-before-its-commit": convoy_plants.a_read_waits_for_the_commit_that_it_has_seen,
