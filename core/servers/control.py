@@ -143,14 +143,12 @@ class ProcessControl:
         "screen",
         "stand_in",
         "terminated",
-        "used",
     )
 
     def __init__(self, cell: Controlled) -> None:
         self.cut_off = False  # the gate has ended a message in the middle. Reentrant calls do not count
         self.dependents: Dependents | None = None  # what the process has started, if it is gated
-        self.handled = 0
-        """Grows with each message that begins, and with each early or deferred reply. A call that crashes is taken off again."""
+        self.handled = 0  # the messages that the process has started to handle
         self.kept = False  # in use outside the process, so it must not be dropped
         self.last_task: Callable[[object], LastTask | None] | None = None  # gets the exit reason, once
         self.observer: Observer | None = None
@@ -163,7 +161,6 @@ class ProcessControl:
         self.screen: Screen | None = None
         self.stand_in: Callable[[], Any] | None = None  # see `call_inline`
         self.terminated = False  # see `terminate`
-        self.used = False  # the process has started to handle a message
         self.cell = cell
         self._suspended = False
         self._held = False
@@ -176,6 +173,11 @@ class ProcessControl:
     @property
     def pid(self) -> Pid:
         return self.cell.pid
+
+    @property
+    def used(self) -> bool:
+        """Whether the process has started to handle a message."""
+        return self.handled > 0
 
     # -- the gate ------------------------------------------------------------------------------------------
 
@@ -398,14 +400,12 @@ class ProcessControl:
         gate = self.cell.gate
         if self._redirect is not None or self.screen is not None or (gate is not None and not gate.is_open()):
             return False
-        self.used = True
         self.handled += 1
         return True
 
     def begins(self, item: object) -> None:
         """The process starts to handle a message."""
         if type(item) is not SystemTask:
-            self.used = True
             self.handled += 1
         if self.observer is not None:
             self.observer.begins(item)

@@ -293,8 +293,6 @@ class ServerCell(Cell):
         if not self.awaits_reply(request):
             return False
         self.need_optional().pending_replies.pop(request)
-        if self.control is not None:
-            self.control.handled += 1
         return True
 
     def add_continue(self, info: object) -> None:
@@ -463,8 +461,6 @@ class ServerCell(Cell):
         outcome = outcome_of(error, item, method, where)
         if outcome.crashed:
             self._crash(item, error)
-            if self.control is not None and type(item) is Request and type(item.caller) is not Outlet:
-                self.control.handled -= 1  # a stream may have sent items
         elif type(item) is Request and item.caller is None and outcome.answer is not None:
             if isinstance(outcome.answer, NotCallable):
                 self.kernel.warn_of_dropped_cast(self.describe(), outcome.answer)

@@ -41,7 +41,11 @@ def _at_least_once(method: Method) -> Method:
 
 
 async def _call(
-    awaits: Method, method: Method, server: object, args: Sequence[Any], kwargs: Mapping[str, Any]
+    awaits: Method, method: Method, server: Any, args: Sequence[Any], kwargs: Mapping[str, Any]
 ) -> None:
-    if awaits(result := call_method(method, server, args, kwargs)):
-        await result
+    try:
+        if awaits(result := call_method(method, server, args, kwargs)):
+            await result
+    except Exception as error:
+        server._quorate_runtime.repeated_for = error
+        raise

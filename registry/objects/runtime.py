@@ -111,7 +111,10 @@ class HostServices(Protocol):
 
 
 class Runtime:
-    """It and its object refer to each other until `close`. `failure` is what `run` has raised."""
+    """It and its object refer to each other until `close`. `failure` is what `run` has raised.
+
+    `repeated_for` is the latest error of a reminder or an outbox message, which will be delivered again.
+    """
 
     __slots__ = (
         "_takes_over",
@@ -120,6 +123,7 @@ class Runtime:
         "is_in_run",
         "keeper",
         "listener",
+        "repeated_for",
         "server",
         "work",
     )
@@ -135,6 +139,7 @@ class Runtime:
         self.keeper = keeper
         self.work: Work | None = None
         self.failure: Exception | None = None
+        self.repeated_for: Exception | None = None
         self.listener: ObjectListener | None = None  # while somebody watches it
         self.checkpoint_at: float | None = None
         self.is_in_run = False
@@ -249,7 +254,7 @@ class Runtime:
 
     def close(self) -> None:
         """The process and its tasks have ended. No cycle is left for the garbage collector."""
-        self.server = None
+        self.server = self.repeated_for = None
 
 
 def attach(server: Any, keeper: HostServices) -> Runtime:

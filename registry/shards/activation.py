@@ -162,9 +162,7 @@ class Activation:
             True  # it began with a saved state, no message has begun, and only a merge can be next
         )
         self.merging: Merging | None = None  # it stays if the merge fails
-        self._saved_work: int | None = (
-            None  # `_work` at the last save. None: later changes cannot be ruled out
-        )
+        self._saved_work: int | None = None  # see `note_saved`
         self._acted = False  # see `used`
         self._has_only_copy = False  # of its state: it has taken over, and has not handed over since
         self._is_sealed = False  # see `_last_task`
@@ -229,38 +227,29 @@ class Activation:
         """See `Description`."""
         return self.shard.description.keeps_changes and self.runtime is not None and self.runtime.hands_over
 
-    def has_changes(self, *, besides: int = 0) -> bool:
-        """Whether it may have finished any work since its last save. `besides` is the number of messages in progress."""
-        return not self.is_fresh and self._saved_work != self._work() - besides
-
     def note_saved(self, *, is_saved: bool = True) -> None:
-        """Whether the store has all that its memory has now."""
-        self._saved_work = self._finished_work() if is_saved else None
-
-    def note_merged(self) -> None:
-        """The message in progress is a merge that the store has, so its end leaves nothing to keep."""
-        is_saved = self._saved_work is not None and self._saved_work == self._finished_work()
-        self._saved_work = self._work() if is_saved else None
+        """Whether the store has all that its memory has, after a start or a merge. Nobody counts the work of `run` or of tasks."""
+        self._saved_work = None
+        if is_saved and self.keeps_changes:
+            assert self.control is not None and self.runtime is not None
+            self._saved_work = None if works_beside_messages(self.runtime, self.control) else self._work()
 
     def _work(self) -> int:
-        """Counts its messages and the runs of its jobs."""
+        """Counts the messages and the runs of jobs that have begun."""
         assert self.control is not None and self.runtime is not None
         return self.control.handled + (0 if self.runtime.work is None else self.runtime.work.runs)
 
-    def _finished_work(self) -> int | None:
-        """None while `run`, a task or a reentrant call may change its memory, which nobody counts."""
-        control, runtime = self.control, self.runtime
-        if control is None or runtime is None or not self.keeps_changes:
-            return None
-        if works_beside_messages(runtime, control):
-            return None
-        return self._work() - (control.cell.current_request() is not None)
+    def _has_only_a_repeat(self, reason: object) -> bool:
+        """Whether all its work since `note_saved` is one message that has failed, and that will be delivered again."""
+        assert self.runtime is not None
+        return reason is self.runtime.repeated_for is not None and self._saved_work == self._work() - 1
 
     def drops_memory(self, reason: object) -> bool:
         """Whether it exits without a `hand_over`, if it does so now and for this reason."""
-        setting, merging = self.shard.kind.keep_memory_on, self.merging
+        assert self.server is not None
+        setting, merging = self.server.keep_memory_on, self.merging
         if merging is None:
-            return not (keeps_memory(setting, reason) and self.has_changes())
+            return self.is_fresh or not keeps_memory(setting, reason) or self._has_only_a_repeat(reason)
         if not merging.machine.keeps_memory:
             return True
         # Whatever fails in a merge, the object's own changes are not to blame.
@@ -630,8 +619,10 @@ class Activation:
             return None
         drops = self.drops_memory(reason)
         self._is_sealed = self.merging is not None or not drops
-        if self.merging is None and drops and keeps_memory(self.shard.kind.keep_memory_on, reason):
+        if self.merging is None and self._has_only_a_repeat(reason):
             reachable("shards: an interrupted object has nothing to keep")
+            text = "%s starts again from its last save, because it has handled only a message that has failed and is repeated [advice]"
+            self.log.warning(text, self)
             self._is_sealed = True
             self.write_off()
         return None if drops else LastTask(self._rescue, self.hand_over_s())
@@ -769,7 +760,6 @@ class Activation:
         self._acted = True
         if merged is not None:
             self.shard.states.hold(self, merged)
-        work = self._finished_work()
         listener = None if self.runtime is None else self.runtime.listener
         ended = None if listener is None else listener.checkpoints(state)
         try:
@@ -780,7 +770,6 @@ class Activation:
             if isinstance(error, ClaimLost):
                 raise ClaimLost(self.term, fence) from None
             raise
-        self._saved_work = work
         if merging is not None and merged is not None:
             merging.machine.recorded()
         if ended is not None:

@@ -28,8 +28,8 @@ def has_calls(runtime: Runtime, control: ProcessControl) -> bool:
 
 
 def works_beside_messages(runtime: Runtime, control: ProcessControl) -> bool:
-    """Whether other code than the message in progress may change its memory."""
-    return runtime.is_in_run or bool(control.reentrant_calls) or _has_tasks(runtime, control)
+    """Whether other code than the message in progress may change its memory, or other callers may get replies."""
+    return runtime.is_in_run or has_calls(runtime, control) or _has_tasks(runtime, control)
 
 
 def _has_tasks(runtime: Runtime, control: ProcessControl) -> bool:

@@ -1,4 +1,4 @@
-"""The class says which errors keep an object's memory. One that has finished no work since its last save has nothing to keep."""
+"""The class says which errors keep an object's memory. The library's own repeats multiply no half-finished change."""
 
 import asyncio
 
@@ -80,8 +80,16 @@ class BooksAndKeepsNone(Books):
     keep_memory_on = "no_error"
 
 
+class BooksWithABug(Books):
+    keep_memory_on = "any_error"
+
+    async def _tell_peer(self):
+        if self.world.broken == "peer":
+            self.plain("bug")
+
+
 @pytest.mark.long
-@on_stage(Books, BooksInAGroup, BooksAndTerminates, BooksAndKeepsNone)
+@on_stage(Books, BooksInAGroup, BooksAndTerminates, BooksAndKeepsNone, BooksWithABug)
 async def test_the_repeats_of_a_reminder_do_not_multiply_its_change(stage):
     stage.world.broken = "peer"
     await stage.tell("plan")
@@ -93,51 +101,43 @@ async def test_the_repeats_of_a_reminder_do_not_multiply_its_change(stage):
 
 
 class Changes(Fails):
-    def half(self):
-        self.note("half")
+    def note_soon(self):
+        asyncio.get_running_loop().call_later(5, self.note, "by a callback")
+
+    async def save_a_part(self):
+        await self.checkpoint([])
         self.plain("call")
 
-    async def half_after_a_save(self):
-        await self.save("saved")
-        self.half()
+    async def plan(self):
+        await self.set_reminder(self.save_a_part_once, after_s=1)
 
-    def replies_first(self):
-        self.note("acknowledged")
-        self.reply(self.caller(), None)
-        self.plain("call")
-
-    async def streams(self):
-        self.note("acknowledged")
-        yield 1
-        self.plain("call")
-
-    async def changes_after_its_save(self):
-        await self._commit()
-        self.note("acknowledged")
+    async def save_a_part_once(self):
+        if not self.world.offered[self.name]:
+            await self.save_a_part()
 
 
+class StartsACallback(Changes):
+    def take_over(self, state):
+        super().take_over(state)
+        if len(self.world.tries[self.name]) == 1:
+            self.note_soon()
+
+
+@pytest.mark.parametrize("method", ["save_a_part", "plan"])
 @on_stage(Changes)
-async def test_a_message_that_fails_is_no_work_to_keep(stage, caplog):
-    await stage.ask("half")
-    assert await words(stage) == stage.all_are([])
-    await stage.tell("note", "a")
-    await stage.ask("half_after_a_save")
-    assert await words(stage) == stage.all_are(["a", "saved"])
-    assert not stage.world.offered
-    assert "dropped" not in caplog.text
-
-
-@pytest.mark.parametrize("method", ["replies_first", "streams", "changes_after_its_save"])
-@on_stage(Changes)
-async def test_whatever_was_acknowledged_is_work_to_keep(stage, method):
-    async def listen(one):
-        with pytest.raises(quorate.RemoteError):
-            [item async for item in (await stage.ref(one)).stream(one.cls.streams)]
-
-    await (stage.each(listen) if method == "streams" else stage.tell(method))
-    if method == "changes_after_its_save":
-        await stage.ask("plain", "call")
+async def test_a_checkpoint_of_the_failing_method_may_lack_earlier_changes(stage, method):
+    await stage.tell("note", "acknowledged")
+    await stage.ask(method)
+    await stage.sim.run_for(5)
     assert await words(stage) == stage.all_are(["acknowledged"])
+
+
+@on_stage(StartsACallback)
+async def test_a_call_that_fails_keeps_what_no_message_has_changed(stage):
+    stage.subjects = [one for one in stage.subjects if one.kind != "entity"]
+    await stage.sim.run_for(6)
+    await stage.ask("plain", "call")
+    assert await words(stage) == stage.all_are(["by a callback"])
 
 
 class Raises(quorate.GenServer):

@@ -48,7 +48,6 @@ def test_the_log_says_that_an_interrupted_entity_keeps_its_state(caplog):
     async def main():
         async with Simulation(seed=1, nodes=1, exports=[Fragile]) as sim:
             ref = sim.node("n1").entity(Fragile, "x")
-            await ref.call(Fragile.ping)
             with pytest.raises(RemoteError, match="no majority"):
                 await ref.call(Fragile.interrupt)
             assert await ref.call(Fragile.ping) == "pong"
