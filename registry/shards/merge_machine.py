@@ -107,7 +107,9 @@ class MergeMachine:
     @property
     def may_double(self) -> bool:
         """Whether a failure now leaves changes of `reconcile` behind, although the parked state is offered again."""
-        return self.phase is Phase.RECONCILE and self.undo is not Undo.WHOLE
+        if self.undo is Undo.SPOILT:
+            return not self.is_recorded
+        return self.phase is Phase.RECONCILE and self.undo is Undo.NONE
 
     @property
     def past(self) -> Past:
@@ -116,7 +118,8 @@ class MergeMachine:
             return Past.NONE
         if self.phase in (Phase.TAKE_BACK, Phase.RESTART) and self.runs_hooks:
             return self.before | Past.HUNG
-        return self.before | Past.FAILED if self.phase is Phase.RECONCILE else self.before
+        has_failed = self.phase is Phase.RECONCILE or self.may_double
+        return self.before | Past.FAILED if has_failed else self.before
 
     # The ends of the steps
 

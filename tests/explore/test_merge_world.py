@@ -87,12 +87,11 @@ EDITS = {
         (replace(WAITING, faults=1, events="fail read"), "twice: an object starts again"),
     ),
 }
-# The library does not keep its rules in these worlds yet. The other searches avoid their stories.
-BROKEN = {
-    "a cut in the checkpoint of reconcile hides that a task has saved half of the merge": replace(
+RARE = {
+    "a cut in the checkpoint of reconcile, after a task has saved half of the merge": replace(
         SPOILT, kind="holds runs saves", cuts=1, faults=0, goals=()
     ),
-    "a second checkpoint of reconcile takes in the next state": Merging(
+    "a second checkpoint of reconcile, while the next state is offered": Merging(
         "saves", CONTAINED.prologue, "abc", cuts=0, changes=3, checkpoints=3, faults=0
     ),
 }
@@ -106,10 +105,9 @@ def test_a_merge_keeps_its_rules(name: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="the search finds a counterexample")
-@pytest.mark.parametrize("name", BROKEN)
+@pytest.mark.parametrize("name", RARE)
 def test_a_merge_keeps_its_rules_after_rare_events(name: str) -> None:
-    result = explore(BROKEN[name])
+    result = explore(RARE[name])
     assert result.passed, str(result)
 
 

@@ -302,7 +302,7 @@ class MergeWorld(World):
         return next((one for one in me.custody.unfinished() if one.fence == offer.fence), offer)
 
     def _hold(self, me: Owner) -> None:
-        if (offer := me.custody.merging(me.merges[0][0].fence)) is not None:
+        if (offer := me.custody.unfinished_offer(me.merges[0][0].fence)) is not None:
             self._merged(me, offer)
 
     def _merged(self, me: Owner, offer: ParkedStateOffer) -> None:
