@@ -76,7 +76,7 @@ class QuorateError(Exception):
     """Whether a process that exits with this error has not failed. It is restarted only if it is permanent, and that does not count."""
 
     name_taken: ClassVar[bool] = False
-    """Whether another process has the name. A child that exits with this error after it has lost a conflict stays stopped."""
+    """Whether another process has the name. After a lost conflict, a child's restart for this error does not count."""
 
     @cached_property
     def __notes__(self) -> list[str]:  # type: ignore[override]  # a cached property can be assigned, too

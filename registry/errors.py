@@ -93,7 +93,7 @@ class ConflictLost(ClaimLost):
     """`owner` has taken `name` with `replace=True`; or both processes had this available name, and `owner` keeps it.
 
     As an exit reason it is no failure: a transient child is not restarted, and the restart of a permanent one does not count.
-    If the restarted child exits with `NameTaken`, it stays stopped.
+    If the restarted child exits with `NameTaken`, it is restarted with growing delays, which does not count either.
     """
 
     orderly = True

@@ -30,11 +30,20 @@ from functools import partial
 from itertools import islice
 from typing import Any, ClassVar, get_args
 
-from quorate.core.errors import CalleeExited, ChildStartFailed, ConfigError, NoSuchChild, SupervisorError
+from quorate.core.errors import (
+    CalleeExited,
+    ChildStartFailed,
+    ConfigError,
+    NoSuchChild,
+    QuorateError,
+    SupervisorError,
+)
 from quorate.core.processes.calls import PendingCall
 from quorate.core.processes.exits import is_reason
+from quorate.core.processes.kernel import Kernel
 from quorate.core.processes.status import ALIVE
 from quorate.core.runtime.safe_logger import SafeLogger
+from quorate.core.runtime.timers import MessageTimer
 from quorate.core.servers.gen_server import GenServer
 from quorate.core.servers.invocation import CallRejected
 from quorate.core.servers.server_cell import ServerCell
@@ -55,6 +64,7 @@ from .supervisor_machine import (
     Stop,
     Strategy,
     SupervisorMachine,
+    Wait,
     is_lost_conflict,
     is_orderly,
 )
@@ -99,6 +109,15 @@ class _Again:
 
 
 @dataclass(frozen=True, slots=True)
+class _Resume:
+    """A message from a supervisor to itself: the time of a `Wait` is over."""
+
+    _quorate_internal: ClassVar[bool] = True
+
+    key: Key
+
+
+@dataclass(frozen=True, slots=True)
 class _Discard:
     """A message to a supervisor: a caller that has added a child was cancelled."""
 
@@ -128,8 +147,8 @@ class Supervisor(GenServer):
     - `shutdown_s` also limits `terminate` when a child exits by itself.
     - `intensity` is 3, not 1. A restart after `ClaimLost`, `NoQuorum` or `OutcomeUnknown` does not count, if the child had
       run for 0.5 s.
-    - A restart after `ConflictLost` does not count either. If that child, or one that was restarted with it, then exits with
-      `NameTaken`, it stays stopped, and no other child is affected.
+    - The restart of a child that has lost a conflict about a name does not count either. Nor does it count if that child, or one
+      that was restarted with it, then exits with `NameTaken`. If it does so quickly, it is restarted alone, after 0.5 to 30 s.
     """
 
     strategy: Strategy = "one_for_one"
@@ -170,6 +189,7 @@ class Supervisor(GenServer):
         self._ready: asyncio.Future[None] | None = None
         self._failure: ChildStartFailed | None = None
         self._failures: dict[Key, BaseException] = {}  # errors of children that could not be started
+        self._quorate_waits: dict[Key, MessageTimer] = {}
         self._quorate_unwanted: list[tuple[Key, ChildSpec]] = []  # the children of cancelled callers
         self._tree = self._make_tree()
         specs = list(children)
@@ -284,6 +304,8 @@ class Supervisor(GenServer):
             return self._begin()
         if type(message) is _Again:
             return self._again(message.key)
+        if type(message) is _Resume:
+            return self._quorate_resume(message.key)
         if type(message) is _Discard:
             return self._discard()
         return super().handle_info(message)
@@ -296,21 +318,9 @@ class Supervisor(GenServer):
         verdict = tree.exited(signal.pid, signal.reason, self._now())
         if verdict is not None:
             if is_lost_conflict(signal.reason):
-                self._contest_upwards()
+                _contest_upwards(self._quorate_cell.kernel, self.pid)
             self._report(verdict, signal.pid, signal.reason)
             await self._carry_out()
-
-    def _contest_upwards(self) -> None:
-        """Tell the supervisors above about a lost conflict. If they restart this one, its successor has to know of it."""
-        kernel, pid = self._quorate_cell.kernel, self.pid
-        while (info := kernel.parents.get(pid.serial)) is not None:
-            parent = kernel.find(info.parent)
-            if not (isinstance(parent, ServerCell) and isinstance(parent.server, Supervisor)):
-                return
-            tree = parent.server._the_tree()
-            with suppress(NoSuchChild):  # it is still starting
-                tree.contest(tree.key_of(pid))
-            pid = parent.pid
 
     async def terminate(self, reason: object) -> None:
         """Stop all children, the last first."""
@@ -345,6 +355,13 @@ class Supervisor(GenServer):
             self._report(verdict, None, error)
             await self._carry_out()
 
+    async def _quorate_resume(self, key: Key) -> None:
+        if (timer := self._quorate_waits.pop(key, None)) is not None:
+            timer.cancel()
+        if self._the_tree().resume(key):
+            self._quorate_cell.kernel.restarts += 1
+            await self._carry_out()
+
     # -- steps ---------------------------------------------------------------------------------------------
 
     async def _carry_out(self) -> None:
@@ -360,6 +377,8 @@ class Supervisor(GenServer):
                     await self._stop(tree, children)
                 case Retry(key):
                     self._quorate_cell.kernel.send(self.pid, _Again(key))
+                case Wait(key, delay_s):
+                    self._quorate_wait(key, delay_s)
                 case Failed(key):
                     error = self._failures.pop(key)
                     raise ChildStartFailed(
@@ -369,6 +388,11 @@ class Supervisor(GenServer):
                     ) from error
                 case End():
                     raise Exit(SHUTDOWN)
+
+    def _quorate_wait(self, key: Key, delay_s: float) -> None:
+        if (earlier := self._quorate_waits.get(key)) is not None:
+            earlier.cancel()
+        self._quorate_waits[key] = self._quorate_cell.kernel.send_after(delay_s, self.pid, _Resume(key))
 
     async def _start(self, tree: SupervisorMachine[Pid], key: Key) -> None:
         cell = self._quorate_cell
@@ -464,14 +488,14 @@ class Supervisor(GenServer):
         error = reason if isinstance(reason, BaseException) else None
         shown = type(error).__qualname__ if error is not None and pid is not None else safe_repr(reason)
         decision = verdict.action.value
-        if not verdict.counts and is_orderly(reason):
-            decision += '; that does not count. If it should leave its name to the new owner, give it restart="transient"'
-        elif not verdict.counts:
+        if verdict.action is Action.YIELD:
+            decision += ". If it should take the name as soon as that is free, register it with wait=True"
+        elif not verdict.counts and isinstance(reason, QuorateError) and reason.outage and not reason.orderly:
             decision = f"{decision}; that does not count, because the cluster had no majority"
+        elif not verdict.counts:
+            decision += '; that does not count. If it should leave its name to the new owner, give it restart="transient"'
         elif verdict.action is Action.RESTART:
             decision = f"{decision} ({verdict.restarts} of {self.intensity} in {self.period_s:g} s)"
-        elif verdict.action is Action.YIELD:
-            decision += ". If it should take the name when that is free again, register it with wait=True"
         elif verdict.action is Action.GIVE_UP:
             restarts = "1 restart" if self.intensity == 1 else f"{self.intensity} restarts"
             decision = f"more than {restarts} in {self.period_s:g} s, so this supervisor stops its children and exits"
@@ -511,6 +535,32 @@ class Supervisor(GenServer):
                 }
             },
         )
+
+
+def note_lost_conflict(kernel: Kernel, pid: Pid) -> None:
+    """Tell the supervisors above a process that it has lost a conflict about a name. Its exit reason may not show that."""
+    if (above := _supervisor_of(kernel, pid)) is not None:
+        tree = above._the_tree()
+        with suppress(NoSuchChild):  # it is still starting
+            tree.lose(tree.key_of(pid))
+        _contest_upwards(kernel, above.pid)
+
+
+def _contest_upwards(kernel: Kernel, pid: Pid) -> None:
+    """Tell the supervisors above this one about a lost conflict. If they restart it, its successor has to know of that."""
+    while (above := _supervisor_of(kernel, pid)) is not None:
+        tree = above._the_tree()
+        with suppress(NoSuchChild):  # it is still starting
+            tree.contest(tree.key_of(pid))
+        pid = above.pid
+
+
+def _supervisor_of(kernel: Kernel, pid: Pid) -> Supervisor | None:
+    info = kernel.parents.get(pid.serial)
+    parent = None if info is None else kernel.find(info.parent)
+    if isinstance(parent, ServerCell) and isinstance(parent.server, Supervisor):
+        return parent.server
+    return None
 
 
 async def begin(cell: ServerCell) -> None:

@@ -5,7 +5,7 @@ The rules are OTP's (https://www.erlang.org/doc/apps/stdlib/supervisor.html and 
 the times of the restarts. The shell reports events, then carries out the steps from `next_step`, one at a
 time, and reports the result of each, until no step is left.
 
-    events:  begin, exited, retry, add, terminate, restart, shutdown -> steps: Start, Stop, Retry, Failed, End
+    events:  begin, exited, retry, resume, add, terminate, restart, shutdown -> steps: Start, Stop, Retry, Wait, Failed, End
     results: Start -> started | start_yielded | start_failed       Stop -> stopped, for each of its children
 
 A child is never started while it is running. Several children start in the order of the table, and stop in reverse.
@@ -27,6 +27,8 @@ Strategy = Literal["one_for_one", "one_for_all", "rest_for_one"]
 Restart = Literal["permanent", "transient", "temporary"]
 AutoShutdown = Literal["never", "any_significant", "all_significant"]
 SETTLED_S = 0.5  # if a child exits sooner after its start, that is never blamed on an outage
+FIRST_DELAY_S = 0.5  # before a contested child tries its name again. It doubles each time
+DELAY_LIMIT_S = 30.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,6 +49,9 @@ class ChildState(Generic[P]):
     pid: P | None = None
     started_at: float = 0.0
     restarting: bool = False  # its last start failed and will be repeated
+    waiting: bool = False  # it is `restarting`, but only after a `Wait`
+    delay_s: float = 0.0  # of its last `Wait`, if it has met nothing but a taken name since
+    lost: bool = False  # its current process has lost a conflict about a name
     contested: bool = False  # a conflict about a name has stopped it, or a process below it, at some time
 
     @property
@@ -59,7 +64,7 @@ class Action(Enum):
 
     RESTART = "restarting"
     LEAVE = "not restarted"  # because of its restart type
-    YIELD = "not restarted, because the winner of a conflict has its name"
+    YIELD = "restarting later, because the winner of a conflict has its name"
     AUTO_SHUTDOWN = "shutting down"  # it was significant
     GIVE_UP = "gave up"  # too many restarts in the period
 
@@ -99,6 +104,14 @@ class Retry:
 
 
 @dataclass(frozen=True, slots=True)
+class Wait:
+    """Call `resume` with this child in `delay_s` seconds. This replaces an earlier `Wait` for it."""
+
+    key: Key
+    delay_s: float
+
+
+@dataclass(frozen=True, slots=True)
 class Failed:
     """This child could not be started, and will not be retried. Raise an error in the caller that requested it."""
 
@@ -110,7 +123,7 @@ class End:
     """The supervisor exits with the reason "shutdown"."""
 
 
-Step = Start | Stop[P] | Retry | Failed | End
+Step = Start | Stop[P] | Retry | Wait | Failed | End
 
 
 class Purpose(Enum):
@@ -129,9 +142,10 @@ class SupervisorMachine(Generic[P]):
     because the cluster had no majority (`QuorateError.outage`), its restart does not count, provided that it
     had been running for `SETTLED_S` seconds. (OTP has no such rule.)
 
-    Nor is a lost conflict about a name a failure. The loser is *contested* from then on, and so are the children that are
-    restarted with it, because they may have been about to lose. A contested child that finds its name taken stays stopped,
-    since no restart would help.
+    Nor is a lost conflict about a name a failure, however the loser exits. The loser is *contested* from then on, and so are
+    the children that are restarted with it, because they may have been about to lose. If a contested child finds its name
+    taken, its restart does not count. If it has run so briefly that it would use up the limit, it is restarted alone, with
+    growing delays.
 
     `dynamic`: children have no order, are stopped concurrently, and are removed from the table when they are
     not restarted. There are at most `max_children`.
@@ -174,15 +188,23 @@ class SupervisorMachine(Generic[P]):
             return None
         row = self.rows[key]
         row.pid = None
-        if (yielded := self._maybe_yield(row, reason, now)) is not None:
-            return yielded
-        restart, lost = row.rule.restart, is_lost_conflict(reason)
+        lost = row.lost or is_lost_conflict(reason)
         row.contested = row.contested or lost
-        if restart == "permanent" or (restart == "transient" and not is_orderly(reason)):
-            settled = now >= row.started_at + SETTLED_S
-            excused = isinstance(reason, QuorateError) and (reason.orderly or (reason.outage and settled))
-            return self._restart(row, now, counts=not excused, contests=lost)
-        return self._left(row, now)
+        restart = row.rule.restart
+        if restart == "temporary" or (restart == "transient" and is_orderly(reason)):
+            return self._left(row, now)
+        taken = row.contested and _is_name_taken(reason)
+        if taken and (now - row.started_at) * self.intensity < self.period_s:
+            return self._yield(row, now)
+        row.delay_s = 0.0
+        settled = now >= row.started_at + SETTLED_S
+        outage = isinstance(reason, QuorateError) and reason.outage and settled
+        return self._restart(row, now, counts=not (lost or taken or outage), contests=lost)
+
+    def lose(self, key: Key) -> None:
+        """The process of this child has lost a conflict about a name. It may live on."""
+        self.row(key).lost = True
+        self.contest(key)
 
     def contest(self, key: Key) -> None:
         """A conflict has stopped a process below this child, or this child's predecessor under a former supervisor."""
@@ -192,6 +214,15 @@ class SupervisorMachine(Generic[P]):
         """Carry out a `Retry`. Returns None if the child is no longer to be restarted."""
         row = self.rows.get(key)
         return self._restart(row, now) if row is not None and row.restarting else None
+
+    def resume(self, key: Key) -> bool:
+        """Carry out a `Wait`. Returns False if the child does not wait any more."""
+        row = self.rows.get(key)
+        if row is None or not (row.restarting and row.waiting):
+            return False
+        row.waiting = False
+        self._start(Purpose.RESTART, [key])
+        return True
 
     def add(self, rule: Rule) -> None:
         """Add a child after all others, and start it. Raises `ChildExists`, `TooManyChildren`."""
@@ -242,12 +273,17 @@ class SupervisorMachine(Generic[P]):
         row = self.rows[key]
         assert row.pid is None, f"{key!r} was started while it was running"
         row.pid, row.restarting, row.started_at = pid, False, now
+        row.lost = False
         self._keys[pid] = key
 
     def start_yielded(self, key: Key, error: object, now: float) -> RestartDecision | None:
-        """The result of a `Start`, if `error` leaves a contested child stopped. Otherwise returns None: call `start_failed`."""
-        is_asked = self._purpose in (Purpose.ASKED, Purpose.ADD)
-        return None if is_asked else self._maybe_yield(self.rows[key], error, now)
+        """The result of a `Start`, if a contested child has found its name taken. Otherwise returns None: call `start_failed`."""
+        row = self.rows[key]
+        if self._purpose in (Purpose.ASKED, Purpose.ADD) or not (row.contested and _is_name_taken(error)):
+            return None
+        if row.rule.restart == "temporary":
+            return self._left(row, now)
+        return self._yield(row, now)
 
     def start_failed(self, key: Key) -> None:
         """The result of a `Start`: the child could not be started. The remaining steps are dropped."""
@@ -259,7 +295,7 @@ class SupervisorMachine(Generic[P]):
                 self._stop_all(list(self.rows.values()))
                 self._plan.append(Failed(key))
             case Purpose.RESTART:
-                row.restarting = True
+                row.restarting, row.waiting = True, False
                 self._plan.append(Retry(key))
             case Purpose.ADD:
                 del self.rows[key]
@@ -346,13 +382,14 @@ class SupervisorMachine(Generic[P]):
             self._start(Purpose.RESTART, kept)
         return RestartDecision(row.rule, Action.RESTART, restarts, counts)
 
-    def _maybe_yield(self, row: ChildState[P], reason: object, now: float) -> RestartDecision | None:
-        """Leave a contested child stopped, if it has found its name taken."""
-        if not (row.contested and _is_name_taken(reason)):
-            return None
-        row.restarting = False
-        self._forget_unless_kept(row)
-        return RestartDecision(row.rule, Action.YIELD, self.restarts(now))
+    def _yield(self, row: ChildState[P], now: float) -> RestartDecision:
+        """Restart a contested child later, because it has found its name taken."""
+        row.restarting = row.waiting = True
+        row.delay_s = min(max(2 * row.delay_s, FIRST_DELAY_S), DELAY_LIMIT_S)
+        self._plan.appendleft(
+            Wait(row.rule.key, row.delay_s)
+        )  # first, because a failed start drops the steps
+        return RestartDecision(row.rule, Action.YIELD, self.restarts(now), counts=False)
 
     def _left(self, row: ChildState[P], now: float) -> RestartDecision:
         """A child has exited and is not restarted."""

@@ -35,11 +35,12 @@ from quorate.core import (
     Pid,
     ProcessNode,
     QuorateError,
-    Ref,
     sleep,
     slices,
 )
 from quorate.core.goals import reachable
+from quorate.core.runtime.safe_logger import LOSS
+from quorate.core.supervision.supervisor import note_lost_conflict
 from quorate.registry.errors import ConflictLost, NameTaken
 from quorate.registry.groups.changes import Snapshot, Watchers
 from quorate.registry.groups.group_machine import Row, RowId, Rows
@@ -49,36 +50,51 @@ from quorate.registry.logs import log_about
 from quorate.registry.records.keys import NAMES, decode_name
 
 from .claim import Claim, Held, report_lost
-from .merge_screen import MergeScreen
+from .merge_screen import MergeScreen, Run
 from .registration import Entry, RegistrationRequest
 
 SLICE = 1000  # names examined in one turn of the loop
 MERGES = 100  # that run concurrently on one node
 RETRY_S = 0.5  # before a merge is repeated
-PATIENCE = (0.2, 0.6)  # shares of `call_timeout_s`, for which messages are held in a merge, and in its repeat
+PATIENCE = 0.6  # the share of `call_timeout_s` for which the first run of a merge holds messages
+MARGIN = 0.2  # the share by which its repeat holds them longer than that run took
+OWN_PATIENCE = 0.9  # the largest share for which the repeat holds what may be the merge's own call
 _NO_WINNER = (NoProcess, NodeDown, CallTimeout, CalleeExited, Busy)  # errors after which a merge is repeated
 _REPLACED = ("", 0, 0)  # in `Row.beats`: the rows before this one are replaced, so they are not merged
 
 
 @dataclass(slots=True)
 class _Loser:
-    """A process with merges in progress. It has no screen while it owns another available name."""
+    """A process with merges in progress. It has a screen from the first run of one on."""
 
     merges: int = 0
     screen: MergeScreen | None = None
 
-    def unscreen(self) -> None:
-        screen, self.screen = self.screen, None
-        if screen is not None:
-            screen.lift()
 
-
-@dataclass(slots=True)
 class _Attempts:
-    """The runs of one merge so far."""
+    """The runs of one merge so far. The first one that is disturbed is repeated, and messages are then held for longer."""
 
-    outdated: int = 0  # those that have succeeded, but may have missed a change of the loser
-    screen: MergeScreen | None = None  # that was closed since the last of those
+    def __init__(self, timeout_s: float) -> None:
+        self.patience_s: float | None = PATIENCE * timeout_s  # None while the screen is to stay as it is
+        self.may_have_lost = False  # the last run that has returned may have missed a change
+        self._timeout_s = timeout_s
+        self._first_s: float | None = None  # the duration of the run that is repeated
+
+    def returned(self, run: Run, took_s: float) -> bool:
+        """Returns False if the run has to be repeated."""
+        margin_s = MARGIN * self._timeout_s
+        self.may_have_lost = run is not Run.UNDISTURBED
+        if self._first_s is not None:
+            if run is Run.ONE_MESSAGE and took_s > self._first_s + margin_s / 2:
+                self.may_have_lost = False  # it has waited for that message, so that was its own
+            return True
+        if run is Run.UNDISTURBED:
+            return True
+        self._first_s = took_s
+        self.patience_s = max(PATIENCE * self._timeout_s, took_s + margin_s)
+        if run is Run.ONE_MESSAGE:
+            self.patience_s = min(self.patience_s, OWN_PATIENCE * self._timeout_s)
+        return False
 
 
 class AvailableNames:
@@ -277,8 +293,6 @@ class AvailableNames:
                 generation = max(generation, row.generation + 1)
         self._held[key] = held
         self._replicator.add(key, held.claim.pid, metadata, generation)
-        if self._losers and (loser := self._losers.get(held.claim.pid)) is not None:
-            loser.unscreen()
 
     async def unregister(self, key: bytes, only: Claim | None, timeout_s: float | None) -> bool:
         return self._unregister(key, only)
@@ -398,6 +412,7 @@ class AvailableNames:
         held = self._held.pop(key)
         held.claim.leaving = True
         self._replicator.remove(row)
+        note_lost_conflict(self._kernel, row.pid)
         self._kernel.limited_log.warning(
             "%s and %s both had the available name %r, and the second keeps it",
             row.pid,
@@ -415,7 +430,7 @@ class AvailableNames:
         pid = held.claim.pid
         loser = self._losers.setdefault(pid, _Loser())
         loser.merges += 1
-        attempts = _Attempts()
+        attempts = _Attempts(self._kernel.config.call_timeout_s)
         try:
             while not self._kernel.has_ended(pid):
                 async with self._merges:
@@ -429,6 +444,8 @@ class AvailableNames:
                     if owner is None or await self._try_to_merge(held.asked, loser, winner, attempts):
                         break
                 await sleep(self._node.runtime.clock, RETRY_S)
+            if attempts.may_have_lost:
+                self._warn_of_loss(held.asked)
             with nullcontext() if loser.screen is None else loser.screen.passing():
                 self._lost(held, winner)
         finally:
@@ -437,14 +454,25 @@ class AvailableNames:
                 del self._merging[key]
             loser.merges -= 1
             if not loser.merges:
-                self._losers.pop(pid).unscreen()
+                del self._losers[pid]
+                if loser.screen is not None:
+                    loser.screen.lift()
 
     async def _try_to_merge(
         self, asked: RegistrationRequest, loser: _Loser, winner: Pid, attempts: _Attempts
     ) -> bool:
         """Returns False if it has to be repeated."""
+        cell = self._kernel.find(asked.pid)
+        if cell is None or asked.merge is None:
+            return True
+        if loser.screen is None:
+            loser.screen = MergeScreen(cell)
+        if attempts.patience_s is not None:
+            await loser.screen.close(attempts.patience_s)
+            attempts.patience_s = None  # if the run fails, holding may be the cause
+        began_at = self._kernel.clock.monotonic()
         try:
-            is_current = await self._run_merge(asked, loser, winner, attempts)
+            run = await loser.screen.run(asked.merge, winner)
         except _NO_WINNER as error:
             reachable("names: a merge after a conflict is repeated")
             self._kernel.limited_log.warning(
@@ -457,43 +485,19 @@ class AvailableNames:
                 asked.term,
                 asked.pid,
                 exc_info=error,
+                extra=LOSS,
             )
             return True
-        if is_current or self._kernel.has_ended(asked.pid):
-            return True
-        attempts.outdated += 1
-        attempts.screen = None
-        if attempts.outdated < len(PATIENCE):
-            return False
+        return attempts.returned(run, self._kernel.clock.monotonic() - began_at)
+
+    def _warn_of_loss(self, asked: RegistrationRequest) -> None:
         log_about(self._node, asked.term, pid=asked.pid).warning(
-            "%s has handled other messages during the merge for %r, and also during its repeat, so their changes may be lost. "
-            "Send by name, with node.named, and let the merge use calls",
+            "%s has handled other messages during the merge for %r, so their changes may be lost. Send by name, with "
+            "node.named. Keep the merge short, and let it call the loser itself",
             asked.pid,
             asked.term,
+            extra=LOSS,
         )
-        return True
-
-    async def _run_merge(
-        self, asked: RegistrationRequest, loser: _Loser, winner: Pid, attempts: _Attempts
-    ) -> bool:
-        """Run the user's function once. Returns False if the loser may have changed since that has read its state."""
-        cell = self._kernel.find(asked.pid)
-        if cell is None or asked.merge is None:
-            return True
-        if loser.screen is None and not self._owns_a_name(asked.pid):
-            loser.screen = MergeScreen(cell)
-        screen = loser.screen
-        if screen is None:
-            await asked.merge(Ref(self._kernel, asked.pid))
-            return self._owns_a_name(asked.pid)
-        if attempts.screen is not screen:  # after a failure, it still gives way, which the merge may need
-            attempts.screen = screen
-            await screen.close(PATIENCE[attempts.outdated] * self._kernel.config.call_timeout_s)
-        return await screen.run(asked.merge, winner)
-
-    def _owns_a_name(self, pid: Pid) -> bool:
-        """Such a process outlives its conflict, and has to serve the callers of that name meanwhile."""
-        return any(claim.valid() for claim in reversed(self._claims.get(pid.serial, {})))
 
     def _lost(self, held: Held, winner: Pid) -> None:
         asked = held.asked

@@ -14,6 +14,7 @@ from typing import ClassVar
 
 from quorate.consensus import Session
 from quorate.core import BackgroundTasks, Pid, ProcessNode
+from quorate.core.supervision.supervisor import note_lost_conflict
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import log_about
 
@@ -172,6 +173,8 @@ def report_lost(
         except Exception as error:  # noqa: BLE001 -- the user's code
             failed(error)
 
+    if reason.orderly:
+        note_lost_conflict(node.kernel, asked.pid)
     if asked.on_lost == "exit":
         node.exit(asked.pid, reason)
     elif isinstance(asked.on_lost, str):

@@ -225,8 +225,7 @@ class Registry:
         For an available name, `resolve_conflict(name, a, b)` returns the `Entry` that keeps the name; by default, the earlier
         owner does. Before `on_lost`, the loser's node awaits `merge(loser, winner)`. If the winner cannot be reached, that is
         repeated, so it must be safe to run twice. Give all owners of a name the same functions. While `merge` runs, other messages
-        to the loser wait or are refused: see `docs/names.md`. A loser that has other available names handles its messages as
-        usual. It does not exit, but is notified.
+        to the loser wait: see `docs/names.md`. A loser that has other available names does not exit, but is notified.
 
         Raises `NameTaken` (with the owner), `SingletonConflict` (a singleton has the name), `NotLocal` (not a
         live process of this node), `NoQuorum` (nothing was registered), `OutcomeUnknown` (the process may own

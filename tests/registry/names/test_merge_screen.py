@@ -7,7 +7,9 @@ from typing import Any
 import pytest
 
 from quorate import (
+    CallTimeout,
     ConflictLost,
+    Exit,
     MailboxFull,
     MailboxLimit,
     Name,
@@ -47,6 +49,10 @@ class Cart(Box):
     def give(self, winner: "Ref[Cart]") -> None:
         winner.cast(Cart.add_new, self.read())
 
+    def close(self) -> None:
+        self.reply(self.caller(), None)
+        raise Exit("normal")
+
     async def move(self, loser: "Ref[Cart]", winner: "Ref[Cart]") -> None:
         await winner.call(Cart.add_new, await loser.call(Cart.read))
 
@@ -63,6 +69,18 @@ def taking(seconds: float) -> Merge:
         await winner.call(Cart.add_new, items)
 
     return merge
+
+
+def closing(seconds: float) -> Merge:
+    async def merge(loser: Ref[Cart], winner: Ref[Cart]) -> None:
+        await taking(seconds)(loser, winner)
+        await loser.call(Cart.close)
+
+    return merge
+
+
+def losses(caplog: pytest.LogCaptureFixture) -> list[str]:
+    return [record.getMessage() for record in caplog.records if hasattr(record, "quorate_loss")]
 
 
 class Conflict:
@@ -118,37 +136,76 @@ class Conflict:
         return self.sim.start(short, write())
 
 
-@pytest.mark.parametrize(("short", "merge_s"), [("n2", 0.3), ("n3", 0.3), ("n2", 4), ("n3", 4)])
+@pytest.mark.parametrize("short", ["n1", "n2", "n3"])
+@pytest.mark.parametrize(
+    ("merge", "runs"), [(taking(0.3), 1), (closing(1.5), 1), (taking(4), 2)], ids=["fast", "closing", "slow"]
+)
 @with_carts
 async def test_the_winner_gets_exactly_what_was_acknowledged_through_a_kept_ref(
-    sim: Simulation, short: str, merge_s: float
+    sim: Simulation, short: str, merge: Merge, runs: int, caplog: pytest.LogCaptureFixture
 ) -> None:
-    conflict = await Conflict(sim).prepare(taking(merge_s))
-    writing = conflict.write(short)
-    await sim.run_for(0.2)
+    conflict = await Conflict(sim).prepare(merge)
     await conflict.begin()
-    acknowledged = await writing
-    assert acknowledged and await conflict.result() == ["old", *acknowledged]
-    assert conflict.runs == 1 and not alive(sim, conflict.loser)
+    acknowledged = await conflict.write(short)
+    assert await conflict.result() == ["old", *acknowledged]
+    assert conflict.runs == runs and not alive(sim, conflict.loser) and not losses(caplog)
 
 
+@pytest.mark.parametrize("closes", [False, True])
 @with_carts
-async def test_a_slow_merge_is_repeated_after_a_call_from_the_winners_node(sim: Simulation) -> None:
-    conflict = await Conflict(sim).prepare(taking(2))
-    await conflict.begin()
-    acknowledged = await conflict.write("n1")
-    assert acknowledged and await conflict.result() == ["old", *acknowledged]
-    assert conflict.runs == 2
-
-
-@with_carts
-async def test_a_merge_that_is_disturbed_twice_ends_with_a_warning(
-    sim: Simulation, caplog: pytest.LogCaptureFixture
+async def test_a_disturbed_last_run_is_logged_as_a_loss(
+    sim: Simulation, closes: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
-    conflict = await Conflict(sim).prepare(taking(4))
+    async def slower_each_time(loser: Ref[Cart], winner: Ref[Cart]) -> None:
+        await taking(3.5 * conflict.runs)(loser, winner)
+
+    conflict = await Conflict(sim).prepare(closing(3.5) if closes else slower_each_time)
     await conflict.begin()
     await conflict.write("n1")
-    assert conflict.runs == 2 and caplog.text.count("their changes may be lost") == 1
+    await sim.run_for(1)
+    assert conflict.runs == (1 if closes else 2)
+    assert ["their changes may be lost" in loss for loss in losses(caplog)] == [True]
+
+
+@with_carts
+async def test_a_single_message_that_the_merge_did_not_wait_for_is_logged_as_a_loss(
+    sim: Simulation, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def merge(loser: Ref[Cart], winner: Ref[Cart]) -> None:
+        await on(sim, "n3", lambda _: conflict.kept("n3").cast(Cart.add, "late"))
+        await asyncio.sleep(5)
+
+    conflict = await Conflict(sim).prepare(merge)
+    await conflict.begin()
+    await sim.run_for(12)
+    assert conflict.runs == 2 and "their changes may be lost" in losses(caplog)[0]
+
+
+@with_carts
+async def test_a_held_call_that_has_timed_out_is_not_handled(sim: Simulation) -> None:
+    conflict = await Conflict(sim).prepare(taking(1), on_lost="notify")
+    await conflict.begin()
+    with pytest.raises(CallTimeout):
+        await sim.start("n2", conflict.loser.within(0.5).call(Cart.add, "late"))
+    await sim.run_for(1)
+    assert await sim.start("n2", conflict.loser.call(Cart.read)) == ["old", ConflictLost("cart", 0)]
+
+
+@with_carts
+async def test_the_losers_own_timer_is_no_loss(sim: Simulation, caplog: pytest.LogCaptureFixture) -> None:
+    class Ticking(Cart):
+        def __init__(self) -> None:
+            super().__init__()
+            self.process.send_after(0.1, self.pid, "tick")
+
+        def handle_info(self, message: object) -> None:
+            self.process.send_after(0.1, self.pid, "tick")
+
+    loser = await sim.start("n2", sim.node("n2").start(Ticking))
+    conflict = await Conflict(sim).prepare(closing(0.3), loser)
+    await conflict.begin()
+    await conflict.result()
+    assert conflict.runs == 1 and not alive(sim, loser) and not losses(caplog)
 
 
 @with_carts
@@ -190,7 +247,7 @@ async def test_casts_that_a_loser_never_gets_are_logged(
     conflict = await Conflict(sim).prepare(taking(0.3))
     await conflict.begin()
     await on(sim, "n2", lambda _: conflict.loser.cast(Cart.add, "late"))
-    assert await conflict.result() == ["old"] and "were dropped, because it had lost" in caplog.text
+    assert await conflict.result() == ["old"] and "were dropped, because it had lost" in losses(caplog)[0]
 
 
 @pytest.mark.parametrize(("call_s", "runs"), [(0.5, 1), (1.2, 2)])
@@ -263,11 +320,33 @@ async def test_the_merges_own_calls_pass_while_others_are_held(sim: Simulation, 
 
 @pytest.mark.parametrize("method", [Cart.fetch_in_a_task, Cart.ask_by_cast])
 @with_carts
-async def test_a_merge_that_needs_a_message_without_a_known_sender_ends(sim: Simulation, method: Any) -> None:
-    conflict = await Conflict(sim).prepare(started_by(method))
+async def test_a_merge_that_needs_a_message_without_a_known_sender_ends(
+    sim: Simulation, method: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def merge(loser: Ref[Cart], winner: Ref[Cart]) -> None:
+        winner.cast(method, loser)
+        while "old" not in await winner.call(Cart.read):  # noqa: ASYNC110 -- simulated time
+            await asyncio.sleep(0.05)
+        await asyncio.sleep(4.2 if conflict.runs == 2 else 0)  # until the second read has been delivered
+
+    conflict = await Conflict(sim).prepare(merge)
     await conflict.begin()
-    assert await conflict.write("n2") == []
-    assert await conflict.result() == ["old"] and not alive(sim, conflict.loser)
+    assert await conflict.result() == ["old"] and not alive(sim, conflict.loser) and not losses(caplog)
+
+
+@with_carts
+async def test_a_merge_can_wait_for_a_process_on_a_third_node(
+    sim: Simulation, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def merge(loser: Ref[Cart], winner: Ref[Cart]) -> None:
+        helper = Ref[Cart](sim.node("n2").kernel, mover.pid)
+        helper.cast(Cart.move, loser, winner)
+        await helper.call(Cart.place)
+
+    mover = await sim.start("n3", sim.node("n3").start(Cart))
+    conflict = await Conflict(sim).prepare(merge)
+    await conflict.begin()
+    assert await conflict.result() == ["old"] and alive(sim, mover) and not losses(caplog)
 
 
 @with_carts
@@ -290,17 +369,28 @@ async def test_a_merge_can_leave_its_work_to_another_process(sim: Simulation) ->
     assert await conflict.result() == ["old", "by a task"] and conflict.runs == 1
 
 
-@pytest.mark.parametrize("hangs", [False, True])
 @with_carts
-async def test_callers_are_refused_if_the_merge_raises_or_hangs(sim: Simulation, hangs: bool) -> None:
+async def test_a_merge_that_raises_is_logged_as_a_loss(
+    sim: Simulation, caplog: pytest.LogCaptureFixture
+) -> None:
     async def merge(loser: Ref[Cart], winner: Ref[Cart]) -> None:
-        await asyncio.sleep(1000 if hangs else 0.3)
+        await asyncio.sleep(0.3)
         raise ValueError("a bug")
 
     conflict = await Conflict(sim).prepare(merge)
     await conflict.begin()
-    assert await conflict.write("n2") == await conflict.write("n3") == []
-    assert alive(sim, conflict.loser) == hangs
+    assert await conflict.write("n3") == [] and "has raised" in losses(caplog)[0]
+
+
+@with_carts
+async def test_a_loser_with_another_name_hears_of_its_loss_before_it_acknowledges_more(
+    sim: Simulation,
+) -> None:
+    conflict = await Conflict(sim).prepare(taking(2))
+    await sim.start("n2", sim.node("n2").registry.register(Name(Cart, "other", "available"), conflict.loser))
+    await conflict.begin()
+    await sim.start("n3", conflict.kept("n3").call(Cart.add, "new"))
+    assert await sim.start("n2", conflict.loser.call(Cart.read)) == ["old", ConflictLost("cart", 0), "new"]
 
 
 @with_carts
@@ -316,7 +406,7 @@ async def test_a_loser_that_gets_its_name_back_handles_the_held_call(sim: Simula
 
 
 @with_carts
-async def test_a_loser_serves_its_other_name_during_the_merge(sim: Simulation) -> None:
+async def test_a_loser_serves_its_other_name_if_the_merge_hangs(sim: Simulation) -> None:
     conflict = await Conflict(sim).prepare(taking(1000))
     other = Name(Cart, "other", "available")
     await sim.start("n2", sim.node("n2").registry.register(other, conflict.loser))

@@ -1,6 +1,7 @@
 """Lost conflicts about available names end no supervisor."""
 
 import asyncio
+from itertools import pairwise
 from typing import Any
 
 import pytest
@@ -9,6 +10,7 @@ from quorate import (
     Application,
     ChildSpec,
     DynamicSupervisor,
+    Exit,
     GenServer,
     NameTaken,
     Node,
@@ -53,6 +55,32 @@ class Careful(Device):
         super().__init__(node, name)
 
 
+class Notified(Device):
+    async def register(self) -> None:
+        await self.node.registry.register(self.device, self.pid, scope="available", on_lost="notify")
+
+    def handle_info(self, message: object) -> None:
+        raise Exit("shutdown")
+
+
+class Closed(Device):
+    async def register(self) -> None:
+        async def merge(loser: "Ref[Closed]", winner: Ref[Box]) -> None:
+            await loser.call(Closed.close)
+
+        await self.node.registry.register(self.device, self.pid, scope="available", merge=merge)
+
+    def close(self) -> None:
+        self.reply(self.caller(), None)
+        raise Exit("normal")
+
+
+class Slow(Device):
+    async def register(self) -> None:
+        await asyncio.sleep(2)
+        await self.node.registry.register(self.device, self.pid)
+
+
 async def plain(process: Process, node: Node, name: str) -> None:
     await node.registry.register(name, process.pid, scope="available")
     await process.receive()
@@ -85,7 +113,7 @@ async def supervise(sim: Simulation, children: list[ChildSpec], **settings: Any)
 
 async def running(sim: Simulation, supervisor: Ref[Supervisor]) -> dict[str, Any]:
     children = await sim.start("n2", supervisor.call(Supervisor.which_children))
-    return {one.id: one.pid for one in children if one.status != "stopped"}
+    return {one.id: one.pid for one in children if one.status == "running"}
 
 
 async def kill(sim: Simulation, supervisor: Ref[Supervisor], id: str) -> None:
@@ -94,24 +122,35 @@ async def kill(sim: Simulation, supervisor: Ref[Supervisor], id: str) -> None:
     await sim.run_for(1)
 
 
-@pytest.mark.parametrize("kind", [Device, InAGroup, InATask, Careful, plain])
+@pytest.mark.parametrize("kind", [Device, InAGroup, InATask, Careful, Notified, Closed, plain])
 @simulated()
-async def test_a_dynamic_supervisor_removes_its_losers_and_keeps_the_others(
+async def test_a_dynamic_supervisor_keeps_its_losers_as_standbys(
     sim: Simulation, kind: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
-    await winners(sim)
+    first, *_ = await winners(sim)
     supervisor = await sim.start("n2", sim.node("n2").start(DynamicSupervisor, intensity=0))
     for spec in [*devices(sim, kind), boxed("other")]:
         last = await sim.start("n2", supervisor.call(DynamicSupervisor.start_child, spec))
     await heal(sim)
-    assert [one.pid for one in await supervisor.call(Supervisor.which_children)] == [last]
+    await on(sim, "n1", lambda node: node.exit(first.pid, "kill"))
+    await sim.run_for(10)
+    standby = await sim.start("n2", sim.node("n2").registry.whereis("a", scope="available"))
+    children = await supervisor.call(Supervisor.which_children)
+    assert standby is not None and [one.pid for one in children] == [
+        standby.pid,
+        None,
+        None,
+        None,
+        None,
+        last,
+    ]
     assert "register it with wait=True" in caplog.text
 
 
 @pytest.mark.parametrize("restart", ["permanent", "transient"])
 @pytest.mark.parametrize("strategy", ["one_for_one", "one_for_all", "rest_for_one"])
 @simulated()
-async def test_losers_stay_stopped_also_when_a_sibling_crashes_later(
+async def test_losers_wait_also_when_a_sibling_crashes_later(
     sim: Simulation, strategy: str, restart: str
 ) -> None:
     await winners(sim)
@@ -146,18 +185,34 @@ async def test_an_application_outlives_conflicts_and_the_restart_of_a_subtree(
 
 
 @simulated()
-async def test_a_stopped_loser_can_be_restarted_and_a_standby_takes_over_by_itself(sim: Simulation) -> None:
-    first, second, *_ = await winners(sim)
-    standby = child(Device, sim.node("n2"), "b", wait=True).options(id="b")
-    supervisor = await supervise(sim, [devices(sim)[0], standby])
+async def test_a_loser_is_restarted_alone_with_growing_delays_until_it_is_terminated(sim: Simulation) -> None:
+    class Counted(Device):
+        async def register(self) -> None:
+            starts.append(asyncio.get_running_loop().time())
+            await super().register()
+
+    starts: list[float] = []
+    await winners(sim)
+    supervisor = await supervise(sim, [devices(sim, Counted)[0], boxed("last")], strategy="one_for_all")
     await heal(sim)
-    await on(sim, "n1", lambda node: [node.exit(ref.pid, "kill") for ref in (first, second)])
-    await sim.run_for(2)
-    assert list(await running(sim, supervisor)) == ["b"]
-    await sim.start("n2", supervisor.call(Supervisor.restart_child, "a"))
-    await sim.run_for(1)
-    owners = {name: sim.node("n2").registry.peek(name, scope="available").value for name in "ab"}
-    assert {name: ref and ref.pid for name, ref in owners.items()} == await running(sim, supervisor)
+    siblings = await running(sim, supervisor)
+    await sim.run_for(4)
+    await sim.start("n2", supervisor.call(Supervisor.terminate_child, "a"))
+    await sim.run_for(10)
+    assert [round(later - earlier, 1) for earlier, later in pairwise(starts[1:])] == [0.5, 1, 2, 4]
+    assert await running(sim, supervisor) == siblings
+
+
+@simulated()
+async def test_a_slow_standby_takes_a_strong_name_back_from_its_replacer(sim: Simulation) -> None:
+    supervisor = await supervise(sim, devices(sim, Slow)[:1])
+    await sim.run_for(4)
+    replacer = await owner(sim, "n1", "a", replace=True)
+    await sim.run_for(5)
+    await on(sim, "n1", lambda node: node.exit(replacer.pid, "kill"))
+    await sim.run_for(4)
+    standby = await sim.start("n2", sim.node("n2").registry.whereis("a"))
+    assert standby is not None and await running(sim, supervisor) == {"a": standby.pid}
 
 
 @simulated()
