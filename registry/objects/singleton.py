@@ -207,8 +207,8 @@ class Singleton(GenServer, Generic[State]):
     with all that the failed method had changed. `"cluster_error"` keeps it after a failure of the cluster, such as `NodeDown`.
     With `"any_error"`, it is also kept after a bug, and with `"no_error"` it is always dropped.
 
-    A reminder or an outbox message that fails is repeated. If the object has handled nothing else since its start, or since the
-    checkpoint of its last merge, it has nothing to keep. So the repeats do not multiply the method's changes.
+    A reminder or an outbox message that fails is repeated. If the object has handled nothing else since its start or its last
+    merge, that method's changes are not kept. So the repeats do not multiply them.
     """
 
     state_version: ClassVar[int] = 0

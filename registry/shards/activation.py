@@ -132,6 +132,7 @@ class Activation:
         "_retiring",
         "_returned",
         "_saved_work",
+        "_unsaved",
         "_watch",
         "control",
         "dormant",
@@ -163,6 +164,7 @@ class Activation:
         )
         self.merging: Merging | None = None  # it stays if the merge fails
         self._saved_work: int | None = None  # see `note_saved`
+        self._unsaved: Handed | None = None  # likewise
         self._acted = False  # see `used`
         self._has_only_copy = False  # of its state: it has taken over, and has not handed over since
         self._is_sealed = False  # see `_last_task`
@@ -227,9 +229,12 @@ class Activation:
         """See `Description`."""
         return self.shard.description.keeps_changes and self.runtime is not None and self.runtime.hands_over
 
-    def note_saved(self, *, is_saved: bool = True) -> None:
-        """Whether the store has all that its memory has, after a start or a merge. Nobody counts the work of `run` or of tasks."""
-        self._saved_work = None
+    def note_saved(self, *, is_saved: bool = True, besides: Handed | None = None) -> None:
+        """Whether the store has all that its memory has, after a start or a merge, `besides` an interrupted state that it has merged.
+
+        Nobody counts the work of `run` or of tasks, so with those that is never known.
+        """
+        self._saved_work, self._unsaved = None, besides
         if is_saved and self.keeps_changes:
             assert self.control is not None and self.runtime is not None
             self._saved_work = None if works_beside_messages(self.runtime, self.control) else self._work()
@@ -249,7 +254,8 @@ class Activation:
         assert self.server is not None
         setting, merging = self.server.keep_memory_on, self.merging
         if merging is None:
-            return self.is_fresh or not keeps_memory(setting, reason) or self._has_only_a_repeat(reason)
+            has_nothing = self.is_fresh or (self._has_only_a_repeat(reason) and self._unsaved is None)
+            return has_nothing or not keeps_memory(setting, reason)
         if not merging.machine.keeps_memory:
             return True
         # Whatever fails in a merge, the object's own changes are not to blame.
@@ -619,18 +625,18 @@ class Activation:
             return None
         drops = self.drops_memory(reason)
         self._is_sealed = self.merging is not None or not drops
-        if self.merging is None and self._has_only_a_repeat(reason):
-            reachable("shards: an interrupted object has nothing to keep")
-            text = "%s starts again from its last save, because it has handled only a message that has failed and is repeated [advice]"
-            self.log.warning(text, self)
-            self._is_sealed = True
-            self.write_off()
-        return None if drops else LastTask(self._rescue, self.hand_over_s())
-
-    async def _rescue(self) -> None:
-        """Leave its state to the shard, which saves or parks it after the exit."""
-        reachable("shards: a failure of the cluster has interrupted an object")
         handed = None if self.merging is None else self.merging.handed
+        if self.merging is None and self._has_only_a_repeat(reason) and not (drops and self._unsaved):
+            reachable("shards: an interrupted object has nothing to keep")
+            text = "%s drops the changes of a message that has failed and is repeated, because it has handled nothing else [advice]"
+            self.log.warning(text, self)
+            handed, self._is_sealed = self._unsaved, True
+            self.write_off()
+        return None if drops else LastTask(partial(self._rescue, handed), self.hand_over_s())
+
+    async def _rescue(self, handed: Handed | None) -> None:
+        """Leave its state to the shard, which saves or parks it after the exit. If that is known, `hand_over` is not called."""
+        reachable("shards: a failure of the cluster has interrupted an object")
         try:
             handed = handed or (await self.call_hand_over())._replace(interrupted=True)
             if self.stage in MAY_HANDLE:
@@ -1011,9 +1017,12 @@ class States(Protocol):
     def put_away(self, activation: Activation, handed: Handed) -> Coroutine[Any, Any, object] | None:
         """Take what it has handed over. Returns what is left to do for that, if anything."""
 
-    def carry(self, activation: Activation, handed: Handed) -> bool:
-        """Take a state that `put_away` has refused, for a later `reconcile`. Returns False if that is impossible too."""
+    def carry(self, activation: Activation, handed: Handed, *, stays: bool) -> bool:
+        """Take a state that `put_away` has refused, for the next start if the shard `stays`, or for `reconcile`. False: it cannot."""
         ...
+
+    def immovable(self) -> str | None:
+        """Why the shard should stay, if it carries such a state."""
 
     def leave(self, activation: Activation, handed: Handed) -> None:
         """`put_away` for one that exits, and whose caller should not wait for the store. The rest follows when it is gone."""

@@ -250,20 +250,26 @@ class StatesByKey:
         self._left[key] = self._leave(activation, data)
         return self._save_left(activation, data) if self._lease.valid() else None
 
-    def carry(self, activation: Activation, handed: Handed) -> bool:
-        """A state that fits into no checkpoint goes with the shard, or its object starts again with it."""
-        if self._merges is None or not isinstance(handed.outcome, bytes) or len(handed.outcome) > LARGE_BYTES:
+    def carry(self, activation: Activation, handed: Handed, *, stays: bool) -> bool:
+        """The object starts again with a state that fits into no checkpoint, or that goes with the shard."""
+        if not isinstance(handed.outcome, bytes) or (self._merges is None and not stays):
             return False
-        reachable("partitions: a state that is too large for a checkpoint is kept for reconcile")
+        reachable("partitions: a state that is too large for a checkpoint is kept in memory")
         self._left[activation.key] = self._leave(activation, handed.outcome)
         return True
+
+    def immovable(self) -> str | None:
+        for key, left in self._left.items():
+            if (size := len(left.state or b"")) > CHECKPOINT_BYTES:
+                return f"the state of {self._shard.describe(key)} has {size} bytes, over the limit of {CHECKPOINT_BYTES}; make it smaller"
+        return None
 
     def leave(self, activation: Activation, handed: Handed) -> None:
         """The key's next start finds the state, or `blocks` does. Raises as `put_away` does."""
         try:
             saving = self.put_away(activation, handed)
         except (EncodeError, TooLarge):
-            if not self.carry(activation, handed):
+            if not self.carry(activation, handed, stays=False):
                 raise
         else:
             if saving is not None:
@@ -300,10 +306,6 @@ class StatesByKey:
             return None
         if not isinstance(handed.outcome, bytes):
             self._shard.dropped(key, Drop.UNSAVABLE, f"{INTERRUPTED}: %s", handed.outcome)
-            return None
-        if len(handed.outcome) > LARGE_BYTES:
-            text = f"{INTERRUPTED}: its state has %d bytes, over the limit of %d"
-            self._shard.dropped(key, Drop.UNSAVABLE, text, len(handed.outcome), LARGE_BYTES)
             return None
         self._shard.kept_interrupted(key)
         left = self._leave(activation, state_in(activation.record.last))
@@ -453,6 +455,7 @@ class StatesByKey:
                 shard.dropped(key, Drop.NO_BASE, OVERLAP, left.node, state, level=logging.ERROR)
             elif decision.base != state or replaces:
                 reachable("partitions: a state that was left waits for reconcile")
+                _require_small(key, state, LARGE_BYTES)
                 await merges.add(key, record, left, decision.base, replaces)
         except TooLarge as error:
             text = "%s was left with a state that cannot be saved: %s"
@@ -475,11 +478,11 @@ def entries_in(cargo: Any) -> dict[bytes, Left]:
     return {key: Left(*fields[: len(Left._fields)]) for key, fields in (unmarked(cargo) or {}).items()}  # type: ignore[attr-defined]
 
 
-def _require_small(key: bytes, state: bytes | None) -> None:
+def _require_small(key: bytes, state: bytes | None, limit_bytes: int = CHECKPOINT_BYTES) -> None:
     size = len(state or b"")
-    if size > CHECKPOINT_BYTES:
+    if size > limit_bytes:
         raise TooLarge(
-            f"the state of {decode_name(key)!r} has {size} bytes, over the limit of {CHECKPOINT_BYTES}; nothing was stored",
+            f"the state of {decode_name(key)!r} has {size} bytes, over the limit of {limit_bytes}; nothing was stored",
             size_bytes=size,
-            limit_bytes=CHECKPOINT_BYTES,
+            limit_bytes=limit_bytes,
         )

@@ -26,9 +26,10 @@ from quorate.registry.records.state_events import Drop
 from quorate.registry.routing.messages import DELETE, IMPORT, RECONCILE
 from quorate.registry.states.remains import Edit
 
-from .activation import Activation, HandOverTooSlow
+from .activation import Activation, Handed, HandOverTooSlow
 from .by_key import StatesByKey, state_in
 from .fences import Fences
+from .holdings import has_ties
 from .lifecycle import DELETED, Event, Stage
 from .message import Message
 from .shard import SAVED, Keys, Shard
@@ -309,7 +310,7 @@ class OnDemand(Keys):
             self.shard.stop(entity, self._save_idle(entity))
 
     async def _save_idle(self, entity: Activation) -> None:
-        """An idle entity goes on if its state cannot be saved."""
+        """If the state of an idle entity cannot be saved, the entity goes on, or its next start finds that state."""
         shard = self.shard
         try:
             handed = await entity.hand_over(None)
@@ -329,17 +330,41 @@ class OnDemand(Keys):
             saving = None if entity.stage in DELETED else shard.states.put_away(entity, handed)
             why = None if saving is None else await saving
         except (EncodeError, TooLarge) as error:
-            why = error
+            await self._keep_unsavable(entity, handed, error)
+            return
         if why is not None and shard.lease.valid():
-            reachable("entities: an idle entity goes on, because its state is not saved")
-            entity.log.warning("%s is idle, but goes on, because its state is not saved: %s", entity, why)
-            failure = await entity.take_over(handed.state)
-            if isinstance(why, EncodeError | TooLarge) and failure is not None:
-                text = "%s has failed to take its unsaved state back, so that is dropped [notice]"
-                shard.dropped(entity.key, Drop.UNSAVABLE, text)
-        elif isinstance(why, EncodeError | TooLarge):
-            shard.lost(entity, why)
+            await self._go_on(entity, handed, why)
         else:
-            if not shard.over:
-                self._sleepers.stops(entity)
-            entity.end(SAVED)
+            self._let_sleep(entity)
+
+    async def _keep_unsavable(self, entity: Activation, handed: Handed, error: Exception) -> None:
+        shard = self.shard
+        is_carried = shard.states.carry(entity, handed, stays=shard.lease.valid())
+        if is_carried and (_has_ties(entity) or not shard.lease.valid()):
+            entity.log.warning(
+                "%s is idle, and its state stays in memory, because it is not saved: %s", entity, error
+            )
+            self._let_sleep(entity)
+        elif not shard.lease.valid():
+            shard.lost(entity, error)
+        elif not await self._go_on(entity, handed, error) and not is_carried:
+            text = "%s has failed to take its unsaved state back, so that is dropped [notice]"
+            shard.dropped(entity.key, Drop.UNSAVABLE, text)
+
+    async def _go_on(self, entity: Activation, handed: Handed, why: object) -> bool:
+        """Returns whether it has taken its state back."""
+        reachable("entities: an idle entity goes on, because its state is not saved")
+        entity.log.warning("%s is idle, but goes on, because its state is not saved: %s", entity, why)
+        return await entity.take_over(handed.state) is None
+
+    def _let_sleep(self, entity: Activation) -> None:
+        if not self.shard.over:
+            self._sleepers.stops(entity)
+        entity.end(SAVED)
+
+
+def _has_ties(entity: Activation) -> bool:
+    """Whether a second `take_over` might double something."""
+    return (
+        entity.runtime is not None and entity.control is not None and has_ties(entity.runtime, entity.control)
+    )

@@ -37,6 +37,7 @@ from quorate.core import (
     timeout,
 )
 from quorate.core.goals import reachable
+from quorate.core.runtime.safe_logger import LOSS
 from quorate.registry.description import description_of
 from quorate.registry.due.delivery import Deliveries, Due
 from quorate.registry.due.reminder import Reminder
@@ -362,11 +363,11 @@ class Shard:
     async def collect(self, *, may_stay: bool = False) -> Handed | None:
         """Have all activations hand over, some in each turn of the loop. Returns the cargo, or None if the shard ends instead.
 
-        If it `may_stay`, an object whose state cannot be saved goes on. Then the result is None too, and `unsavable` says why.
+        If it `may_stay`, an object whose state cannot be saved keeps it here. Then the result is None too, and `unsavable` says why.
         """
         site, alone = self.site, self.policy.alone
         self._quiescing = self.is_open = self.has_lost_state = False
-        self._may_stay, self.unsavable = may_stay, None
+        self._may_stay, self.unsavable = may_stay, self.states.immovable() if may_stay else None
         self.note_use()
 
         def limit_s() -> float:
@@ -391,6 +392,7 @@ class Shard:
                     "%d objects of %r have not stopped in time, so their states since their last checkpoints are lost",
                     len(self.active),
                     decode_name(self.lease.name),
+                    extra=LOSS,
                 )
                 site.stops.add(lambda one: one.end("kill"), list(self.active.values()))
                 self.has_lost_state = True
@@ -974,14 +976,17 @@ class Shard:
         try:
             saving = None if one.stage in DELETED else self.states.put_away(one, handed)
         except (EncodeError, TooLarge) as error:
-            if self._may_stay and self.lease.valid():
+            stays = self._may_stay and self.lease.valid()
+            is_carried = self.states.carry(one, handed, stays=stays)
+            if stays:
                 reachable("partitions: one stays, because a state cannot be saved")
-                self.unsavable = f"{one} cannot be saved: {error}"
-                one.take_over(handed.state)
+                self.unsavable = self.states.immovable() or f"{one} cannot be saved: {error}"
                 self._changed()
-                return None
-            if not self.states.carry(one, handed):
+            if not (is_carried or stays):
                 raise
+            if not is_carried:  # only this instance can take it
+                one.take_over(handed.state)
+                return None
             saving = None
         if saving is None and not (self.policy.alone and one.stage is Stage.HANDED):
             one.end(SAVED)

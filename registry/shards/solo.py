@@ -109,8 +109,11 @@ class WholeState:
 
     leave = put_away
 
-    def carry(self, activation: Activation, handed: Handed) -> bool:
+    def carry(self, activation: Activation, handed: Handed, *, stays: bool) -> bool:
         return False  # `put_away` refuses nothing
+
+    def immovable(self) -> str | None:
+        return None
 
     async def secure(self, activation: Activation, handed: Handed, *, has_merged: bool) -> None:
         await self._holder.secure(handed.encoded(), has_merged=has_merged)

@@ -28,7 +28,8 @@ from quorate.registry.records.singleton_records import STEADY_S, Owner, OwnerRec
 
 FIRST_DELAY_S = 0.1
 MAX_DELAY_S = 5.0
-LARGE_DELAY_S = 60.0  # before trying again to move a singleton whose state was too large
+LARGE_DELAY_S = 60.0  # before trying again to move a singleton whose state was too large ...
+LONGEST_DELAY_S = 1800.0  # ... which doubles up to this
 
 
 class Effect:
@@ -377,8 +378,10 @@ class Ownership:
         return self._resume(now) if self._leaving(fence, attempt) else []
 
     def cannot_move(self, fence: int, attempt: int, now: float) -> list[Effect]:
-        """The state is too large for any other node. The singleton stays here; the next attempt comes much later."""
-        return self._resume(now, LARGE_DELAY_S) if self._leaving(fence, attempt) else []
+        """The state is too large for any other node. The shard stays here. Each attempt stops its objects, so they get ever rarer."""
+        if not self._leaving(fence, attempt):
+            return []
+        return self._resume(now, backoff_s(self._move_failures, LARGE_DELAY_S, LONGEST_DELAY_S))
 
     def commit_answered(self, fence: int, own: OwnerRecord | None, revision: int, now: float) -> list[Effect]:
         """The store has replied to `Commit`: `own` is the present owner."""

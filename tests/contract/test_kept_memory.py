@@ -10,7 +10,7 @@ from quorate.registry.shards.interruptions import is_interruption
 
 from .stage import on_stage
 from .test_interruptions import ERRORS, Failures
-from .test_merges import Merges, words
+from .test_merges import Merges, MergesInMemory, words
 
 
 class Fails(Failures, Merges):
@@ -76,6 +76,10 @@ class BooksAndTerminates(Books):
         pass
 
 
+class BooksAndMergesInMemory(BooksAndTerminates, MergesInMemory):
+    pass
+
+
 class BooksAndKeepsNone(Books):
     keep_memory_on = "no_error"
 
@@ -89,7 +93,7 @@ class BooksWithABug(Books):
 
 
 @pytest.mark.long
-@on_stage(Books, BooksInAGroup, BooksAndTerminates, BooksAndKeepsNone, BooksWithABug)
+@on_stage(Books, BooksInAGroup, BooksAndTerminates, BooksAndMergesInMemory, BooksAndKeepsNone, BooksWithABug)
 async def test_the_repeats_of_a_reminder_do_not_multiply_its_change(stage):
     stage.world.broken = "peer"
     await stage.tell("plan")

@@ -71,7 +71,7 @@ async def start_peers(stage):
 
 @pytest.mark.long
 @on_stage(Terminates, TerminatesAndMakesNoCheckpoint, Monitors, Links, TimesAnother, LinksBesideRun)
-async def test_an_object_that_holds_anything_runs_no_other_hook(stage):
+async def test_an_object_that_holds_anything_runs_no_other_hook(stage, caplog):
     await start_peers(stage)
     await park(stage)
     await stage.pin(SECOND)
@@ -82,6 +82,8 @@ async def test_an_object_that_holds_anything_runs_no_other_hook(stage):
     await stage.sim.run_for(15)
     assert await words(stage) == stage.all_are(["a", "living", "parked"])
     assert not stage.world.rings
+    advised = [one.quorate_name for one in caplog.records if "only in its memory" in one.getMessage()]
+    assert sorted(advised) == sorted(one.key for one in stage.subjects if "NoCheckpoint" in one.key)
 
 
 class HandlesDownLate(Monitors):

@@ -1,5 +1,7 @@
 """No size loses a state in a routine."""
 
+import asyncio
+
 import pytest
 
 from quorate.registry.records.keys import PIECES
@@ -8,7 +10,8 @@ from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
 from .probes import Probe
 from .stage import CLIENT, FIRST, SECOND, on_stage
 from .test_interruptions import NeedsThePeer
-from .test_merges import Merges, MergesInMemory, park, words
+from .test_merge_ways import AssignsLast, Terminates
+from .test_merges import Merges, MergesInMemory, only, park, words
 
 NEARLY_ALL = "x" * (CHECKPOINT_BYTES - 100)
 TOO_MUCH = "x" * (CHECKPOINT_BYTES + 100)
@@ -96,6 +99,63 @@ async def test_a_state_that_is_too_large_for_a_checkpoint_survives_a_cut(stage):
     stage.sim.heal()
     await stage.sim.run_for(15)
     assert await words(stage) == stage.all_are(["living", SHOWN])
+
+
+@pytest.mark.long
+@on_stage(Merges, Terminates, AssignsLast)
+async def test_a_merged_state_that_is_too_large_for_a_checkpoint_stays_in_memory(stage):
+    await stage.tell("note", "p" * 600_000)
+    stage.sim.isolate(FIRST)
+    await stage.until_on(SECOND)
+    await stage.pin(SECOND)
+    await stage.tell("note", "l" * 600_000)
+    stage.sim.heal()
+    await stage.sim.run_for(20)
+    assert await words(stage) == stage.all_are(["l" * 20, "p" * 20])
+    stage.world.tries.clear()
+    await stage.sim.run_for(120)
+    assert not stage.world.tries
+    assert stage.sim.node(FIRST).singletons.parked() == 0
+
+
+class Ticks(Probe):
+    def take_over(self, state):
+        super().take_over(state)
+        self.handle_info("tick")
+
+    def handle_info(self, message):
+        self.world.rings[self.name].append(message)
+        self.process.send_after(10, self.pid, message)
+
+
+class StartsOnlyOnce(Probe):
+    async def take_over(self, state):
+        await vars(self).setdefault("lock", asyncio.Lock()).acquire()
+        super().take_over(state)
+
+
+@pytest.mark.long
+@on_stage(Ticks, StartsOnlyOnce)
+async def test_an_object_that_keeps_its_partition_takes_nothing_over_twice(stage):
+    stage.subjects = [one for one in stage.subjects if one.kind != "singleton"]
+    await stage.tell("note", TOO_MUCH)
+    await stage.pin(SECOND)
+    await stage.sim.run_for(600)
+    assert await words(stage) == stage.all_are([SHOWN])
+    assert all(len(starts) <= 5 for starts in stage.world.tries.values())
+    stage.world.rings.clear()
+    await stage.sim.run_for(100)
+    assert all(len(stage.world.rings[one.key]) == 10 for one in stage.subjects if "Ticks" in one.key)
+
+
+@pytest.mark.long
+@on_stage(Ticks, idle_after_s=15)
+async def test_an_idle_entity_that_cannot_be_saved_keeps_its_state_and_doubles_no_timer(stage):
+    only(stage, key := "entity/Ticks")
+    await stage.tell("note", TOO_MUCH)
+    await stage.sim.run_for(200)
+    assert len(stage.world.rings[key]) <= 4
+    assert await words(stage) == {key: [SHOWN]}
 
 
 @on_stage(Probe)

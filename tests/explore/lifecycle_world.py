@@ -309,7 +309,7 @@ class Home(Shard):
             return None
         return Ready("no majority" if self.trouble == "the store does not take the state" else None)
 
-    def carry(self, one: Activation, handed: Handed) -> bool:
+    def carry(self, one: Activation, handed: Handed, *, stays: bool) -> bool:
         return False
 
     def began(self, one: Activation) -> None:

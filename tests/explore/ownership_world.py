@@ -689,7 +689,7 @@ class Owners(World):
         host: Host = state[name]
         host.early_timers, host.retries = host.early_timers + early, host.retries + (not early)
         assert host.retries <= RETRIES, f"{name} tries again and again"
-        host.sleeps, host.now = False, host.now + o.LARGE_DELAY_S
+        host.sleeps, host.now = False, host.now + o.LONGEST_DELAY_S
         self._tell(state, host, "woken")
 
     def _lapse(self, state: State, name: str) -> None:
