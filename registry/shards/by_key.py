@@ -19,6 +19,7 @@ from weakref import WeakValueDictionary
 from quorate.consensus import KeyValue, OutcomeUnknown, Put, StoreError
 from quorate.core import Caller, DecodeError, EncodeError, NoProcess, TooLarge, sleep, timeout
 from quorate.core.goals import reachable
+from quorate.core.runtime.timers import REPRIEVE_S
 from quorate.registry.errors import ClaimLost
 from quorate.registry.objects.runtime import LastSave
 from quorate.registry.objects.singleton import Parked
@@ -313,7 +314,7 @@ class StatesByKey:
 
         async def pass_on() -> None:
             with suppress(ClaimLost, StoreError, TimeoutError):
-                async with timeout(self._lease.site.clock, SAVE_PATIENCES * self._lease.patience_s()):
+                async with self._time_to_save():
                     await self._pass_on_interrupted(key)
 
         return pass_on() if self._lease.valid() else None
@@ -326,9 +327,15 @@ class StatesByKey:
             self._left.pop(key, None)
             self._merges.deliver_to(key)
 
+    def _time_to_save(self) -> timeout:
+        """It ends with the lease, because the states of all objects are parked together, and only when all have stopped."""
+        lease, site = self._lease, self._lease.site
+        until = site.now() + SAVE_PATIENCES * lease.patience_s()
+        return timeout(site.clock, REPRIEVE_S, lambda: lease.valid() and site.now() < until)
+
     async def _save_left(self, activation: Activation, data: bytes | None) -> Exception | None:
         try:
-            async with timeout(self._lease.site.clock, SAVE_PATIENCES * self._lease.patience_s()):
+            async with self._time_to_save():
                 await self._save(activation.key, data)
         except (ClaimLost, StoreError, TimeoutError) as error:
             reachable("partitions: the store has not taken the state of an object that stops")

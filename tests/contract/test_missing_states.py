@@ -1,17 +1,20 @@
 """A state that can still come is awaited, and the entry of any other is deleted."""
 
+from functools import partial
+
 import pytest
 
 from quorate.core import Codec
 from quorate.registry.custody.histories import EXPIRY_S
-from quorate.registry.records.keys import HISTORIES
+from quorate.registry.records.keys import ENTITIES, HISTORIES
 from quorate.registry.records.singleton_records import MISSING_LIMIT, decode_history
 from quorate.registry.shards.interruptions import CROWDED
+from tests.registry.support import next_write
 
 from .stage import CLIENT, FIRST, SECOND, THIRD, on_stage
 from .test_interruptions import NeedsThePeer
 from .test_merge_ways import Terminates, lose_two_owners
-from .test_merges import Merges, only, park, words
+from .test_merges import Merges, cut_off, only, park, words
 
 
 def histories(stage):
@@ -121,3 +124,14 @@ async def test_a_state_of_a_later_version_waits_for_an_owner_that_can_read_it(st
     await stage.until_on(THIRD)
     await stage.sim.run_for(70)
     assert await words(stage) == stage.all_are(["a", "canary", *["older"] * is_used])
+
+
+@pytest.mark.long
+@on_stage(Merges, idle_after_s=2)
+async def test_a_save_that_is_under_way_when_the_lease_ends_does_not_delay_the_parking(stage):
+    node = stage.sim.node(FIRST)
+    await stage.tell("note", "idle")
+    next_write(node.store, ENTITIES, "is lost", before=partial(cut_off, stage, FIRST))
+    await stage.until(lambda: not node.store.session.valid())
+    await stage.sim.run_for(1)
+    assert node.singletons.parked() == len(stage.subjects)
