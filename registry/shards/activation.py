@@ -259,7 +259,8 @@ class Activation:
         if not merging.machine.keeps_memory:
             return True
         # Whatever fails in a merge, the object's own changes are not to blame.
-        return merging.machine.has_begun and setting == "no_error" and not keeps_memory(setting, reason)
+        has_half = merging.machine.has_begun and merging.handed is None
+        return has_half and setting == "no_error" and not keeps_memory(setting, reason)
 
     def step(self, event: Event) -> bool:
         """Pass an event to the state machine. Returns False if it comes too late."""
@@ -764,6 +765,8 @@ class Activation:
             merged = merging.fence if contains else None
         self._require(fence)
         self._acted = True
+        if self._unsaved is not None:  # it belongs to the checkpoint before
+            self.note_saved(is_saved=False)
         if merged is not None:
             self.shard.states.hold(self, merged)
         listener = None if self.runtime is None else self.runtime.listener

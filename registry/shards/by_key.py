@@ -403,7 +403,8 @@ class StatesByKey:
         while some := dict(islice(remaining, SAVED_AT_ONCE)):
             unused = [one for key in some if (one := shard.active.get(key)) and one.rests and not one.used]
             unused = [one for one in unused if self._may_start_with(some[one.key])]
-            self._adopting = {key for key in some if key not in shard.active} | {one.key for one in unused}
+            stopped = {key for key in some if key not in shard.active and key not in self._left}
+            self._adopting = stopped | {one.key for one in unused}
             try:
                 for one in unused:
                     one.end(SAVED)

@@ -140,6 +140,11 @@ class MergeMachine:
         else:
             self.phase = Phase.TAKE_BACK if has_handed_over else Phase.MARK
 
+    def carried(self) -> None:
+        """The state of an object that holds something can never be saved, but its next start gets it. So there is no undo to wait for."""
+        self.phase = Phase.RESTART
+        self.before &= ~Past.FAILED
+
     def unavailable(self) -> None:
         """The cluster has failed `hand_over` or the mark. The object runs as before."""
         self.phase = Phase.MARK_MERGED if self.phase is Phase.SAVE_MERGED else Phase.POSTPONED

@@ -27,7 +27,7 @@ from quorate.registry.routing.messages import DELETE, IMPORT, RECONCILE
 from quorate.registry.states.remains import Edit
 
 from .activation import Activation, Handed, HandOverTooSlow
-from .by_key import StatesByKey, state_in
+from .by_key import StatesByKey
 from .fences import Fences
 from .holdings import has_ties
 from .lifecycle import DELETED, Event, Stage
@@ -225,7 +225,7 @@ class OnDemand(Keys):
         shard, key, states = self.shard, message.key, self.shard.states
         assert isinstance(states, StatesByKey)
         try:
-            existed = bool(await shard.reminders().of(key)) or state_in(states.record(key).last) is not None
+            existed = bool(await shard.reminders().of(key)) or states.has(key)
             if not await shard.lease.persist(partial(states.delete, key, fence)):
                 raise ClaimLost(shard.describe(key), fence)
             message.reply(await self._erase_stored(key, None, after_deletion) or existed)

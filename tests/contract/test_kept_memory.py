@@ -144,6 +144,27 @@ async def test_a_call_that_fails_keeps_what_no_message_has_changed(stage):
     assert await words(stage) == stage.all_are(["by a callback"])
 
 
+class SavesAndFails(BooksAndMergesInMemory):
+    async def book(self):
+        if "saved" not in self.words and self.world.offered[self.name]:
+            await self.save("saved")
+        await self._tell_peer()
+
+
+@pytest.mark.long
+@on_stage(SavesAndFails)
+async def test_a_checkpoint_of_a_reminder_that_then_fails_stands(stage):
+    stage.world.broken = "peer"
+    await stage.tell("note", "a")
+    await stage.tell("plan")
+    await stage.until(lambda: all(len(stage.world.offered[one.key]) >= 1 for one in stage.subjects))
+    await stage.sim.run_for(30)
+    stage.world.broken = None
+    await stage.sim.run_for(70)
+    assert await words(stage) == stage.all_are(["a", "saved"])
+    assert all(len(offers) == 1 for offers in stage.world.offered.values())
+
+
 class Raises(quorate.GenServer):
     def group(self, *errors):
         inner = ExceptionGroup("inner", [ERRORS[one]() for one in errors[1:]] or [ERRORS["call"]()])

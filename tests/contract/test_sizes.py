@@ -4,12 +4,13 @@ import asyncio
 
 import pytest
 
-from quorate.registry.records.keys import PIECES
+from quorate.registry.records.keys import MERGE_MARKS, PIECES
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
 
 from .probes import Probe
 from .stage import CLIENT, FIRST, SECOND, on_stage
 from .test_interruptions import NeedsThePeer
+from .test_kept_memory import KeepsNone
 from .test_merge_ways import AssignsLast, Terminates
 from .test_merges import Merges, MergesInMemory, only, park, words
 
@@ -102,7 +103,7 @@ async def test_a_state_that_is_too_large_for_a_checkpoint_survives_a_cut(stage):
 
 
 @pytest.mark.long
-@on_stage(Merges, Terminates, AssignsLast)
+@on_stage(Merges, Terminates, AssignsLast, KeepsNone)
 async def test_a_merged_state_that_is_too_large_for_a_checkpoint_stays_in_memory(stage):
     await stage.tell("note", "p" * 600_000)
     stage.sim.isolate(FIRST)
@@ -112,6 +113,8 @@ async def test_a_merged_state_that_is_too_large_for_a_checkpoint_stays_in_memory
     stage.sim.heal()
     await stage.sim.run_for(20)
     assert await words(stage) == stage.all_are(["l" * 20, "p" * 20])
+    marks = stage.sim.node(CLIENT).store.peek_range(MERGE_MARKS).value
+    assert len(marks) >= len([one for one in stage.subjects if one.kind != "singleton"])
     stage.world.tries.clear()
     await stage.sim.run_for(120)
     assert not stage.world.tries
@@ -156,6 +159,41 @@ async def test_an_idle_entity_that_cannot_be_saved_keeps_its_state_and_doubles_n
     await stage.sim.run_for(200)
     assert len(stage.world.rings[key]) <= 4
     assert await words(stage) == {key: [SHOWN]}
+
+
+@pytest.mark.long
+@on_stage(Probe, MergesInMemory)
+async def test_a_paused_object_keeps_a_state_that_is_too_large_and_gets_a_parked_one(stage):
+    stage.subjects = [one for one in stage.subjects if one.kind == "partitioned"]
+    await park(stage)
+    await stage.pin(SECOND)
+    await stage.tell("note", TOO_MUCH)
+    await stage.steer("pause")
+    stage.sim.heal()
+    await stage.sim.run_for(15)
+    await stage.steer("resume")
+    await stage.sim.run_for(15)
+    expected = {"partitioned/Probe": ["a", SHOWN], "partitioned/MergesInMemory": ["a", "parked", SHOWN]}
+    assert await words(stage) == expected
+
+
+class RefusesTwice(StartsOnlyOnce, Terminates, MergesInMemory):
+    async def reconcile(self, parked):
+        if not parked.interrupted and self.world.starts[self.name] < 2:
+            self.world.starts[self.name] += 1
+            self.fail()
+        await super().reconcile(parked)
+
+
+@pytest.mark.long
+@on_stage(RefusesTwice)
+async def test_the_repeat_of_a_merge_takes_no_large_state_over_twice(stage):
+    await park(stage)
+    await stage.pin(SECOND)
+    await stage.tell("note", TOO_MUCH)
+    stage.sim.heal()
+    await stage.sim.run_for(60)
+    assert await words(stage) == stage.all_are(["a", "parked", SHOWN])
 
 
 @on_stage(Probe)
