@@ -10,7 +10,6 @@ from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.custody.machine import Custody, Outlook
 from quorate.registry.custody.tenure import Tenure
 from quorate.registry.shards import holdings, merge_message
-from quorate.registry.shards.activation import Activation
 from quorate.registry.shards.merge_machine import MergeMachine, Phase, Undo
 from quorate.registry.shards.merge_message import _Attempt
 
@@ -48,7 +47,6 @@ def merge_restarts_for_ever():
         _restarts_before_merges(has_dead_entry),
         patch.object(Custody, "expire", lambda *_: []),
         patch.object(Custody, "inherit", lambda *_: None),
-        patch.object(Activation, "has_changes", lambda self, **_: not self.is_fresh),
     ):
         yield
 
