@@ -187,7 +187,7 @@ class Dialer:
                     since = target.failing_since if target.lost_at is None else target.lost_at
                     absent_s = self._clock.monotonic() - since
                     log.warning(
-                        "%s: %s is linked now, %.0f s after the first failed attempt to connect",
+                        "%s: %s is linked now, after %.0f s without a link",
                         self._endpoint.name,
                         peer.name,
                         absent_s,
