@@ -139,6 +139,7 @@ planted: $(READY) ## bugs planted in the library and in small applications, one 
 	@$(BIN)/python -m tests.planted --write
 	@$(BIN)/python -m pytest -q tests/planted/test_guard.py
 	@$(BIN)/python -m tests.planted.mistakes
+	@$(BIN)/python -m tests.planted.deploys
 
 mutants: $(READY) ## deliberate bugs in Raft, links, processes and the registry, one by one; the tests catch each, or this fails
 	@$(BIN)/python -m tests.mutants

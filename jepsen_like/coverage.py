@@ -46,22 +46,41 @@ class ClassCoverage:
 
 
 @dataclass(frozen=True, slots=True)
+class VersionMoves:
+    """How often an object of one class has gone from the old version to the new one, and back."""
+
+    to_new: int = 0
+    to_old: int = 0
+
+    def __add__(self, other: "VersionMoves") -> "VersionMoves":
+        return VersionMoves(self.to_new + other.to_new, self.to_old + other.to_old)
+
+
+@dataclass(frozen=True, slots=True)
 class Coverage:
-    """`classes` are by exported name. `lost_claims` are those to locks and strong names. Unless `observed`, no node has reported."""
+    """`classes` are by exported name. `lost_claims` are those to locks and strong names. Unless `observed`, no node has reported.
+
+    `version_moves` are by exported name too. Only a `sim_test` with a deploy has them.
+    """
 
     classes: Mapping[str, ClassCoverage] = field(default_factory=dict)
     lost_claims: int = 0
     unknown_calls: int = 0
     observed: bool = False
+    version_moves: Mapping[str, VersionMoves] = field(default_factory=dict)
 
     def __add__(self, other: "Coverage") -> "Coverage":
-        nothing = ClassCoverage()
+        nothing, unmoved = ClassCoverage(), VersionMoves()
         names = sorted({*self.classes, *other.classes})
         return Coverage(
             {name: self.classes.get(name, nothing) + other.classes.get(name, nothing) for name in names},
             self.lost_claims + other.lost_claims,
             self.unknown_calls + other.unknown_calls,
             self.observed or other.observed,
+            {
+                name: self.version_moves.get(name, unmoved) + other.version_moves.get(name, unmoved)
+                for name in sorted({*self.version_moves, *other.version_moves})
+            },
         )
 
     def gaps(self) -> list[str]:
@@ -80,6 +99,10 @@ class Coverage:
             f"covered: {name}: handoffs {one.handoffs:,}, takeovers {one.takeovers:,}, merges {one.merges:,}, "
             f"lost claims {one.lost_claims:,}"
             for name, one in self.classes.items()
+        ]
+        lines += [
+            f"covered: {name}: moves to the new version {one.to_new:,}, back to the old one {one.to_old:,}"
+            for name, one in self.version_moves.items()
         ]
         claims = f"lost locks and names {self.lost_claims:,}, " if self.observed else ""
         lines.append(f"covered: {claims}calls with an unknown outcome {self.unknown_calls:,}")

@@ -55,6 +55,15 @@ class OwnerRecord:
 
 
 @dataclass(frozen=True, slots=True)
+class VersionRecord:
+    """`node` has run this `version` of the application, from `from_ns` until the node's next record."""
+
+    from_ns: int
+    node: str
+    version: str
+
+
+@dataclass(frozen=True, slots=True)
 class Delivery:
     """`size` bytes from the node `source` arrived at the node `target`."""
 
@@ -130,6 +139,7 @@ class RunRecord:
     that is one of a set of seeds. Only the whole set must reach the goals, so they do not affect `outcome`.
     `marks` says how often a simulated run has reached each of the library's recovery branches (see `marks.py`).
     `stories` are those of the objects in a `sim_test` that is not valid, the most involved first. `coverage` is observed for a user's code.
+    `versions` are those of a `sim_test` with a deploy, in the order of their times.
     """
 
     workload: str
@@ -154,6 +164,7 @@ class RunRecord:
     marks: Mapping[str, int] = field(default_factory=dict)
     stories: tuple[StoryRecord, ...] = ()
     coverage: Coverage | None = None
+    versions: tuple[VersionRecord, ...] = ()
 
     @property
     def outcome(self) -> Outcome:

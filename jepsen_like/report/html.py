@@ -20,6 +20,7 @@ from .marks import Mark, marks_of, page_data
 from .stories import story_section
 from .tables import fault_table, gap_table, latencies, log_list, operation_table, verdict_list
 from .text import count, duration, embedded, escape, figure, seconds
+from .versions import version_section
 from .window import window_section
 
 STYLES = ("page.css",)
@@ -44,7 +45,9 @@ def render(record: RunRecord) -> str:
             _masthead(record, marks, gaps),
             *(window_section(record, window, marks, first=not n) for n, window in enumerate(windows)),
             *((_timeline(marks), verdicts) if record.outcome == "valid" else (verdicts, _timeline(marks))),
-            story_section(record.stories) + coverage_section(record.coverage),
+            version_section(record.versions)
+            + story_section(record.stories)
+            + coverage_section(record.coverage),
             f'<section id="gaps"><h2>Availability</h2>{gap_table(gaps, record.faults)}</section>'
             if marks
             else "",
@@ -100,6 +103,7 @@ def _masthead(record: RunRecord, marks: list[Mark], gaps: list[Gap]) -> str:
     places = {
         "timeline": marks and "Timeline",
         "verdicts": "Verdicts",
+        "versions": record.versions and "Versions",
         "stories": record.stories and "Stories",
         "coverage": record.coverage and "Coverage",
         "gaps": marks and "Availability",

@@ -52,6 +52,7 @@ class Body(ABC):
     command = ""
     timing: Timing | None = None  # if not that of the preset
     states: str | None = None  # if not the default of the store
+    version = ""  # with which the nodes begin
     covers = False  # the record has the coverage
     explains = False  # the record has the nodes' logs and, unless the run is valid, the stories of objects
 
@@ -168,6 +169,7 @@ class Run(Generic[B_co]):
             spares=spec.spares,
             store=spec.store,
             states=self.body.states,
+            version=self.body.version,
             preset=spec.preset,
             timing=self.body.timing,
             order=spec.order,

@@ -97,8 +97,8 @@ class Simulation:
     `nodes` is the number of nodes, or their names (by default "n1", "n2", ...). Hosts have the names of their nodes. The
     last `members` of them keep no log (they have no data directory). The last `spares` of the others have no vote at the
     beginning. If there are some, the cluster chooses its voters itself.
-    `exports` are the classes that other nodes may start. `preset`, `timing`, `links`, `snapshot_after_bytes` and `store`
-    are those of `quorate.Node`. With `order="seeded"`, callbacks of one turn of the loop run in a random order. `trace`
+    `exports` are the classes that other nodes may start. `preset`, `timing`, `links`, `snapshot_after_bytes`, `store`
+    and `version` are those of `quorate.Node`. With `order="seeded"`, callbacks of one turn of the loop run in a random order. `trace`
     keeps the lines of the trace (`sim.trace.lines`), `record` the random draws (`sim.tape.draws`). With `start=False`,
     no node runs until `restart`.
 
@@ -138,6 +138,7 @@ class Simulation:
         snapshot_after_bytes: int | None = None,
         store: str = "raft",
         states: str | None = None,
+        version: str = "",
         order: Literal["fifo", "seeded"] = "fifo",
         start: bool = True,
         trace: bool = False,
@@ -168,6 +169,7 @@ class Simulation:
             "exports": tuple(exports),
             "snapshot_after_bytes": snapshot_after_bytes or SNAPSHOT_AFTER_BYTES,
             "store": store,
+            "version": version,
         }
         if states == VOTERS:  # each of the others is the default of its store
             self._settings["states"] = states

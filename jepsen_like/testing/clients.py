@@ -20,7 +20,7 @@ from quorate.jepsen_like.history import History, Op
 from quorate.jepsen_like.simulation import NodeDied, NodeIsDown, Simulation, Stream
 from quorate.jepsen_like.workloads import Outcome
 
-from .outcomes import outcome_of
+from .outcomes import Explain, explain_error, outcome_of
 
 Operation = Callable[..., Awaitable[Any]]
 
@@ -106,23 +106,35 @@ class BaseClients(ABC):
 
 
 class Clients(BaseClients):
-    """The clients of one simulation. `random` follows from its seed. `repeat` ends at the simulated time `until_s`."""
+    """The clients of one simulation. `random` follows from its seed. `repeat` ends at the simulated time `until_s`.
 
-    def __init__(self, sim: Simulation, history: History, until_s: float) -> None:
+    While `is_deploying()`, it goes on beyond that time.
+    """
+
+    def __init__(
+        self,
+        sim: Simulation,
+        history: History,
+        until_s: float,
+        explain: Explain = explain_error,
+        is_deploying: Callable[[], bool] = lambda: False,
+    ) -> None:
         super().__init__(sim, history, sim.tape.stream("clients"))
         self._sim = sim
         self._until_s = until_s
+        self._explain = explain
+        self._is_deploying = is_deploying
 
     async def repeat(
         self, step: Callable[[], Awaitable[object]], *, count: int = 3, every_s: float = 0.5
     ) -> None:
-        """Run `count` concurrent loops of `await step()`, until the test's `time_s` is over.
+        """Run `count` concurrent loops of `await step()`, until the test's `time_s` and its deploy are over.
 
         Each loop pauses between its steps, for `every_s` seconds on average. Raises what a step raises.
         """
 
         async def loop() -> None:
-            while self._sim.now < self._until_s:
+            while self._sim.now < self._until_s or self._is_deploying():
                 await step()
                 await self._sim.run_for(self.random.uniform(0.0, 2.0 * every_s))
 
@@ -137,6 +149,6 @@ class Clients(BaseClients):
         node = self._sim.node(name)
 
         async def run() -> Outcome:
-            return await outcome_of(operation(node, *args))
+            return await outcome_of(operation(node, *args), self._explain)
 
         return await self._sim.start(name, run())

@@ -27,6 +27,7 @@ from quorate.jepsen_like.simulation.simulation import SQL
 from quorate.jepsen_like.simulation.state_limits import require_states
 
 from .mistakes import kinds_text, require_list
+from .rehearsal import upgrade_of
 from .reports import Reports, fail, hints, naming_seed, reasons
 from .trial import ARGUMENTS, Scenario, Trial, shrink_trial, try_seed
 
@@ -57,6 +58,8 @@ def sim_test(
     shrink_s: float = ...,
     fault_s: float | None = ...,
     require_hooks: bool = ...,
+    upgrade_to: Sequence[Any] | None = ...,
+    rollback: bool = ...,
 ) -> Callable[[Body], Callable[..., None]]: ...
 
 
@@ -78,6 +81,8 @@ def sim_test(
     shrink_s: float = 10.0,
     fault_s: float | None = None,
     require_hooks: bool = False,
+    upgrade_to: Sequence[Any] | None = None,
+    rollback: bool = True,
 ) -> Callable[..., object]:
     """Run an `async def` test in a simulated cluster under faults, for the seeds from 1 to `seeds`, or for those listed.
 
@@ -92,6 +97,10 @@ def sim_test(
     with faults of the whole cluster. pytest's summary names each hook that never ran. With `require_hooks`, that fails the test.
     The summary also shows the warnings of lost or doubled data, which fail nothing.
 
+    With `upgrade_to`, the exports of the next version, each seed also has a canary, a rolling deploy and, unless `rollback=False`,
+    a rollback. `node.version` is "1" with `exports`, and "2" with `upgrade_to`. A start that keeps failing, a dropped state,
+    or a call that the other version cannot take fails the seed.
+
     The first invalid seed ends the test. Its faults are shrunk for about `shrink_s` real seconds, and its report is kept.
     An unknown outcome fails the test, too. Raises `ConfigError` for invalid arguments. See `docs/testing.md`.
 
@@ -104,6 +113,7 @@ def sim_test(
     spec = replace(spec, aim="both", fault_s=fault_s)
     require_states(states, has_database=store == SQL)
     require_list("exports", exports)
+    upgrade = upgrade_of(upgrade_to, rollback)
     if goals is not None:
         require_list("goals", goals)
     if isinstance(faults, str):
@@ -138,9 +148,9 @@ def sim_test(
                 return function(*args, **fixtures, **{name: given[name] for name in given if name in named})
 
             failures = Exception, pytest.fail.Exception
-            scenario = Scenario(request.node.name, body, spec, exports, failures, states)
+            scenario = Scenario(request.node.name, body, spec, exports, failures, states, upgrade)
             search = _Search(request, scenario, shrink_s)
-            search.run(own_seeds, Goals(declared(function, *exports)), goals)
+            search.run(own_seeds, Goals(declared(function, *exports, *(upgrade_to or ()))), goals)
             if require_hooks:
                 search.require_hooks()
 

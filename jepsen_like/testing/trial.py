@@ -4,6 +4,7 @@ The seed and the plan of faults determine a trial completely, if the body keeps 
 does not depend on pytest.
 """
 
+import asyncio
 import traceback
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -12,6 +13,7 @@ from typing import Any
 
 from quorate.core import RealClock
 from quorate.jepsen_like.checkers import served_during
+from quorate.jepsen_like.coverage import Coverage
 from quorate.jepsen_like.goals import Goals
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.nemesis import Plan, shrink
@@ -25,11 +27,13 @@ from quorate.jepsen_like.verdict import Verdict, judge
 
 from .clients import Clients
 from .mistakes import Awaits, verdicts_in
+from .rehearsal import OLD_VERSION, Rehearsal, Upgrade
 from .table import check_tables, goals_of_tables
 
 ARGUMENTS: tuple[str, ...] = ("sim", "nemesis", "history", "clients")
 """What a body may name, and gets anew for each seed."""
 _MOMENT_S = 0.001
+_EARLY = "the test ended before its deploy did; `await clients.repeat(...)` lasts long enough"
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +49,7 @@ class Scenario:
     exports: Sequence[Any] = ()
     failures: tuple[type[BaseException], ...] = (Exception,)
     states: str | None = None
+    upgrade: Upgrade | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +78,8 @@ class Trial:
 def try_seed(scenario: Scenario, seed: int) -> Trial:
     """Run one seed. If its random faults prove nothing, repeat it with others, as a campaign does."""
     run = drive(replace(scenario.spec, seed=seed), partial(_TestBody, scenario))
-    return Trial(seed, run.body.spec.plan or (), run.record, run.goals, run.error, run.body.warnings)
+    record = run.body.with_deploy(run.record)
+    return Trial(seed, run.body.spec.plan or (), record, run.goals, run.error, run.body.warnings)
 
 
 def shrink_trial(scenario: Scenario, trial: Trial, limit_s: float) -> Trial | None:
@@ -108,17 +114,30 @@ class _TestBody(Body):
     def __init__(self, scenario: Scenario, spec: RunSpec) -> None:
         self.name, self.exports = scenario.name, scenario.exports
         self.states = scenario.states
-        plan = spec.random_faults(exports=self.exports) if spec.plan is None else spec.plan
+        exports = self.exports
+        if scenario.upgrade is not None:
+            self.version = OLD_VERSION
+            exports = (*exports, *scenario.upgrade.exports)
+        plan = spec.random_faults(exports=exports) if spec.plan is None else spec.plan
         self.spec = replace(spec, plan=plan, order="seeded" if spec.seed % 2 else "fifo")
         self.warnings: tuple[str, ...] = ()
         self._scenario = scenario
         self._awaits = Awaits()
         self._returned: Checked = [], []
         self._tables: list[Verdict] = []
+        self._rehearsal: Rehearsal | None = None
+        self._left_deploy = False  # the body has returned before the end of the deploy
 
     async def play(self, run: Run[Body]) -> None:
         sim, nemesis = run.sim, run.nemesis
-        clients = Clients(sim, run.history, sim.now + self.spec.time_s)
+        until_s = sim.now + self.spec.time_s
+        deploying = None
+        if self._scenario.upgrade is None:
+            clients = Clients(sim, run.history, until_s)
+        else:
+            rehearsal = self._rehearsal = Rehearsal(sim, self.exports, self._scenario.upgrade)
+            deploying = task = asyncio.create_task(rehearsal.run(self.spec.time_s), name="deploy")
+            clients = Clients(sim, run.history, until_s, rehearsal.explain, lambda: not task.done())
         self._awaits.watch("clients", clients, "call", "insist", "repeat")
         self._awaits.watch("nemesis", nemesis, "heal_all")
         faults = run.inject()
@@ -128,10 +147,15 @@ class _TestBody(Body):
             given = dict(zip(ARGUMENTS, (sim, nemesis, run.history, clients), strict=True))
             if (returned := await self._scenario.body(given)) is not None:
                 self._returned = verdicts_in(returned, "what a test returns")
+            if deploying is not None:
+                self._left_deploy = not deploying.done()
+                await deploying
             if self.spec.plan:
                 await nemesis.heal_all()
             await faults
         finally:
+            if deploying is not None:
+                deploying.cancel()
             self._tables = check_tables(sim.program)
             run.goals.add(*goals_of_tables(sim.program))
             self.warnings = tuple(
@@ -147,11 +171,21 @@ class _TestBody(Body):
         if forgotten := self._awaits.forgotten():
             verdicts.append(judge("await", forgotten, 1, "the calls of the test"))
         verdicts += [*returned, *(one for one in self._tables if one not in returned)]
+        if self._rehearsal is not None:
+            is_early = self._left_deploy and bool(run.history.pairs())
+            verdicts.append(self._rehearsal.verdict(run.error, [_EARLY] if is_early else []))
         if run.error is None and (doubts := unserved(run.history)):
             verdicts.append(judge("evidence", [], 0, "nothing was tested", doubts=doubts))
         elif run.error is None and self.spec.plan:
             verdicts.append(_evidence(run.history, run.faults))
         return verdicts, windows
+
+    def with_deploy(self, record: RunRecord) -> RunRecord:
+        """Return the record with the versions of the nodes, and the moves between them."""
+        if self._rehearsal is None:
+            return record
+        coverage = replace(record.coverage or Coverage(), version_moves=self._rehearsal.moves())
+        return replace(record, coverage=coverage, versions=tuple(self._rehearsal.rollout.records))
 
     def proves_nothing(self, record: RunRecord) -> bool:
         return [verdict.checker for verdict in record.verdicts if not verdict.valid] == ["evidence"]

@@ -1,4 +1,7 @@
-"""The deploy of a run: which starts of which nodes have the new version. The restarts are those that the faults cause. Pure."""
+"""The deploy of a run: which starts of which nodes have the new version. Pure.
+
+In `handoff`, the faults cause the restarts. Elsewhere, a `Rollout` does.
+"""
 
 from dataclasses import dataclass
 from typing import Self
@@ -6,17 +9,19 @@ from typing import Self
 from quorate.jepsen_like.simulation import Stream
 
 OLD, NEW = "", "2"  # `Node(version=...)`
+CANARY, ROLL, ROLLBACK = 1, 2, 3  # the starts from which these steps apply
 
 
 @dataclass(frozen=True, slots=True)
 class Deploy:
     """The `canary` is a position among the nodes, from 0 to 1. That node is new from its first start on.
 
-    If the deploy `rolls`, each other node is new from its second start on. No node returns to the old version.
+    If the deploy `rolls`, each other node is new from its second start on. If it `rolls_back`, all are old from their third.
     """
 
     canary: float | None = None
     rolls: bool = False
+    rolls_back: bool = False
 
     @classmethod
     def draw(cls, stream: Stream) -> Self:
@@ -26,5 +31,7 @@ class Deploy:
 
     def version_at(self, place: int, nodes: int, start: int) -> str:
         """Return the version at a `start`, from 1 on, of the node with this `place` among so many `nodes`."""
+        if self.rolls_back and start >= ROLLBACK:
+            return OLD
         is_canary = self.canary is not None and int(self.canary * nodes) == place
-        return NEW if is_canary or (self.rolls and start > 1) else OLD
+        return NEW if is_canary or (self.rolls and start >= ROLL) else OLD

@@ -1,6 +1,7 @@
 """The tutorial `testing.md` works as printed. Only the seed that finds the bug may be another one."""
 
 import re
+import shlex
 from pathlib import Path
 from typing import Any
 
@@ -36,6 +37,26 @@ def fails(reader: Reader, part: str, varying: str) -> str:
     return output
 
 
+def rehearse_the_deploy(reader: Reader) -> None:
+    command, shown = reader.left[0]
+    reader.left[0] = command.replace("path/to/the/clone", shlex.quote(str(ROOT))), shown
+    reader.type("next_room.py")
+    fails(reader, "--tb=short test_deploy.py", "was refused during")  # another step may meet it first
+    assert "1 passed" in reader.look("sed", lambda _: True)
+
+
+@pytest.mark.long
+@pytest.mark.timeout(300)
+def test_a_rehearsal_finds_the_new_argument_of_the_room(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PYTEST_ADDOPTS", "-p pytest_quorate --quorate-seed=1..2")
+    with reading(PAGE, tmp_path) as reader:
+        first = next(place for place, (command, _) in enumerate(reader.left) if "next_room.py" in command)
+        reader.left = reader.left[first : first + 3]
+        rehearse_the_deploy(reader)
+
+
 @pytest.mark.long
 @pytest.mark.timeout(600)
 @pytest.mark.nightly
@@ -49,6 +70,8 @@ def test_a_newcomer_finds_the_bug_of_the_bank_replays_it_and_fixes_it(
         assert wrong in reader.type("--quorate-seed")
         reader.look("sed", lambda _: True)
         reader.look("test_calm.py", lambda _: True)
+
+        rehearse_the_deploy(reader)
 
         fails(reader, "pytest -q test_poller.py", r"\d s  ")
         reader.look("sed", lambda _: True)
