@@ -53,7 +53,7 @@ GAUGES = {
     "responsive": "1 if the node's event loop has answered this scrape. If not, there are no other values.",
     "live": "0 if the node has failed and must be restarted.",
     "ready": "1 if the node has a session, is up to date, and is neither draining nor isolated.",
-    "isolated": "1 if no other node can reach the node, so that it gives up the objects that others call.",
+    "isolated": "1 if the nodes that serve cannot reach the node, so that it gives up the objects that others call.",
     "draining": "1 if the node hands its singletons over, and takes no others.",
     "loop_delay_seconds": "The longest delay of the event loop in about the last 10 s, sampled twice a second.",
     "memory_bytes": "The resident size of the operating system process.",

@@ -65,7 +65,7 @@ def health_of(
         why = "the node is draining: it hands its singletons over, and takes no others"
     elif singletons.isolated:
         why = (
-            "the node is isolated: it reaches the store, but no other node. Check its network and its address. "
+            "the node is isolated: it reaches the store, but not the nodes that serve. Check its network and its address. "
             'If the nodes are not meant to reach each other, set topology="none"'
         )
     elif is_replica(store) and (waited_s := store.commit_wait_s()) > 2 * timing.busy_ttl_s:

@@ -162,7 +162,7 @@ class Journal:
                 "draining", node, "it was told to stop" if now.stopping else "its program has set `draining`"
             )
         elif now.isolated and not before.isolated:
-            self._add("isolated", node, "it has a session, but no other node can reach it")
+            self._add("isolated", node, "it has a session, but the nodes that serve cannot reach it")
         elif before.isolated and not now.isolated:
             self._add("rejoined", node, "it has links again, or no other node could be called instead")
         elif now.cordoned != before.cordoned:

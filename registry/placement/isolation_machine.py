@@ -1,18 +1,26 @@
-"""Decides whether this node is isolated: it has its session, but no other node can reach it. Pure.
+"""Decides whether this node is isolated: it has its session, but its group cannot reach the group that serves. Pure.
 
-`singletons/isolation.py` has the protocol. The rules, with the store's `patience_s`:
+`singletons/isolation.py` has the protocol. A group is a set of members that links connect. The rules, with the store's `patience_s`:
 
-* A node becomes isolated when a complaint about it has stood for `patience_s`, while it has tried in vain to link with any node.
-  The count begins again if its loop was blocked, or if it has no session.
-* The last node that could take objects does not. Of the last two, the older one waits longer, so that the other one goes first. If all
-  have become isolated together, the oldest takes that back.
-* It is isolated until it has had links for `STEADY` times `patience_s`. That time doubles if it is soon isolated again.
+* The group with the most members that take objects ranks highest. `Rank` breaks ties, so that all members find the same order.
+* A node becomes isolated when a group that serves has outranked its own for `patience_s`. A group with which the topology allows
+  this node no link is left out, and so is one that gives way itself. The count begins again if its loop was blocked, or if
+  it has no session.
+* The last group that serves is never outranked. A node of 0.6.0 gives way only if it has no link, and whatever its rank. Of the last two
+  nodes, the older one therefore waits longer. If all have become isolated together, the highest group takes that back.
+* It is isolated until it has not been outranked for `STEADY` times `patience_s`. That time doubles if it is soon isolated again.
 """
 
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import dataclass
+from itertools import pairwise
 from math import inf
+from typing import NamedTuple
 
 from quorate.core import backoff_s
+from quorate.registry.records.capabilities import REACH_REPORTS
+from quorate.registry.records.members import Member
+from quorate.registry.records.reach import Reach
 
 STEADY = 2
 LONGEST_STEADY_S = 300.0
@@ -20,36 +28,108 @@ FORGET_S = 600.0  # without an isolation, before the next one counts as the firs
 SENIOR_PATIENCE = 2  # times as long
 
 
+class Rank(NamedTuple):
+    """That of a group. The first field that differs decides."""
+
+    takers: int  # members that take objects, or would if they were not isolated
+    unyielding: int  # those of `serving` that are too old to give way as a group
+    serving: int  # takers that are not isolated, so that an equal group does not take over
+    callers: int  # members that have reported, and their clients
+    seniority: float  # the oldest session of a taker, negated
+
+
 @dataclass(frozen=True, slots=True)
 class Situation:
-    """What a node knows at one moment.
+    """What a node knows at one moment."""
 
-    `rivals` counts the other members that take objects, and are not isolated. It is `senior` if no member that could take objects
-    has an older session. It `can_link` if its topology allows a link with any member.
-    """
+    outranked: bool  # by a group that serves
+    needed: bool = False  # no group serves, and its own ranks highest
+    senior: bool = False  # it is the older of the last two nodes that serve
 
-    accused: bool
-    linked: bool
-    can_link: bool
-    rivals: int
-    senior: bool
+
+def takes_objects(member: Member) -> bool:
+    return member.weight > 0 and bool(member.exports) and not member.draining and not member.cordoned
+
+
+def _serves(member: Member) -> bool:
+    return takes_objects(member) and not member.isolated
+
+
+def situation_of(
+    me: str,
+    linked: Collection[str],
+    members: Mapping[str, Member],
+    reports: Mapping[str, Reach],
+    may_link: Callable[[str], bool],
+) -> Situation:
+    """`members` are those that have a port, with `me`. `linked` are the nodes with which `me` has a link now."""
+    own, *others = _groups(me, linked, members, reports)
+    rank = _rank(own, reports)
+    rivals = [group for group in others if any(may_link(one.node) for one in group)]
+    ranks = [_rank(group, reports) for group in rivals]
+    serving = [one for one in members.values() if _serves(one)]
+    staying = {one.node for one in serving if not reports.get(one.node, Reach()).gives_way}
+    higher = [one for group, its in zip(rivals, ranks, strict=True) if its > rank for one in group]
+    return Situation(
+        outranked=any(one.node in staying for one in higher),
+        needed=not (rank.serving or higher or any(its.serving for its in ranks)),
+        senior=len(serving) == 2 and min(serving, key=lambda one: one.session).node == me,
+    )
+
+
+def _groups(
+    me: str, linked: Collection[str], members: Mapping[str, Member], reports: Mapping[str, Reach]
+) -> Iterator[list[Member]]:
+    """The groups, beginning with that of `me`."""
+    links = [(me, other) for other in linked]
+    links += [(one, other) for one in reports for other in reports[one].links if me not in (one, other)]
+    # The links among members that are too old to report are unknown. Assume that they have them.
+    silent = [name for name, one in members.items() if not one.can(REACH_REPORTS) and not one.isolated]
+    links += pairwise(silent)
+    neighbours: dict[str, list[str]] = {name: [] for name in (me, *members)}
+    for one, other in links:
+        if one in members and other in members:
+            neighbours[one].append(other)
+            neighbours[other].append(one)
+    seen: set[str] = set()
+    for first in neighbours:
+        group, pending = [], [first]
+        while pending:
+            if (name := pending.pop()) not in seen:
+                seen.add(name)
+                group.append(members[name])
+                pending += neighbours[name]
+        if group:
+            yield group
+
+
+def _rank(group: Collection[Member], reports: Mapping[str, Reach]) -> Rank:
+    takers = [one for one in group if takes_objects(one)]
+    serving = [one for one in group if _serves(one)]
+    return Rank(
+        takers=len(takers),
+        unyielding=sum(not one.can(REACH_REPORTS) for one in serving),
+        serving=len(serving),
+        callers=sum(1 + reports[one.node].clients for one in group if one.node in reports),
+        seniority=-min((one.session for one in takers), default=inf),
+    )
 
 
 class IsolationMachine:
-    """Call `look` several times within `patience_s`, while the node has a session, and is accused or `isolated`."""
+    """Call `look` several times within `patience_s`, while the node has a session, and reports its links or is `isolated`."""
 
     def __init__(self, patience_s: float) -> None:
         self.isolated = False
         self._patience_s = patience_s
         self._looked_at = -inf
-        self._alone_since = inf  # and accused
-        self._linked_since = inf
+        self._outranked_since = inf
+        self._clear_since = inf  # not outranked, while it is isolated
         self._ended_at = -inf  # the last isolation
         self._relapses = 0
 
     def look(self, found: Situation, now: float) -> None:
         if now - self._looked_at > self._patience_s / 2:
-            self._alone_since = inf
+            self._outranked_since = inf
         self._looked_at = now
         if self.isolated:
             self._maybe_end(found, now)
@@ -57,18 +137,13 @@ class IsolationMachine:
             self._maybe_begin(found, now)
 
     def _maybe_begin(self, found: Situation, now: float) -> None:
-        if found.linked or not (found.accused and found.can_link and found.rivals):
-            self._alone_since = inf
-            return
-        self._alone_since = min(self._alone_since, now)
-        patience_s = self._patience_s * (SENIOR_PATIENCE if found.senior and found.rivals == 1 else 1)
-        if now - self._alone_since >= patience_s:
-            self.isolated, self._linked_since = True, inf
+        self._outranked_since = min(self._outranked_since, now) if found.outranked else inf
+        if now - self._outranked_since >= self._patience_s * (SENIOR_PATIENCE if found.senior else 1):
+            self.isolated, self._clear_since = True, inf
             self._relapses = self._relapses + 1 if now - self._ended_at < FORGET_S else 0
 
     def _maybe_end(self, found: Situation, now: float) -> None:
-        self._linked_since = min(self._linked_since, now) if found.linked else inf
+        self._clear_since = inf if found.outranked else min(self._clear_since, now)
         steady_s = backoff_s(self._relapses, STEADY * self._patience_s, LONGEST_STEADY_S)
-        is_steady = now - self._linked_since >= steady_s
-        if is_steady or not found.can_link or (found.senior and not found.rivals):
-            self.isolated, self._alone_since, self._ended_at = False, inf, now
+        if found.needed or now - self._clear_since >= steady_s:
+            self.isolated, self._outranked_since, self._ended_at = False, inf, now

@@ -7,6 +7,7 @@ A capability may join `REQUIRED` once the last release states it.
 APPOINTMENTS = "appoint"  # it answers probes, and starts a partition that a caller has acquired for it
 EXODUS = "exodus"  # when it stops, it gives its partitions away without the leader
 ISOLATION = "isolate"  # it heeds the complaints of callers that cannot reach it
+REACH_REPORTS = "reach"  # it reports its links, and is isolated together with its group
 STATE_MOVES = "move"  # it follows `quorate states move`
 DECLARATIONS = "declare"  # it records what it exports, so that renames are noticed
 COUNT_ATTEMPTS = "count"  # it can be told how often a message of an outbox has failed
@@ -16,7 +17,7 @@ CREATIONS = "create"  # it starts a singleton whose want and owner were written 
 UNSTATED = frozenset({APPOINTMENTS, EXODUS, ISOLATION, STATE_MOVES, DECLARATIONS})
 """The capabilities of 0.4.0, whose record has no list of them."""
 
-OWN = UNSTATED | {IMPORTS, COUNT_ATTEMPTS, CREATIONS}
+OWN = UNSTATED | {REACH_REPORTS, IMPORTS, COUNT_ATTEMPTS, CREATIONS}
 REQUIRED = UNSTATED
 
 BARRED = "barred"

@@ -7,6 +7,7 @@
     rj/<name>  the record of a scheduler's job            durable; see `job_records.py`
     m/<node>   a member record                            in the session of that node
     mc/<node>  [pid] of a caller that cannot reach it     in the session of the caller; see `singletons/isolation.py`
+    ml/<node>  its links, while a member asks for them    in the session of that node; see `reach.py`
     mw/<node>  empty; its objects still work in a drain   in the session of that node; see `singletons/drain.py`
     mu/<node>  empty; it has no member record, but is new  in the session of that node; see `singletons/old_nodes.py`
     mt/<node>  what keeps failing on it                   in the session of that node; see `troubles.py`
@@ -62,6 +63,7 @@ RUNS = b"r/"
 SCHEDULED = b"rj/"
 MEMBERS = b"m/"
 COMPLAINTS = b"mc/"
+REACH = b"ml/"
 WORKING = b"mw/"
 UNLISTED = b"mu/"
 TROUBLES = b"mt/"

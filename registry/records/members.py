@@ -96,7 +96,7 @@ class Member:
 
     `may_hand_over`: False if none of its classes has `hand_over`, so that what it owns has no state but the saved one.
 
-    `isolated`: no other node can reach it (`singletons/isolation.py`). Only then does `keeps` list its loops and jobs.
+    `isolated`: the nodes that serve cannot reach it (`singletons/isolation.py`). Only then does `keeps` list its loops and jobs.
 
     `passes_on`: it may link with all nodes, and takes part in the ring of a large cluster (`groups/overlay.py`).
 

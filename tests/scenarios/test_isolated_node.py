@@ -111,7 +111,7 @@ class Cluster(Simulation):
         return [one for one in self.names if self.running(one) and self.node(one).singletons.isolated]
 
     def complaints(self):
-        return self.node("n1").store.peek_range(COMPLAINTS).value
+        return self.node(self.names[0]).store.peek_range(COMPLAINTS).value
 
     async def until(self, condition, within_s=WITHIN_S):
         ends_at = self.now + within_s
@@ -148,7 +148,7 @@ async def test_a_singleton_leaves_with_its_state_and_returns_after_the_heal(sim,
     assert await sim.call("n2", cut, "!") == f"{cut}!"
     assert sim.isolated() == [cut] and sim.owner(cut) != cut
     health = sim.node(cut).health()
-    assert health.live and not health.ready and "no other node" in health.why
+    assert health.live and not health.ready and "not the nodes that serve" in health.why
     assert [sim.short(one.node) for one in sim.node("n2").members() if one.isolated] == [cut]
     assert f"{sim.full(cut)} is isolated" in caplog.text
     assert 'topology="none"' in caplog.text and 'topology="none"' in health.why
@@ -216,16 +216,16 @@ async def test_loops_jobs_and_what_no_other_node_can_take_stay(sim):
 
 @pytest.mark.long
 @simulated(3)
-async def test_nothing_moves_for_the_complaint_of_a_node_that_is_cut_off_itself(sim):
+async def test_the_complaint_of_a_node_that_is_cut_off_itself_isolates_only_that_node(sim):
     await sim.boot_all()
     await sim.cut_off("n3")
     await asyncio.gather(sim.call_in_vain("n3", "n1"), sim.call_in_vain("n3", "n2"))
-    assert not sim.isolated() and [sim.owner(name) for name in sim.names] == list(sim.names)
+    assert sim.isolated() == ["n3"] and [sim.owner(name) for name in ("n1", "n2")] == ["n1", "n2"]
 
 
 @simulated(2)
-async def test_a_caller_that_reaches_nobody_and_runs_nothing_does_not_complain(sim):
-    await sim.boot_all(n2={"weight": 0})
+async def test_a_client_that_reaches_nobody_does_not_complain(sim):
+    await sim.boot_all(n2={"weight": 0, "topology": "hidden"})
     await sim.cut_off("n2")
     await sim.call_in_vain("n2", "n1")
     assert not sim.complaints() and not sim.isolated()
