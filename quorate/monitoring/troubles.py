@@ -19,7 +19,9 @@ from quorate.registry.records.state_events import WHY_DROPPED, Drop
 from quorate.registry.records.troubles import (
     CANCELLED,
     CRASH,
+    DEATH,
     DROP,
+    EXAMPLES,
     HANG,
     JOB,
     OUTBOX,
@@ -44,6 +46,7 @@ _TITLES = {
     HANG: "{} hangs",
     DROP: "a state of {of} was dropped ({method})",
     START: "{} does not start",
+    DEATH: "{} is held back, because its nodes die",
     REMINDER: "the reminder {} keeps failing",
     OUTBOX: "the outbox of {of} does not deliver {method}",
     JOB: "the job {} has failed or is late",
@@ -86,6 +89,11 @@ _CURES: dict[str, dict[str, str]] = {  # by the beginning of the brief error
     START: {
         "StateUnavailable": "The state store does not answer. `quorate health` says why.",
         "": "Fix __init__, upgrade or take_over, or roll the deploy back; the node's log has the traceback. The state is kept.",
+    },
+    DEATH: {
+        "": "Its start may end the process: look for a lack of memory, a crash in an extension, or os._exit. It is tried again "
+        "with growing delays. `quorate resume` tries it now, and `quorate pause` stops the tries. A singleton that only shared "
+        "those nodes soon runs again."
     },
     REMINDER: {
         "declared ": "The method has raised an error that it declares, so that run is not repeated. Set the reminder again if "
@@ -153,12 +161,14 @@ def _of_singletons(directory: Directory) -> Iterator[Trouble]:
             spec, failure = directory.spec(name), directory.failures.get(name)
             kind, why = OWNER, directory.why_nowhere(name)
             if why is None and failure is not None:
-                kind, why = START, failure.error
+                kind, why = DEATH if failure.deaths else START, failure.error
             if spec is None or why is None:
                 continue
             shown = [name]
             if is_partition(name):
-                shown = list(islice(directory.rosters.get(name, ()), 1)) if holds_singletons(name) else []
+                shown = (
+                    list(islice(directory.rosters.get(name, ()), EXAMPLES)) if holds_singletons(name) else []
+                )
             counts = (
                 len(shown),
                 len(names) > NAMES_LIMIT or is_partition(name),

@@ -7,6 +7,7 @@ from math import inf
 
 from quorate.consensus import Compare, KeyValue, Put, StoreError, unchanged
 from quorate.core import Pid
+from quorate.registry.records.deaths import NO_DEATHS, Row
 from quorate.registry.records.keys import CHECKPOINTS, HISTORIES
 from quorate.registry.records.recent import Recent
 from quorate.registry.records.singleton_records import (
@@ -108,9 +109,14 @@ class Histories:
         records = [HISTORIES + name, CHECKPOINTS + name]
         return [unchanged(key, revision_of(self._store.peek(key).value)) for key in records]
 
-    def put(self, name: bytes, history: History, fence: int, node: str | None) -> Put:
-        """Write `history`, with `fence` as the last ownership (0: the one that begins now), which may leave a state on `node`."""
-        later = History(fence, node, history.missing, history.forgotten, history.given_up)
+    def put(self, name: bytes, history: History, fence: int, node: str | None, row: Row | None = None) -> Put:
+        """Write `history`, with `fence` as the last ownership (0: the one that begins now), which may leave a state on `node`.
+
+        Without `row`, the stored deaths are kept until an ownership ends in order.
+        """
+        if row is None:
+            row = NO_DEATHS if node is None else self.stored(name).row
+        later = History(fence, node, history.missing, history.forgotten, history.given_up, row)
         return Put(HISTORIES + name, encode_history(self._site.codec, later))
 
     def put_checkpoint(self, name: bytes, fence: int, data: bytes) -> Put:

@@ -23,7 +23,7 @@ from quorate.registry.records.txn_groups import TxnGroups
 from quorate.registry.routing.transport import SingletonTransport
 
 from .choice import PlacementInput
-from .exclusions import Exclusions
+from .exclusions import Exclusions, while_held_back
 from .placement import Assign, Planner
 
 log = logging.getLogger("quorate.registry")
@@ -148,7 +148,9 @@ class Controller:
         """A singleton failed to start, or has started after all."""
         failure, want = self._directory.failures.get(name), self._directory.wants.get(name)
         member = self._directory.members.get(failure.node) if failure is not None else None
-        if want is not None and member is not None:
+        if failure is not None and failure.deaths:
+            self.changed(name)
+        elif want is not None and member is not None:
             node = member.node, member.creation
             self._exclusions.failed(name, want.revision, node, self._clock.monotonic())
             self.changed(name)
@@ -182,7 +184,10 @@ class Controller:
             return None
         node, revision = directory.places.get(name, (None, 0))
         own = directory.owners.get(name)
-        excluded = self._exclusions.of(name, want.revision, self._clock.monotonic())
+        starts = self._exclusions.of(name, want.revision, self._clock.monotonic())
+        excluded = self._alive(starts) if starts else ()
+        if own is None and not excluded and (failure := directory.failures.get(name)) and failure.deaths:
+            excluded = while_held_back(name, want, failure.deaths, directory.members.values())
         return PlacementInput(
             name=name,
             key=want.key,
@@ -192,7 +197,7 @@ class Controller:
             assigned=node,
             assigned_revision=revision,
             owner=own.node if own is not None else None,
-            excluded=self._alive(excluded) if excluded else (),
+            excluded=excluded,
             where=want.where,
             apart=want.apart,
             partition=is_partition(name),

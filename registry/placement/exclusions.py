@@ -5,13 +5,21 @@ time, up to `LONGEST_S`. A node that has restarted counts as a new one. A new sp
 class or pin, or a manual move) clears its exclusions.
 
 Each node builds this table from the start failures in the store, so it survives a change of the leader.
+
+A singleton that is held back is kept off all nodes but one, which separates it from its former neighbours (`records/deaths.py`).
 """
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from heapq import heappop, heappush
 
 from quorate.core import backoff_s
 from quorate.core.goals import reachable
+from quorate.registry.records.deaths import scattered
+from quorate.registry.records.members import Member
+from quorate.registry.records.singleton_records import SingletonSpec
+
+from .choice import version_order
 
 TRIES = 3
 FIRST_S = 120.0
@@ -71,3 +79,16 @@ class Exclusions:
             if recent := {node: one for node, one in nodes.items() if now < one.until + FORGET_S}:
                 self._records[name, revision] = recent
         return list(names)
+
+
+def while_held_back(
+    name: bytes, want: SingletonSpec, deaths: int, members: Iterable[Member]
+) -> tuple[str, ...]:
+    """The excluded nodes of a singleton that is held back. A pin and `apart` count for more."""
+    if want.pin is not None or want.apart is not None:
+        return ()
+    able = [one for one in members if one.takes(want.kind, want.where) and not one.gives_up(want.kind)]
+    versions = {one.node: version_order(one.labels.version) for one in able}
+    highest = max(versions.values(), default=())
+    chosen = scattered(name, deaths, (node for node, version in versions.items() if version == highest))
+    return tuple(node for node in sorted(versions) if node != chosen)

@@ -12,6 +12,7 @@ from sys import intern
 from quorate.consensus import VALUE_LIMIT_BYTES, Compare, KeyValue, Op, Put, unchanged
 from quorate.core import Codec, ConfigError, DecodeError, Pid, TooLarge, record
 
+from .deaths import NO_DEATHS, Death, Row
 from .keys import (
     ASSIGNMENTS,
     CHECKPOINTS,
@@ -140,6 +141,8 @@ class History:
 
     A state that is not listed was taken in, unless its entry was deleted without that. `given_up` has the latest fences of such
     entries, and all earlier ones are at most `forgotten`. A node that still has such a state sets it aside.
+
+    `row` has the last owners that have died (`deaths.py`). The methods leave it out, and `Histories.put` adds it again.
     """
 
     fence: int = 0
@@ -147,6 +150,7 @@ class History:
     missing: tuple[Missing, ...] = ()
     forgotten: int = 0
     given_up: tuple[int, ...] = ()
+    row: Row = NO_DEATHS
 
     def ended(self, base: int) -> "History":
         """The history after the last ownership has ended, when the checkpoint has the revision `base`."""
@@ -192,6 +196,7 @@ class StartFailure:
     `retry_s` seconds, unless it has failed (`Directory.has_failed`).
 
     With the spec of `revision`, it has been failing for `failing_s` seconds, and on the hosts in `tried`.
+    With `deaths`, it is held back, because so many of its nodes have died in a row.
     """
 
     node: str
@@ -201,6 +206,7 @@ class StartFailure:
     revision: int
     failing_s: float = 0.0
     tried: tuple[Pid, ...] = ()
+    deaths: int = 0
 
     @property
     def rest_s(self) -> float:
@@ -338,7 +344,12 @@ def encode_history(codec: Codec, history: History) -> bytes:
     """Earlier releases read four fields. For them, all states up to the last one that was given up are forgotten."""
     missing = [[one.fence, one.node, one.base, one.before] for one in history.missing]
     last = max((history.forgotten, *history.given_up))
-    later = [history.forgotten, list(history.given_up)] if history.given_up else []
+    row = history.row
+    later: list[object] = (
+        [history.forgotten, list(history.given_up)] if history.given_up or row.deaths else []
+    )
+    if row.deaths:
+        later.append([[list(one) for one in row.deaths], float(row.at), float(row.longest_s)])
     return codec.encode([history.fence, history.node, missing, last, *later])
 
 
@@ -350,10 +361,18 @@ def decode_history(codec: Codec, item: KeyValue | None) -> History:
         case [int(fence), (str() | None) as node, list(missing), int(last), *later]:
             found = tuple([_decode_missing(one, item) for one in missing])
             match later:
-                case [int(forgotten), list(given_up), *_]:
-                    return History(fence or item.mod_revision, node, found, forgotten, tuple(given_up))
+                case [int(forgotten), list(given_up), *more]:
+                    row = _decode_row(more)
+                    return History(fence or item.mod_revision, node, found, forgotten, tuple(given_up), row)
             return History(fence or item.mod_revision, node, found, last)
     raise _bad(item)
+
+
+def _decode_row(fields: list[object]) -> Row:
+    match fields:
+        case [[list(deaths), float(at), float(longest_s), *_], *_]:
+            return Row(tuple([Death(*one[:2]) for one in deaths]), at, longest_s)
+    return NO_DEATHS
 
 
 def _decode_missing(value: object, item: KeyValue) -> Missing:
@@ -365,6 +384,7 @@ def _decode_missing(value: object, item: KeyValue) -> Missing:
 
 def encode_failure(codec: Codec, failure: StartFailure) -> bytes:
     later = [failure.revision, float(failure.failing_s), failure.tried]
+    later += [failure.deaths] if failure.deaths else []
     return codec.encode([failure.node, failure.error, failure.tries, float(failure.retry_s), *later])
 
 
@@ -373,9 +393,10 @@ def decode_failure(codec: Codec, item: KeyValue) -> StartFailure:
     match codec.decode(item.value):
         case [str(node), str(error), int(tries), float(retry_s), *more]:
             match more:
-                case [int(revision), float(failing_s), (list() | tuple()) as tried, *_]:
+                case [int(revision), float(failing_s), (list() | tuple()) as tried, *later]:
                     hosts = tuple([one for one in tried if isinstance(one, Pid)])
-                    return StartFailure(node, error, tries, retry_s, revision, failing_s, hosts)
+                    deaths = later[0] if later and type(later[0]) is int else 0
+                    return StartFailure(node, error, tries, retry_s, revision, failing_s, hosts, deaths)
             return StartFailure(node, error, tries, retry_s, item.mod_revision)
     raise _bad(item)
 

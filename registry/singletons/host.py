@@ -28,6 +28,7 @@ from quorate.registry.routing.messages import (
 from quorate.registry.shards.shard import Shard
 from quorate.registry.shards.site import Site
 
+from .holds import Holds
 from .owner import ShardOwner
 from .ownership_machine import Phase
 from .transactions import Transactions
@@ -48,6 +49,7 @@ class Host:
         self.site = site
         self.keeper = Keeper(site, parking, start)
         self.transactions = Transactions(site.pid, site.codec, site.store, site.groups, self.keeper)
+        self.holds = Holds(site, self.keeper.histories)
         self.partitions = PartitionMachine(
             site.node.name,
             site.codec,

@@ -28,6 +28,7 @@ from quorate.registry.records.singleton_records import STEADY_S, Owner, OwnerRec
 
 FIRST_DELAY_S = 0.1
 MAX_DELAY_S = 5.0
+HELD_LOOK_S = 1.0  # between two looks at a singleton that is held back, which may be resumed
 LARGE_DELAY_S = 60.0  # before trying again to move a singleton whose state was too large ...
 LONGEST_DELAY_S = 1800.0  # ... which doubles up to this
 
@@ -40,7 +41,7 @@ class Effect:
 
 @record(frozen=True, slots=True)
 class Acquire(Effect):
-    """Become the owner, if there is none and the assignment has not changed. Then: `acquired` or `acquire_failed`."""
+    """Become the owner, if there is none and the assignment has not changed. Then: `acquired`, `acquire_failed` or `held_back`."""
 
     op: int
     session: int
@@ -310,6 +311,14 @@ class Ownership:
             return []
         self.phase = Phase.IDLE
         self._back_off(now)
+        return self._next(now)
+
+    def held_back(self, op: int, wait_s: float, now: float) -> list[Effect]:
+        """`Acquire` was not tried, because the singleton has to wait (`holds.py`)."""
+        if self.phase is not Phase.ACQUIRING or op != self._op:
+            return []
+        self.phase = Phase.IDLE
+        self._not_before = now + min(max(wait_s, FIRST_DELAY_S), HELD_LOOK_S)
         return self._next(now)
 
     def process_started(self, fence: int, now: float) -> list[Effect]:

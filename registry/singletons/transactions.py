@@ -23,6 +23,7 @@ from quorate.registry.custody.keeper import Keeper
 from quorate.registry.custody.machine import after_release
 from quorate.registry.custody.tenure import Tenure
 from quorate.registry.placement.referrals import Referral
+from quorate.registry.records.deaths import NO_DEATHS, Row
 from quorate.registry.records.keys import ASSIGNMENTS, CHECKPOINTS, FAILURES, HISTORIES, OWNERS
 from quorate.registry.records.singleton_records import (
     CHECKPOINT_BYTES,
@@ -51,19 +52,21 @@ class Transactions:
         self._parking = keeper.parking
         self._histories = keeper.histories
 
-    async def acquire(self, name: bytes, session: int, assigned_revision: int) -> Answer:
+    async def acquire(self, name: bytes, session: int, assigned_revision: int, row: Row) -> Answer:
         """Become the owner, if there is none and the assignment has not changed."""
-        guards, then = self.acquisition(name, self._pid, session, assigned_revision)
+        guards, then = self.acquisition(name, self._pid, session, assigned_revision, row)
         result = await self._groups.txn(session, guards, then, [Get(OWNERS + name)], timeout_s=ACQUIRE_S)
         return self._read(result.results[0]), result.revision
 
-    def acquisition(self, name: bytes, host: Pid, session: int, assigned_revision: int) -> Guarded:
+    def acquisition(
+        self, name: bytes, host: Pid, session: int, assigned_revision: int, row: Row = NO_DEATHS
+    ) -> Guarded:
         """The guards and the operations of `acquire`, for any host."""
         histories = self._histories
         assigned = unchanged(ASSIGNMENTS + name, assigned_revision)
         guards = [absent(OWNERS + name), assigned, *histories.as_known(name)]
         ended = histories.of(name).ended(revision_of(histories.checkpoint(name)))
-        return guards, [self._put_owner(name, host, session), histories.put(name, ended, 0, host.node)]
+        return guards, [self._put_owner(name, host, session), histories.put(name, ended, 0, host.node, row)]
 
     async def commit(self, tenure: Tenure, data: bytes, target: Pid, session: int, attempt: int) -> Answer:
         """Make `target` the owner, with the state that was handed over, unless the target's session has ended.

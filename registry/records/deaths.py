@@ -1,0 +1,75 @@
+"""Decides when a shard is held back, because its nodes die soon after its start. Pure.
+
+A start that ends its process, as a lack of memory does, cannot report that. Without a limit, it would kill one node after another.
+So the node that takes a lost shard over notes the loss in the shard's history, which it writes anyway. Other starts note nothing.
+
+* A loss begins a row. The next one continues the row only if it comes soon after the takeover.
+* A node that is a member again without a restart was only cut off, so that loss does not count.
+* From `HELD_AFTER` deaths on, the shard waits before each start, three times as long after each further death.
+* Its neighbours have died as often. So each waits for a different time, and goes to a node of its own choice. A killer lives about equally
+  long each time. If a shard that was held back has lived longer than ever, another one is to blame, and its delay does not grow.
+
+Times are those of the wall clocks of different nodes. A wrong clock can only make a shard wait needlessly, or not at all.
+"""
+
+from collections.abc import Callable, Iterable
+from typing import NamedTuple
+
+from quorate.hashing import hash64
+
+HELD_AFTER = 3
+FIRST_S = 4.5  # the longest wait after the third death
+LONGEST_S = 600.0
+GROWTH = 3
+MARGIN_S = 1.0  # by which the lives of a killer may differ
+KEPT = 12  # deaths in a row; the delay has stopped growing by then
+
+
+class Death(NamedTuple):
+    """The session of `node` has ended while it had the ownership `fence`."""
+
+    node: str
+    fence: int
+
+
+class Row(NamedTuple):
+    """The deaths in a row of a shard's owners. `at` is the time of the last death, or of the takeover if one has followed.
+
+    `longest_s` is the longest time from a takeover until the next death was noticed.
+    """
+
+    deaths: tuple[Death, ...] = ()
+    at: float = 0.0
+    longest_s: float = 0.0
+
+    def after(self, death: Death, now: float, soon_s: float) -> "Row":
+        """The row with the loss of the last owner, which it may contain already."""
+        if death in self.deaths:
+            return self
+        lived_s = now - self.at
+        if not self.deaths or lived_s > soon_s:
+            return Row((death,), now)
+        is_bystander = len(self.deaths) >= HELD_AFTER and lived_s > self.longest_s + MARGIN_S
+        earlier = self.deaths[:-1] if is_bystander else self.deaths
+        return Row((*earlier, death)[-KEPT:], now, max(self.longest_s, lived_s))
+
+    def without(self, has_survived: Callable[[Death], bool]) -> "Row":
+        return self._replace(deaths=tuple(one for one in self.deaths if not has_survived(one)))
+
+    def wait_s(self, name: bytes, now: float) -> float:
+        """For how much longer the shard is held back."""
+        count = len(self.deaths)
+        if count < HELD_AFTER:
+            return 0.0
+        part = 0.25 + 0.75 * (hash64(b"%d %s" % (count, name)) % 1000) / 1000
+        delay_s = part * min(FIRST_S * GROWTH ** (count - HELD_AFTER), LONGEST_S)
+        left_s = self.at + delay_s - now
+        return max(0.0, left_s) if left_s <= delay_s + MARGIN_S else 0.0
+
+
+NO_DEATHS = Row()
+
+
+def scattered(name: bytes, deaths: int, nodes: Iterable[str]) -> str | None:
+    """The node for the next start of a shard that is held back. It is unrelated to that of the last start, and of other shards."""
+    return max(nodes, key=lambda node: hash64(b"%d %s %s" % (deaths, name, node.encode())), default=None)

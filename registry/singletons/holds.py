@@ -1,0 +1,87 @@
+"""Holds a shard back whose nodes keep dying: the shell of `records/deaths.py`.
+
+The node to which the shard is assigned waits before it becomes the owner. It says why in a `StartFailure`, so operators and callers see it.
+A write of the singleton's spec, as by `quorate resume`, ends the wait. Partitions of entities are never held back: they run only for callers.
+"""
+
+from quorate.consensus import Put, absent
+from quorate.core.goals import reachable
+from quorate.registry.custody.histories import Histories
+from quorate.registry.records.deaths import NO_DEATHS, Death, Row
+from quorate.registry.records.keys import FAILURES, HISTORIES, OWNERS, holds_singletons, is_partition
+from quorate.registry.records.singleton_records import STEADY_S, StartFailure, decode_failure, encode_failure
+from quorate.registry.shards.lease import revision_of
+from quorate.registry.shards.site import Site
+
+NOTICED_S = 20.0  # at most, from a death until the end of its session
+
+
+class Holds:
+    """All methods are about a shard without an owner."""
+
+    def __init__(self, site: Site, histories: Histories) -> None:
+        self._site = site
+        self._histories = histories
+
+    def at_takeover(self, name: bytes) -> Row:
+        """What an ownership that begins now notes in the history."""
+        row = self._row(name).without(self._has_survived)
+        return row._replace(at=self._site.clock.wall()) if row.deaths else NO_DEATHS
+
+    def wait_s(self, name: bytes) -> float:
+        """For how much longer the shard is held back."""
+        wait_s = self._row(name).without(self._has_survived).wait_s(name, self._site.clock.wall())
+        return 0.0 if not wait_s or self._is_resumed(name) else wait_s
+
+    async def announce(self, name: bytes, session: int, wait_s: float) -> None:
+        """Store the last death, and why the shard waits, unless that is done. Raises `StoreError`."""
+        site, histories = self._site, self._histories
+        row, history = self._row(name), histories.stored(name)
+        deaths = len(row.without(self._has_survived).deaths)
+        item = site.store.peek(FAILURES + name).value
+        is_stored = row == history.row
+        if is_stored and item is not None and decode_failure(site.codec, item).deaths == deaths:
+            return
+        reachable("singletons: a shard is held back, because its nodes die")
+        error = f"held back: its node has died {deaths} times in a row, soon after its start"
+        revision = self._revision(name)
+        failure = StartFailure(site.node.name, error, deaths, wait_s, revision, deaths=deaths)
+        then = [Put(FAILURES + name, encode_failure(site.codec, failure), session)]
+        if not is_stored:
+            then.append(histories.put(name, history, history.fence, history.node, row))
+        guards = [absent(OWNERS + name), *histories.as_known(name)]
+        if (await site.groups.txn(session, guards, then)).succeeded:
+            text = f"holding back %s after {deaths} deaths of nodes in a row, soon after the start; `quorate resume` tries now"
+            site.report(text, name, history.fence)
+
+    def _row(self, name: bytes) -> Row:
+        if is_partition(name) and not holds_singletons(name):
+            return NO_DEATHS
+        site, history = self._site, self._histories.stored(name)
+        if history.node is None:
+            return NO_DEATHS
+        death = Death(history.node, history.fence)
+        if death not in history.row.deaths and self._was_outage(death):
+            return NO_DEATHS
+        soon_s = STEADY_S + min(site.store.session.valid_for_s(), NOTICED_S)
+        return history.row.after(death, site.clock.wall(), soon_s)
+
+    def _has_survived(self, death: Death) -> bool:
+        member = self._site.directory.members.get(death.node)
+        return member is not None and 0 < member.since <= death.fence
+
+    def _was_outage(self, death: Death) -> bool:
+        """Whether this node has lost a session too, without a restart, since that ownership began."""
+        site = self._site
+        return death.fence < site.store.session.id and self._has_survived(Death(site.node.name, death.fence))
+
+    def _is_resumed(self, name: bytes) -> bool:
+        history = self._histories.stored(name)
+        is_stored = Death(history.node or "", history.fence) in history.row.deaths
+        return is_stored and self._revision(name) > revision_of(self._site.store.peek(HISTORIES + name).value)
+
+    def _revision(self, name: bytes) -> int:
+        """The last write of the shard's spec, or of that of a singleton in it."""
+        directory = self._site.directory
+        specs = map(directory.spec, (name, *directory.rosters.get(name, ())))
+        return max((spec.revision for spec in specs if spec is not None), default=0)

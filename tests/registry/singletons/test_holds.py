@@ -1,0 +1,139 @@
+"""An object whose nodes die soon after its start is named, and held back."""
+
+import pytest
+
+import quorate
+from benchmarks.rows.deaths import count_kills
+from quorate.jepsen_like import Simulation, simulate
+from quorate.monitoring.troubles import list_troubles
+from tests.quorate.blocking.programs import Programs, until
+
+
+def report_class(starts, *, is_partitioned=False):
+    class Report(quorate.Singleton, name="report"):
+        partitioned = is_partitioned
+
+        def take_over(self, state):
+            starts.append(self.pid.node)
+
+    return Report
+
+
+async def next_start(sim, starts):
+    """Returns the node, and how long that took."""
+    began = sim.now
+    while not starts:
+        assert sim.now < began + 60
+        await sim.run_for(0.1)
+    return sim.short(starts.pop()), sim.now - began
+
+
+def held_back(node):
+    troubles = list_troubles(node.store, node.singletons.survey.directory, None)
+    return [one["names"] for one in troubles if one["kind"] == "death"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_partitioned", [False, True])
+def test_it_is_named_until_it_is_resumed_even_on_the_only_node(is_partitioned, caplog):
+    starts = []
+    kind = report_class(starts, is_partitioned=is_partitioned)
+
+    async def main():
+        async with Simulation(seed=1, nodes=1, store="sql", exports=[kind]) as sim:
+            await sim.node("n1").singleton(quorate.Name(kind, "report"))
+            for _ in range(6):
+                await next_start(sim, starts)
+                sim.kill("n1")
+                sim.restart("n1")
+            await sim.run_for(20)
+            assert not starts
+            assert held_back(sim.node("n1")) == [["report"]]
+            await sim.node("n1").singletons.resume("report")
+            assert (await next_start(sim, starts))[1] < 2
+            await sim.run_for(1)
+            assert held_back(sim.node("n1")) == []
+
+    simulate(main)
+    assert "holding back" in caplog.text
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_outage", [False, True])
+def test_nodes_that_are_only_cut_off_do_not_count(is_outage, caplog):
+    starts = []
+    kind = report_class(starts)
+
+    async def main():
+        async with Simulation(seed=1, nodes=3, exports=[kind]) as sim:
+            await sim.node("n1").singleton(quorate.Name(kind, "report"))
+            for _ in range(5):
+                owner, _ = await next_start(sim, starts)
+                await sim.run_for(2)
+                for name in sim.names if is_outage else [owner]:
+                    sim.isolate(name)
+                await sim.run_for(6)
+                sim.heal()
+            await next_start(sim, starts)
+
+    simulate(main)
+    assert "holding back" not in caplog.text
+
+
+@pytest.mark.long
+def test_it_kills_at_most_seven_nodes_in_90_s():
+    assert 3 < count_kills() <= 7
+
+
+WORKER = """
+import asyncio, logging, os, quorate
+from quorate.monitoring.troubles import list_troubles
+from tools import say
+
+@quorate.only_one("thumbnails")
+async def thumbnails(own):
+    while not os.path.exists("poisoned"):
+        await asyncio.sleep(0.02)
+    os._exit(1)
+
+class Room(quorate.Singleton, name="room"):
+    def ping(self):
+        pass
+
+async def main():
+    async with quorate.Node(store="sqlite://quorate.db", exports=[thumbnails, Room]) as node:
+        await node.ready()
+        rooms = [await node.singleton(quorate.Name(Room, number)) for number in range(10)]
+        say("ready")
+        while True:
+            try:
+                await asyncio.gather(*(room.call(Room.ping) for room in rooms))
+            except quorate.QuorateError:
+                pass
+            else:
+                for one in list_troubles(node.store, node.singletons.survey.directory, None):
+                    say("all rooms answer, beside", one["kind"], one["names"], one["failures"])
+            await asyncio.sleep(0.1)
+
+logging.basicConfig()
+asyncio.run(main())
+"""
+
+
+@pytest.mark.long
+def test_real_workers_serve_their_other_objects_beside_a_loop_that_ends_its_process(tmp_path):
+    with Programs(tmp_path) as programs:
+        programs.write(worker=WORKER)
+        workers = [programs.start("worker.py") for _ in range(3)]
+        for worker in workers:
+            worker.says("ready")
+        (tmp_path / "poisoned").touch()
+
+        def has_calmed_down():
+            alive = [one for one in workers if one.poll() is None]
+            workers.extend(programs.start("worker.py") for _ in range(3 - len(alive)))
+            return any("all rooms answer, beside death ['thumbnails'] 5" in one.output() for one in alive)
+
+        until(has_calmed_down, lambda: "\n".join(one.output()[-1000:] for one in workers))
+        assert len(workers) - 3 <= 8
+        assert any("holding back the singleton 'thumbnails'" in one.output() for one in workers)
