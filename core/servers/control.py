@@ -133,6 +133,7 @@ class ProcessControl:
         "cell",
         "cut_off",
         "dependents",
+        "ended_by_message",
         "handled",
         "kept",
         "last_task",
@@ -148,6 +149,7 @@ class ProcessControl:
     def __init__(self, cell: Controlled) -> None:
         self.cut_off = False  # the gate has ended a message in the middle. Reentrant calls do not count
         self.dependents: Dependents | None = None  # what the process has started, if it is gated
+        self.ended_by_message = False  # a message from another process has raised, and so ended this one
         self.handled = 0  # the messages that the process has started to handle
         self.kept = False  # in use outside the process, so it must not be dropped
         self.last_task: Callable[[object], LastTask | None] | None = None  # gets the exit reason, once

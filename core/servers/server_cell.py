@@ -459,6 +459,8 @@ class ServerCell(Cell):
         method = self.server._quorate_methods.get(item.method) if type(item) is Request else None
         where = Circumstances(self.pid, self.label, self.state != ALIVE, self.reason, gate_open, frames)
         outcome = outcome_of(error, item, method, where)
+        if self.control is not None and (outcome.crashed or outcome.ends) and self.state == ALIVE:
+            self.control.ended_by_message = type(item) not in (Continue, IdleTimeout)
         if outcome.crashed:
             self._crash(item, error)
         elif type(item) is Request and item.caller is None and outcome.answer is not None:

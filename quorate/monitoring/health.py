@@ -24,7 +24,8 @@ class Health:
 
     It is `ready` while it has a session, its copy of the store is current, and it is neither draining nor isolated, whichever node
     leads. With `states="voters"`, a node that keeps the log also needs a current replica of the states. With
-    a database as `store` or `states`, the node must be able to write to it.
+    a database as `store` or `states`, the node must be able to write to it. A node is not ready while a class fails on it
+    that nodes of an older `version` can start.
     """
 
     live: bool
@@ -73,7 +74,7 @@ def health_of(
     elif isinstance(store, SqlStore) and (refusal := store.why_no_writes()):
         why = refusal
     else:
-        why = _why_behind(store, timing) or singletons.why_no_states()
+        why = _why_behind(store, timing) or singletons.why_no_states() or singletons.why_worse_than_older()
     if not why and states is not None:
         why = states.why_not_current()
     return Health(live=True, ready=not why, why=why)

@@ -29,6 +29,7 @@ from quorate.registry.records.troubles import (
     REMINDER,
     REPEATED,
     START,
+    UNFIT,
     Failure,
     Trouble,
     decode_troubles,
@@ -46,6 +47,7 @@ _TITLES = {
     HANG: "{} hangs",
     DROP: "a state of {of} was dropped ({method})",
     START: "{} does not start",
+    UNFIT: "{} cannot work on some nodes",
     DEATH: "{} is held back, because its nodes die",
     REMINDER: "the reminder {} keeps failing",
     OUTBOX: "the outbox of {of} does not deliver {method}",
@@ -89,6 +91,10 @@ _CURES: dict[str, dict[str, str]] = {  # by the beginning of the brief error
     START: {
         "StateUnavailable": "The state store does not answer. `quorate health` says why.",
         "": "Fix __init__, upgrade or take_over, or roll the deploy back; the node's log has the traceback. The state is kept.",
+    },
+    UNFIT: {
+        "": "Other nodes run the class, if they can. The node's log has the error: look for a missing mount or secret, or roll "
+        "the deploy back. The node is tried again after two minutes to an hour, or when it restarts."
     },
     DEATH: {
         "": "Its start may end the process: look for a lack of memory, a crash in an extension, or os._exit. It is tried again "
@@ -150,9 +156,16 @@ def list_troubles(store: Store, directory: Directory, jobs: JobCounts | None) ->
         add(decode_troubles(item.value), item.key.removeprefix(TROUBLES).decode(errors="replace"))
     for entry in decode_drops(store.peek(DROPS).value):
         add([entry.trouble], entry.node)
+    for member in directory.members.values():
+        add(map(_of_unfit_class, sorted(member.unfit)), member.node)
     add(_of_singletons(directory))
     add(_of_job(directory, one) for one in (jobs.troubled if jobs else ()))
     return [_described(one, nodes.get(key, [])) for key, one in islice(found.items(), LISTED)]
+
+
+def _of_unfit_class(kind: str) -> Trouble:
+    failure = Failure.stored("several of its objects do not start")
+    return Trouble(UNFIT, kind, "", [], False, REPEATED, True, REPEATED, 0.0, 0.0, *failure)
 
 
 def _of_singletons(directory: Directory) -> Iterator[Trouble]:

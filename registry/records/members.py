@@ -105,6 +105,8 @@ class Member:
     `hostname` and `process_id` are those of the operating system, only for display. Nodes of 0.4.0 and simulated nodes have none.
 
     `class_versions`: the exported classes that have a `state_version`, with that.
+
+    `unfit`: the classes whose objects do not start on this node (`shards/fitness.py`).
     """
 
     node: str
@@ -130,6 +132,7 @@ class Member:
     hostname: str = ""
     process_id: int = 0
     class_versions: frozenset[tuple[str, int]] = frozenset()
+    unfit: frozenset[str] = frozenset()
     revision: int = field(default=0, compare=False)  # of its record
 
     def can(self, capability: str) -> bool:
@@ -160,8 +163,8 @@ class Member:
         return self.weight > 0 and kind in self.exports and where.admits(self.labels)
 
     def gives_up(self, kind: str) -> bool:
-        """Whether singletons of this class should run on another node, because their callers cannot reach this one."""
-        return self.isolated and kind not in self.keeps
+        """Whether singletons of this class should run on another node, because their callers cannot reach this one, or they fail here."""
+        return (self.isolated and kind not in self.keeps) or kind in self.unfit
 
     def why_not(self, kind: str, where: Where) -> str | None:
         """Why this node does not suit such a singleton, to be put after its name; None if it does."""
@@ -189,7 +192,8 @@ def encode_member(codec: Codec, member: Member) -> bytes:
     later += [member.states_version, member.library, member.has_states, member.may_hand_over]
     later += [member.isolated, sorted(member.keeps)]
     later += [member.passes_on, sorted(member.capabilities), member.hostname, member.process_id]
-    later += [dict(sorted(member.class_versions))] if member.class_versions else []
+    later += [dict(sorted(member.class_versions))] if member.class_versions or member.unfit else []
+    later += [sorted(member.unfit)] if member.unfit else []
     return codec.encode([member.node, member.creation, member.host, weight, member.draining, exports, *later])
 
 
@@ -220,6 +224,7 @@ def decode_member(codec: Codec, item: KeyValue) -> Member:
             cordoned, stopping = more[6:7] == [True], more[7:8] == [True]
             keeps = more[13] if len(more) > 13 and isinstance(more[13], list) else []
             versions = more[18] if len(more) > 18 and isinstance(more[18], dict) else {}
+            unfit = more[19] if len(more) > 19 and isinstance(more[19], list) else []
             if len(more) > 15 and isinstance(more[15], list):
                 capabilities = frozenset(map(str, more[15]))
             else:
@@ -248,6 +253,7 @@ def decode_member(codec: Codec, item: KeyValue) -> Member:
                 more[16] if len(more) > 16 and type(more[16]) is str else "",
                 more[17] if len(more) > 17 and type(more[17]) is int else 0,
                 frozenset((str(kind), one) for kind, one in versions.items() if type(one) is int),
+                frozenset(map(str, unfit)),
                 item.mod_revision,
             )
     raise DecodeError(f"{item.key!r} does not hold a member record")

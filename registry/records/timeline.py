@@ -25,6 +25,7 @@ class Reason(StrEnum):
     PINNED = "an operator or the program pinned it there"
     DRAINED = "{} is draining"
     ISOLATED = "no other node can reach {}"
+    UNFIT = "objects of its class do not start on {}"
     UNSUITED = "{} no longer meets its conditions"
     BALANCED = "the load was rebalanced"
     RENEWED = "a move was called off, so it continues with a new fence"
@@ -139,7 +140,7 @@ class Timeline:
         if member is None or member.draining:
             return Reason.DRAINED
         if want is not None and member.gives_up(want.kind):
-            return Reason.ISOLATED
+            return Reason.UNFIT if want.kind in member.unfit else Reason.ISOLATED
         if want is not None and want.pin == own.node:
             return Reason.PINNED
         return Reason.BALANCED if want is None or member.suits(want.kind, want.where) else Reason.UNSUITED

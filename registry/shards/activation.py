@@ -120,7 +120,8 @@ class Merging(Protocol):
 class Activation:
     """A node may have hundreds of thousands, so each has few objects for the garbage collector.
 
-    `record` has its checkpoints. `error` says why it has failed to start, or what its `run` has raised.
+    `record` has its checkpoints. `error` says why it has failed to start, or which error of its own work has ended it: of `run`, a task
+    or `handle_continue`.
     """
 
     __slots__ = (
@@ -695,8 +696,7 @@ class Activation:
         if self.stage is Stage.REFUSING:
             self.error = "it has retired in take_over"
         elif self.error is None:
-            failure = None if self.runtime is None else self.runtime.failure
-            self.error = reason if self.stage is Stage.STARTING else failure
+            self.error = reason if self.stage is Stage.STARTING else self._own_error(reason)
         if self.shard.site.listener is not None:
             self.shard.site.listener.stops(self, reason)
         if not self.shard.lease.valid():
@@ -719,6 +719,19 @@ class Activation:
         self.shard.gone(self)
         if self.control is not None:
             self.control.cell.drop_mailbox()
+
+    def _own_error(self, reason: object) -> object:
+        """Why it has exited, unless a message or the cluster has caused that."""
+        if self.runtime is None or self.control is None:
+            return None
+        if self.runtime.failure is not None:
+            return self.runtime.failure
+        is_own = self.stage is Stage.RUNNING and not self.control.ended_by_message and self.merging is None
+        return (
+            reason
+            if is_own and isinstance(reason, Exception) and not isinstance(reason, QuorateError)
+            else None
+        )
 
     def _drops_state(self) -> bool:
         """Whether its memory may have changes that `hand_over` would have kept."""

@@ -171,6 +171,7 @@ class OnDemand(Keys):
         return shard.activate(key, fence)[0]
 
     def began(self, activation: Activation) -> None:
+        self.shard.started_well()
         if activation.key in self._sleepers.by_key:
             self._sleepers.began(activation.key)
 
@@ -183,6 +184,7 @@ class OnDemand(Keys):
         self._fences.stopped(key, activation.fence, tidy=shard.is_open)
         if activation.stage is Stage.FAILED and not shard.over and shard.lease.valid():
             reachable("entities: a start has failed")
+            shard.start_failed(activation)
             text = f"{activation} does not start on {shard.site.node.name}: {failure_text(error)}"
             deletions = (
                 one.number for one in shard.waiting.get(key, ()) if one.request.method in (DELETE, IMPORT)

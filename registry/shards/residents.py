@@ -55,6 +55,7 @@ class Failing:
     exits: int = 0
     tries: int = 0
     error: str = ""
+    after_start: bool = False  # the last failure came from its own work, after `take_over`
     timer: Timer | None = None  # until the next start
 
     @property
@@ -68,7 +69,7 @@ class Residents(Keys):
         self._site = shard.site
         self._fences = Fences(shard.lease, self.opened)
         self._created: dict[bytes, int] = {}  # of those that run: the revision at which the name was added
-        self._began_at: dict[bytes, float] = {}  # of those that have a `run`
+        self._began_at: dict[bytes, float] = {}
         self._failing: dict[bytes, Failing] = {}
         self._busy: set[bytes] = set()  # names that wait for the store, and are settled afterwards
 
@@ -189,17 +190,20 @@ class Residents(Keys):
     def began(self, activation: Activation) -> None:
         key = activation.key
         tidy_jobs(activation)
-        if self.shard.description.runs:  # `run` may fail again
-            self._began_at.setdefault(key, self._site.now())
-        else:
-            self._started_well(key)
-        if key in self._failing or self._has_record(key):
+        self._began_at.setdefault(key, self._site.now())
+        failing = self._failing.get(key)
+        if not (self.shard.description.runs or (failing is not None and failing.after_start)):
+            self._started_well(key)  # otherwise its own work may fail again
+        elif failing is None:
+            self.shard.started_well()
+        if failing is not None or self._has_record(key):
             self._site.clock.call_later(STEADY_S, self._is_steady, activation)
 
     def _has_record(self, key: bytes) -> bool:
         return self._site.store.peek(FAILURES + key).value is not None
 
     def _started_well(self, key: bytes) -> None:
+        self.shard.started_well()
         if (failing := self._failing.get(key)) is not None:
             failing.tries, failing.error = 0, ""
         if self._has_record(key):
@@ -231,6 +235,8 @@ class Residents(Keys):
         """Record a failure to start, and log it if it is new."""
         site, error, before = self._site, activation.error, failing.error
         failing.tries, failing.error = failing.tries + 1, failure_text(error)
+        failing.after_start = activation.stage is not Stage.FAILED
+        self.shard.start_failed(activation)
         if failing.error != before:
             trace = error if isinstance(error, Exception) else None
             text = "%s did not start: %s (it will be retried)"

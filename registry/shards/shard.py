@@ -21,7 +21,7 @@ from itertools import islice
 from math import inf
 from typing import TYPE_CHECKING, Any, Protocol
 
-from quorate.consensus import Compare, Op
+from quorate.consensus import Compare, Op, StoreError
 from quorate.core import (
     CalleeExited,
     Caller,
@@ -42,7 +42,8 @@ from quorate.registry.description import description_of
 from quorate.registry.due.delivery import Deliveries, Due
 from quorate.registry.due.reminder import Reminder
 from quorate.registry.due.waker import WAKE, Wake, Waker
-from quorate.registry.logs import log_about
+from quorate.registry.errors import ClaimLost, StaleFence, StateUnavailable
+from quorate.registry.logs import failure_text, log_about
 from quorate.registry.objects.runtime import runtime_of
 from quorate.registry.objects.singleton import Singleton
 from quorate.registry.records.keys import STORED, decode_name
@@ -889,6 +890,7 @@ class Shard:
     def activate(self, key: bytes, fence: int) -> tuple[Activation, "asyncio.Future[Any] | None"]:
         """Start an activation, and give it the messages that wait. Also returns the future of `Activation.start`."""
         one = self.active[key] = Activation(self, key, fence, self.states.record(key))
+        self.site.fitness.active[self.kind] += bool(key)
         for message in self._take_waiting(key) if self.waiting else ():
             one.returned(message)
         return one, one.start()
@@ -904,8 +906,23 @@ class Shard:
         if self._change is not None:
             self._changed()
 
+    def start_failed(self, one: Activation) -> None:
+        """Count an entity or a partitioned singleton against this node, unless a failure of the cluster explains its error."""
+        site, kind, error = self.site, self.site.class_of(self.lease.name), one.error
+        if not isinstance(error, BaseException) or isinstance(
+            error, ClaimLost | StaleFence | StateUnavailable | StoreError
+        ):
+            return
+        if site.fitness.failed(kind, one.key, site.fitness.active[self.kind], site.now()):
+            text = "several objects of %s do not start on %s, so other nodes run that class for a while, if they can: %s"
+            one.log.error(text, kind, site.node.name, failure_text(error))
+
+    def started_well(self) -> None:
+        self.site.fitness.started_well(self.site.class_of(self.lease.name), self.site.now())
+
     def gone(self, one: Activation) -> None:
         del self.active[one.key]
+        self.site.fitness.active[self.kind] -= bool(one.key)
         if unbegun := sorted(one.take_unbegun(), key=lambda message: message.number):
             self.waiting[one.key] = unbegun
         if self._waker is not None:

@@ -34,6 +34,7 @@ from quorate.registry.states.owned import Stores
 from quorate.registry.states.port import StateStore
 
 from .deadline import Deadline
+from .fitness import Fitness
 from .merge_machine import Past
 from .message import Message
 from .pacer import Pacer
@@ -100,6 +101,8 @@ class Site:
         self.ref = ref
         self.post = Post(node, store, directory, ref, transport.task)
         self.failures = Failures(self.class_of)
+        self.fitness = Fitness()
+        self.failed_starts: Counter[bytes] = Counter()  # of singletons, since their last good start here
         self.reports = StateReports(self.clock, self.failures)
         self.merge_pasts: dict[tuple[bytes, bytes, int], Past] = {}  # by shard, key and the state's fence
         self.listener: ShardListener | None = None

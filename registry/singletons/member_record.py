@@ -134,6 +134,7 @@ class MemberRecord:
             passes_on=self._passes_on,
             has_states=self._admission.has_states(),
             may_hand_over=any(description_of(one).hands_over for one in node.exports.servers().values()),
+            unfit=self._site.fitness.unfit(self._site.now()),
             isolated=self.isolated,
             keeps=self._loops_and_jobs() if self.isolated else frozenset(),
         )

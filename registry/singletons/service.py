@@ -59,6 +59,7 @@ from .drain import drain, give_up
 from .first_state import FirstState
 from .member_record import MemberRecord
 from .parts import Parts
+from .regressions import find_regression
 
 S = TypeVar("S", bound=Singleton[Any])
 FOUND_AT_ONCE = 100  # references that `get` returns without a pause: about a millisecond
@@ -456,6 +457,10 @@ class Singletons:
         """Why this node cannot use the database of its states, or "". See `Node.health`."""
         availability = self._parts.host.site.stores.availability
         return "" if availability is None else availability.why_not()
+
+    def why_worse_than_older(self) -> str:
+        """What fails on this node although nodes of an older version run it, or "". See `Node.health`."""
+        return find_regression(self._host.site)
 
     def why_restart(self) -> str:
         """The problem with the database of the states that only a restart can cure, or ""."""

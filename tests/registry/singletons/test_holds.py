@@ -33,7 +33,6 @@ def held_back(node):
     return [one["names"] for one in troubles if one["kind"] == "death"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_partitioned", [False, True])
 def test_it_is_named_until_it_is_resumed_even_on_the_only_node(is_partitioned, caplog):
     starts = []
@@ -58,7 +57,6 @@ def test_it_is_named_until_it_is_resumed_even_on_the_only_node(is_partitioned, c
     assert "holding back" in caplog.text
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("is_outage", [False, True])
 def test_nodes_that_are_only_cut_off_do_not_count(is_outage, caplog):
     starts = []
@@ -80,7 +78,6 @@ def test_nodes_that_are_only_cut_off_do_not_count(is_outage, caplog):
     assert "holding back" not in caplog.text
 
 
-@pytest.mark.long
 def test_it_kills_at_most_seven_nodes_in_90_s():
     assert 3 < count_kills() <= 7
 

@@ -1,0 +1,142 @@
+"""What cannot work on a node leaves it."""
+
+import asyncio
+from contextlib import asynccontextmanager, suppress
+
+import pytest
+
+import quorate
+from quorate.jepsen_like import Simulation, simulate
+from quorate.monitoring.troubles import list_troubles
+from tests.contract.stage import KINDS
+
+KEYS = range(15)
+
+
+def model_class(kind, is_broken):
+    class Model(quorate.Singleton, name="model"):
+        partitioned = kind == "partitioned"
+
+        def take_over(self, state):
+            if is_broken(self.pid.node, self.name):
+                raise OSError("the folder is not mounted")
+
+        def where(self):
+            return self.pid.node
+
+    return Model
+
+
+@asynccontextmanager
+async def cluster(cls, *versions):
+    async with Simulation(seed=1, nodes=3, exports=[cls], start=False) as sim:
+        for name, version in zip(sim.names, versions or "111", strict=True):
+            sim.configure(name, version=version)
+            sim.restart(name)
+        for name in sim.names:
+            await (await sim.up(name)).ready()
+        yield sim
+
+
+async def ask(sim, cls, kind, keys=KEYS):
+    """The node of each key, or None."""
+    node = sim.node("n1")
+
+    async def where(key):
+        ref = node.entity(cls, key) if kind == "entity" else await node.singleton(quorate.Name(cls, key))
+        with suppress(quorate.DoesNotStart, TimeoutError):
+            return sim.short(await ref.call(cls.where))
+
+    return await asyncio.gather(*map(where, keys))
+
+
+def unfit(sim):
+    node = sim.node("n1")
+    troubles = list_troubles(node.store, node.singletons.survey.directory, None)
+    return [(one["class"], *map(sim.short, one["nodes"])) for one in troubles if one["kind"] == "unfit"]
+
+
+@pytest.mark.parametrize("version", ["1", "2"])
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_class_leaves_a_broken_node_which_is_not_ready_if_it_is_newer(kind, version):
+    cls = model_class(kind, lambda node, key: node.startswith("sim@n3"))
+
+    async def main():
+        async with cluster(cls, "1", "1", version) as sim:
+            await ask(sim, cls, kind)
+            await sim.run_for(5)
+            assert set(await ask(sim, cls, kind)) == {"n1", "n2"}
+            assert unfit(sim) == [("model", "n3")] * (kind != "singleton")
+            health = sim.node("n3").health()
+            assert (health.ready, "older version '1'" in health.why) == (version == "1", version == "2")
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("kind", ["partitioned", "entity"])
+def test_one_bad_key_moves_nothing(kind):
+    cls = model_class(kind, lambda node, key: key == 0)
+
+    async def main():
+        async with cluster(cls) as sim:
+            before = await ask(sim, cls, kind)
+            for _ in range(5):
+                assert await ask(sim, cls, kind, [0]) == [None]
+            await sim.run_for(1)
+            assert (await ask(sim, cls, kind), unfit(sim)) == (before, [])
+
+    simulate(main)
+
+
+def test_a_class_that_fails_everywhere_still_tells_its_callers_and_recovers():
+    broken = [True]
+    cls = model_class("entity", lambda node, key: broken[0])
+
+    async def main():
+        async with cluster(cls, "1", "1", "2") as sim:
+            for _ in range(4):
+                assert set(await ask(sim, cls, "entity")) == {None}
+                await sim.run_for(1)
+            assert sim.node("n3").health().ready
+            broken[0] = False
+            assert None not in await ask(sim, cls, "entity")
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("kind", ["singleton", "partitioned"])
+@pytest.mark.parametrize("how", ["task", "continue", "call"])
+def test_an_early_crash_counts_as_a_failed_start_unless_a_caller_has_caused_it(kind, how):
+    class Feed(quorate.Singleton, name="feed"):
+        partitioned = kind == "partitioned"
+
+        async def take_over(self, state):
+            if how == "task":
+                await self.process.tasks.run(self._listen)
+            elif how == "continue":
+                self.continue_with(None)
+
+        async def _listen(self):
+            await asyncio.sleep(0.01)
+            self.where()
+
+        def handle_continue(self, info):
+            self.where()
+
+        def where(self):
+            if self.pid.node.startswith("sim@n3"):
+                raise ConnectionError("no route to the broker")
+            return self.pid.node
+
+    async def main():
+        async with cluster(Feed) as sim:
+            node = sim.node("n1")
+            refs = [await node.singleton(quorate.Name(Feed, key)) for key in KEYS]
+            for _ in range(5):
+                for ref in refs * (how == "call"):
+                    ref.cast(Feed.where)
+                await sim.run_for(1)
+            assigned = {sim.short(one.assigned) for one in node.singletons.status()}
+            assert ("n3" in assigned) == (how == "call")
+
+    simulate(main)
