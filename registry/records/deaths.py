@@ -7,7 +7,7 @@ So the node that takes a lost shard over notes the loss in the shard's history, 
 * A node that is a member again without a restart was only cut off, so that loss does not count.
 * From `HELD_AFTER` deaths on, the shard waits before each start, three times as long after each further death.
 * Its neighbours have died as often. So each waits for a different time, and goes to a node of its own choice. A killer lives about equally
-  long each time. If a shard that was held back has lived longer than ever, another one is to blame, and its delay does not grow.
+  long each time. If a shard that was held back has lived longer than usual, another one is to blame, and its delay does not grow.
 
 Times are those of the wall clocks of different nodes. A wrong clock can only make a shard wait needlessly, or not at all.
 """
@@ -35,12 +35,13 @@ class Death(NamedTuple):
 class Row(NamedTuple):
     """The deaths in a row of a shard's owners. `at` is the time of the last death, or of the takeover if one has followed.
 
-    `longest_s` is the longest time from a takeover until the next death was noticed.
+    `usual_s` is the shortest time from a takeover until the next death was noticed, before the shard was held back. Each death
+    that does not count raises it, so that a killer with changing lives is excused only a few times.
     """
 
     deaths: tuple[Death, ...] = ()
     at: float = 0.0
-    longest_s: float = 0.0
+    usual_s: float = 0.0
 
     def after(self, death: Death, now: float, soon_s: float) -> "Row":
         """The row with the loss of the last owner, which it may contain already."""
@@ -49,9 +50,12 @@ class Row(NamedTuple):
         lived_s = now - self.at
         if not self.deaths or lived_s > soon_s:
             return Row((death,), now)
-        is_bystander = len(self.deaths) >= HELD_AFTER and lived_s > self.longest_s + MARGIN_S
-        earlier = self.deaths[:-1] if is_bystander else self.deaths
-        return Row((*earlier, death)[-KEPT:], now, max(self.longest_s, lived_s))
+        if len(self.deaths) < HELD_AFTER:
+            usual_s = lived_s if len(self.deaths) == 1 else min(self.usual_s, lived_s)
+            return Row((*self.deaths, death), now, usual_s)
+        if lived_s > self.usual_s + MARGIN_S:
+            return Row((*self.deaths[:-1], death), now, (self.usual_s + lived_s) / 2)
+        return Row((*self.deaths, death)[-KEPT:], now, self.usual_s)
 
     def without(self, has_survived: Callable[[Death], bool]) -> "Row":
         return self._replace(deaths=tuple(one for one in self.deaths if not has_survived(one)))

@@ -349,7 +349,7 @@ def encode_history(codec: Codec, history: History) -> bytes:
         [history.forgotten, list(history.given_up)] if history.given_up or row.deaths else []
     )
     if row.deaths:
-        later.append([[list(one) for one in row.deaths], float(row.at), float(row.longest_s)])
+        later.append([[list(one) for one in row.deaths], float(row.at), float(row.usual_s)])
     return codec.encode([history.fence, history.node, missing, last, *later])
 
 
@@ -370,8 +370,8 @@ def decode_history(codec: Codec, item: KeyValue | None) -> History:
 
 def _decode_row(fields: list[object]) -> Row:
     match fields:
-        case [[list(deaths), float(at), float(longest_s), *_], *_]:
-            return Row(tuple([Death(*one[:2]) for one in deaths]), at, longest_s)
+        case [[list(deaths), float(at), float(usual_s), *_], *_]:
+            return Row(tuple([Death(*one[:2]) for one in deaths]), at, usual_s)
     return NO_DEATHS
 
 

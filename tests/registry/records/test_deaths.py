@@ -28,7 +28,8 @@ def waits_s(row):
 def test_the_third_death_costs_at_most_5_s_and_neighbours_wait_for_different_times():
     assert set(waits_s(after(1, 1))) == {0}
     waits = waits_s(after(1, 1, 1))
-    assert 1 < min(waits) < 2 < 4 < max(waits) < 5
+    assert 1 < min(waits) < 2
+    assert 4 < max(waits) < 5
 
 
 def test_the_wait_grows_but_is_never_endless():
@@ -39,8 +40,12 @@ def test_a_late_death_begins_a_new_row():
     assert len(after(1, 1, 1, 1, 14).deaths) == 1
 
 
-def test_a_longer_life_than_ever_does_not_count():
-    assert [len(after(1, 1, 1, last_s).deaths) for last_s in (1.5, 3)] == [4, 3]
+def test_a_longer_life_than_usual_does_not_count():
+    assert [len(after(1, 4, 1, last_s).deaths) for last_s in (1.5, 3)] == [4, 3]
+
+
+def test_a_killer_that_has_become_slower_is_excused_only_a_few_times():
+    assert len(after(0, 0, 0, *[8] * 5).deaths) == 5
 
 
 def test_a_clock_that_is_behind_does_not_prolong_the_wait():

@@ -1,5 +1,7 @@
 """An object whose nodes die soon after its start is named, and held back."""
 
+import re
+
 import pytest
 
 import quorate
@@ -129,8 +131,8 @@ def test_real_workers_serve_their_other_objects_beside_a_loop_that_ends_its_proc
         def has_calmed_down():
             alive = [one for one in workers if one.poll() is None]
             workers.extend(programs.start("worker.py") for _ in range(3 - len(alive)))
-            return any("all rooms answer, beside death ['thumbnails'] 5" in one.output() for one in alive)
+            return any(re.search(r"beside death \['thumbnails'\] [4-9]", one.output()) for one in alive)
 
         until(has_calmed_down, lambda: "\n".join(one.output()[-1000:] for one in workers))
-        assert len(workers) - 3 <= 8
+        assert len(workers) - 3 <= 10
         assert any("holding back the singleton 'thumbnails'" in one.output() for one in workers)

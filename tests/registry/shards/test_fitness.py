@@ -1,0 +1,35 @@
+from pathlib import Path
+
+from quorate.consensus import KeyValue
+from quorate.core import Codec
+from quorate.registry.records.members import decode_member
+from quorate.registry.shards.fitness import Fitness
+
+STORED = Path(__file__).parents[2] / "released" / "member-unfit.msgpack"
+
+
+def fail(fitness, keys, *, others=0, now=0.0):
+    return [fitness.failed("cart", key.encode(), others, now) for key in keys][-1]
+
+
+def test_bad_keys_do_not_count_beside_as_many_that_run_or_after_a_good_start():
+    assert not fail(Fitness(), "abc", others=3)
+    fitness = Fitness()
+    fail(fitness, "ab")
+    fitness.started_well("cart", 0.0)
+    assert not fail(fitness, "cd")
+
+
+def test_the_node_is_tried_again_ever_more_rarely_and_stays_in_doubt_until_a_good_start():
+    fitness = Fitness()
+    assert fail(fitness, "abc")
+    assert (fitness.unfit(119), fitness.unfit(121), [*fitness.in_doubt]) == ({"cart"}, set(), ["cart"])
+    assert fail(fitness, "abc", now=121)
+    assert fitness.unfit(360) == {"cart"}
+    fitness.started_well("cart", 360)
+    assert not fitness.unfit(360) and not fitness.in_doubt
+
+
+def test_the_stored_member_record_is_read():
+    member = decode_member(Codec(), KeyValue(b"k", STORED.read_bytes(), 1, 1, 1))
+    assert (member.gives_up("cart"), member.gives_up("room")) == (True, False)
