@@ -26,6 +26,7 @@ from .rows import (
     models,
     names,
     overload,
+    placement,
     pools,
     reminders,
     scale,
@@ -62,6 +63,7 @@ GROUPS: dict[str, Callable[[], list[Row]]] = {
     "reminders": reminders.rows,
     "simulation": simulation.rows,
     "singletons": singletons.rows,
+    "placement": placement.rows,
     "million": million.rows,
     "classes": classes.rows,
     "members": members.rows,
@@ -72,6 +74,7 @@ GROUPS: dict[str, Callable[[], list[Row]]] = {
 LARGE = (
     "reminders",
     "singletons",
+    "placement",
     "million",
     "classes",
     "members",

@@ -13,6 +13,7 @@ from typing import NamedTuple, Self
 from . import chart
 from .harness import Result, Row
 from .report import peer, rounded, with_range
+from .rows.placement import FORWARD
 from .site import HERE
 
 PAGE, README, CHART = Path("docs/evidence.md"), Path("README.md"), Path("docs/images/ratios.svg")
@@ -86,6 +87,16 @@ LINES = (
     Line("local-send", "none", "One-way messages within a node"),
     Line("pool-call", "Raft", "Call on a warm pool"),
     Line("pool-cold", "Raft", "First call on an empty pool"),
+    Line(
+        "rollback",
+        "simulated",
+        "A rollback of five nodes with 3,000 singletons: the fullest node, over its share",
+    ),
+    Line("canary", "simulated", "A canary beside four nodes: its entities, over its share"),
+    *(
+        Line("balance-100", "simulated", f"100 singletons, {what}", index)
+        for index, what in enumerate(FORWARD)
+    ),
 )
 ROWS = list(dict.fromkeys(line.row for line in LINES))
 # Their peer is Quorate itself, and would take minutes.

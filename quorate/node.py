@@ -134,6 +134,8 @@ class Node(ProcessNode):
     * `applications`: started in this order after the rest of the node, and stopped first, in reverse order. Singletons
       run here only while the applications do.
     * `weight`: this node's share of the singletons: 1 by default, and 0 for none.
+    * `max_singletons`: the most singletons that this node is given; by default, there is no limit. One that fits on no node waits.
+      Entities and partitioned singletons do not count, and a pin overrides the limit.
     * `roles`, `zone`, `version`, `tags`: for placement (`docs/deploy.md`) and `members()`: what the node is for, where it
       runs, the version of your application, and anything else. For example `["web"]`, `"eu-1a"`, `"2.4.1"`, `{"gpu": "yes"}`.
     * `topology`: with which nodes this one may link, and stays linked: `"on-demand"`, `"full-mesh"`, `"hidden"`, `"none"`,
@@ -730,6 +732,7 @@ class Node(ProcessNode):
             store,
             disk=disk,
             weight=settings.weight,
+            max_singletons=settings.max_singletons,
             labels=settings.labels,
             listed=listed,
             declares=RUNNER not in settings.labels.roles,

@@ -129,6 +129,7 @@ def _node(options: NodeOptions) -> Node:
         exports=load_all("--export", options.export or []),
         applications=[_application(found) for found in load_all("--application", options.application or [])],
         weight=options.weight,
+        max_singletons=options.max_singletons,
         roles=split(options.roles),
         zone=options.zone,
         version=options.app_version,

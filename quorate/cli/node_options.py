@@ -99,6 +99,10 @@ class NodeOptions:
         ),
     ] = None
     weight: Annotated[float, typer.Option(help="The node's share of the singletons; 0 for none.")] = 1.0
+    max_singletons: Annotated[
+        int | None,
+        typer.Option(help="The most singletons that the node is given. One that fits nowhere waits."),
+    ] = None
     roles: Annotated[
         list[str] | None,
         typer.Option(

@@ -71,6 +71,7 @@ class NodeConfig:
     seeds: tuple[str, ...]
     discovery: Discovery | None
     weight: float
+    max_singletons: int | None
     labels: Labels
     topology: Topology
     timing: Timing
@@ -163,6 +164,7 @@ class NodeConfig:
             seeds=(*setup.addresses, *listed_nodes("seeds", given["seeds"])),
             discovery=given["discovery"],
             weight=given["weight"] if policy.listed else 0.0,
+            max_singletons=given["max_singletons"],
             labels=labels,
             topology=policy,
             timing=timing if development is None else development.timing,
@@ -217,6 +219,10 @@ def _require_valid(given: NodeOptions) -> None:
         raise ConfigError(f"exports must be a list of classes: use exports=[{exports.__name__}]")
     if not 0 <= weight <= WEIGHT_LIMIT:
         raise ConfigError(f"weight must be from 0 to {int(WEIGHT_LIMIT)}, not {weight:g}")
+    if (limit := given["max_singletons"]) is not None and (type(limit) is not int or limit < 1):
+        raise ConfigError(
+            f"max_singletons must be an int from 1 on, or None, not {limit!r:.100}; for a node without singletons, use weight=0"
+        )
     if (size_bytes := given["snapshot_after_bytes"]) < 1:
         raise ConfigError(f"snapshot_after_bytes must be 1 or more, not {size_bytes}")
     if not isinstance(quick := given["quick_takeover"], bool):

@@ -58,6 +58,7 @@ class Keywords(TypedDict, total=False):
     exports: Annotated[Sequence[Any], Option((), runner=OWN, client=SAME)]
     applications: Annotated[Sequence[Application], Option((), runner=DROP, client=DROP)]
     weight: Annotated[float, Option(1.0, runner=OWN, client=OWN)]
+    max_singletons: Annotated[int | None, Option(None, runner=DROP, client=DROP)]
     roles: Annotated[Collection[str], Option((), runner=OWN, client=SAME)]
     zone: Annotated[str, Option("", runner=SAME, client=SAME)]
     version: Annotated[str, Option("", runner=SAME, client=SAME)]

@@ -11,6 +11,7 @@ from typing import Any
 from quorate.consensus import Store
 from quorate.registry import JobStatus
 from quorate.registry.entities.literals import text_of_key
+from quorate.registry.placement.versions import overfull
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.drops import decode_drops
 from quorate.registry.records.job_records import GIVEN_UP, INTERRUPTED
@@ -25,6 +26,7 @@ from quorate.registry.records.troubles import (
     HANG,
     JOB,
     OUTBOX,
+    OVERFULL,
     OWNER,
     REMINDER,
     REPEATED,
@@ -54,6 +56,7 @@ _TITLES = {
     JOB: "the job {} has failed or is late",
     CANCELLED: "the job {} is cut short each time",
     OWNER: "no node can run {}",
+    OVERFULL: "the newest nodes run too much of {}",
 }
 _RETRY_OR_DROP = "then retry or drop the message, in the view Entities or with `quorate outbox`."
 _CURES: dict[str, dict[str, str]] = {  # by the beginning of the brief error
@@ -131,9 +134,14 @@ _CURES: dict[str, dict[str, str]] = {  # by the beginning of the brief error
         "": "The run lasts longer than its node stays. Run the job in a process that is not recycled, such as `quorate node`, "
         "or have it save checkpoints and go on from there. If the node dies, look for a lack of memory."
     },
+    OVERFULL: {
+        "": "Older code may not read the states of this class, so the newest nodes get its objects. Finish the deploy. To roll it "
+        "back, first `quorate cordon` all nodes of the newer version."
+    },
     OWNER: {
         "no node exports": "Start a node that exports it. If you have renamed it, export it with its former name. If you have "
         "deleted it, use `quorate remove`.",
+        "max_singletons": "Start another node, or restart one with a higher max_singletons.",
         "all nodes": "Use `quorate uncordon` for one of them.",
         "": "Start a node that meets its conditions, or change them with `quorate ensure`.",
     },
@@ -159,6 +167,7 @@ def list_troubles(store: Store, directory: Directory, jobs: JobCounts | None) ->
     for member in directory.members.values():
         add(map(_of_unfit_class, sorted(member.unfit)), member.node)
     add(_of_singletons(directory))
+    add(_of_deploy(directory))
     add(_of_job(directory, one) for one in (jobs.troubled if jobs else ()))
     return [_described(one, nodes.get(key, [])) for key, one in islice(found.items(), LISTED)]
 
@@ -188,6 +197,14 @@ def _of_singletons(directory: Directory) -> Iterator[Trouble]:
                 failure.tries if failure else 0,
             )
             yield Trouble(kind, spec.kind, "", shown, False, *counts, 0.0, 0.0, *Failure.stored(why))
+
+
+def _of_deploy(directory: Directory) -> Iterator[Trouble]:
+    for kind, member, load, total in overfull(directory.members.values(), directory.tally.loads):
+        why = (
+            f"overfull: {member.node} has the version {member.labels.version}, and runs {load:,} of {total:,}"
+        )
+        yield Trouble(OVERFULL, kind, "", [], False, 0, False, 0, 0.0, 0.0, *Failure.stored(why))
 
 
 def _of_job(directory: Directory, job: JobStatus) -> Trouble:

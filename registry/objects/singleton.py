@@ -188,6 +188,9 @@ class Singleton(GenServer, Generic[State]):
     They move together, and their states have at most 1,023 KiB.
     """
 
+    movable: ClassVar[bool] = True
+    """False: balancing leaves the objects of this class where they run. A drain and `quorate move` still move them."""
+
     idle_after_s: ClassVar[float | None] = 300.0
     """An entity of this class is stopped after so many seconds without a message, if it has started nothing that goes on. None: never."""
 
@@ -264,6 +267,9 @@ class Singleton(GenServer, Generic[State]):
             raise TypeError(
                 f"{cls.__qualname__}.state_version must be an int from 0 on, not {cls.state_version!r:.100}"
             )
+        # A method or a property of this name is the class's own.
+        if not isinstance(cls.movable, bool) and not hasattr(cls.movable, "__get__"):
+            raise TypeError(f"{cls.__qualname__}.movable must be True or False, not {cls.movable!r:.100}")
         if cls.keep_memory_on not in get_args(KeptErrors):
             raise TypeError(
                 f"{cls.__qualname__}.keep_memory_on must be one of {get_args(KeptErrors)}, not {cls.keep_memory_on!r:.100}"

@@ -82,7 +82,7 @@ class Appointments:
         """Returns whether the transaction has given the partition an owner, or None if there was none."""
         if (vacancy := self._machine.vacancy(name)) is None:
             return None
-        chosen = self._chooser.choose(name, partition_spec(name), vacancy.assigned)
+        chosen = self._chooser.choose(name, partition_spec(name, vacancy.version), vacancy.assigned)
         try:
             candidate = self._machine.candidate(name, chosen.node)
             if candidate is None or not await self._probes.is_alive(candidate[0].host):

@@ -139,9 +139,10 @@ class Exodus:
     async def _assign(self, shard: Shard) -> None:
         """Once the partition has no owner, the leader assigns it."""
         lease, name = shard.lease, shard.lease.name
+        spec = partition_spec(name, self._machine.directory.own_version)
         await self._announced()
         while not shard.over and lease.valid() and self._machine.is_assigned_here(name):
-            chosen = self._chooser.choose(name, partition_spec(name), self._machine.me)
+            chosen = self._chooser.choose(name, spec, self._machine.me)
             try:
                 with suppress(StoreError):
                     if txn := self._machine.departure(name, lease.fence, chosen.node):

@@ -62,6 +62,7 @@ class Vacancy(NamedTuple):
     want_revision: int
     assigned: str | None
     assigned_revision: int
+    version: str | None = None  # see `PlacementInput`
 
 
 class WayOut(Enum):
@@ -117,7 +118,7 @@ class PartitionMachine:
             unchanged(key, revision_of(self._read(key))) for key in (HAS_HINTS + name, keys.STORED + name)
         ]
         return guards + self._histories.as_known(name), [
-            Put(WANTS + name, encode_released(self._codec, spec, hint)),
+            Put(WANTS + name, encode_released(self._codec, spec, hint, self.directory.own_version)),
             Delete(ASSIGNMENTS + name),
             Delete(OWNERS + name),
             Delete(HISTORIES + name) if blank and self._class_has_history(name) else ended,
@@ -176,7 +177,11 @@ class PartitionMachine:
         if not self.directory.current or (want and records.decode_spec(self._codec, want).is_placed):
             return None
         assigned = None if place is None else records.decode_assignment(self._codec, place)
-        return Vacancy(name, revision_of(want), assigned, revision_of(place))
+        if want is None:
+            version = self.directory.creator_version(partition_named(name).kind)
+        else:
+            version = records.version_in(self._codec, want)
+        return Vacancy(name, revision_of(want), assigned, revision_of(place), None if place else version)
 
     def candidate(self, name: bytes, node: str | None) -> tuple[Member, Compare] | None:
         """If the choice of a `Chooser` can be appointed: its record, and the guard of that. Raises `DecodeError`."""
@@ -188,7 +193,7 @@ class PartitionMachine:
 
     def appointment(self, vacancy: Vacancy, member: Member, as_seen: Compare) -> Guarded:
         """For a `candidate` that has replied to a probe. Raises `DecodeError`."""
-        (name, want, assigned, place), part = vacancy, partition_named(vacancy.name)
+        (name, want, assigned, place, _), part = vacancy, partition_named(vacancy.name)
         guards, then = self._acquisition(name, member.host, member.session, place)
         planned, assign = assignment(self._codec, name, member.node, place, want=want)
         guards += [one for one in (*planned, as_seen) if one not in guards]

@@ -1,27 +1,28 @@
 """Chooses the node for one singleton: consistent hashing with bounded loads, in which a singleton tends to stay. Pure.
 
 The *pool* of a singleton is the set of nodes that export its class, meet its conditions and take singletons. Singletons with the
-same pool are a *group*, and so are the partitions of one class. Pinned singletons do not count. Each node has a *share*
+same pool are a *group*, and so are the partitions of one class. Singletons that are kept apart are a group of their own, and
+pinned ones do not count. Each node has a *share*
 of a group, by its weight. The first of these rules that applies decides:
 
 1. A pinned singleton goes to its node, if that is in the pool.
-2. A singleton stays on a cordoned node. While the nodes have different versions, it stays on any node of its pool, and
-   otherwise goes to one of the highest version. So a rolling deploy moves nothing back and forth.
-3. A singleton that is kept apart goes to a node with the fewest of its siblings, and among those to the zone with the fewest.
+2. A singleton stays on a cordoned node. It stays on any node of its pool if its class is not `movable`, or while the nodes have
+   different versions (a node that drains counts until it is empty). So a rolling deploy moves nothing back and forth.
+3. The remaining rules consider only nodes that are below their `max_singletons`, and whose version `versions.py` allows. For a singleton
+   that is kept apart, these are the nodes with the fewest of its siblings, and among those the zones with the fewest.
 4. A new singleton goes to the first node on the ring that has less than `FACTOR` times its share; one that has lost its node,
-   to the first that has less than its share.
-5. A singleton leaves a node that has more than `FACTOR` times its share. A node that has less than its share divided by `FACTOR` when the
-   members change is filled up to its share, from nodes that have more than theirs.
+   to the first that has less than its share. If versions differ, the newest nodes come first, up to `NEWEST_FACTOR` times their share.
+5. A singleton leaves a node that has more than `FACTOR` times its share, or more than its limit. A node that has less than its share
+   divided by `FACTOR` at a review is filled up to its share, from nodes that have more than theirs.
 
 A node on which a singleton did not start is left out, unless it started on none. An isolated node is in no pool of objects that
 others call, unless no node that they can reach takes them.
 """
 
-import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
-from functools import lru_cache
 from math import ceil
+from typing import NamedTuple
 
 from quorate.core import record
 from quorate.core.values.address import has_no_port
@@ -29,7 +30,12 @@ from quorate.hashing import Key, Ring, encode, hash64
 from quorate.registry.records.members import ANYWHERE, Member, Where
 from quorate.registry.records.tally import Cohort
 
+from .versions import Versions
+
 FACTOR = 1.25
+NEWEST_FACTOR = (
+    1.2  # times its share, before a node of the highest version leaves a singleton to an older one
+)
 WALK = 4  # nodes on the ring that are tried, before one of all that fit is picked
 
 Pair = tuple[str, str]
@@ -45,6 +51,8 @@ class PlacementInput:
     `key` is its name as the user has given it. `assigned` is the node that it has been assigned to since
     `assigned_revision` (0: never), and `owner` the live node that owns it now. `excluded` are nodes on which
     it did not start (`exclusions.py`), the one to try again first at the front. Singletons with the same `apart` are siblings.
+
+    `version` is that of the application on the node that has run it last, or else has created it. None: unknown.
     """
 
     name: bytes
@@ -59,6 +67,7 @@ class PlacementInput:
     where: Where = ANYWHERE
     apart: str | None = None
     partition: bool = False
+    version: str | None = None
 
     @property
     def on_its_way(self) -> Pair | None:
@@ -79,27 +88,18 @@ def placement_key(term: object, name: bytes) -> Key:
     return term  # type: ignore[return-value]  # it is a key
 
 
-@lru_cache(maxsize=1000)
-def version_order(version: str) -> tuple[tuple[int, int | str], ...]:
-    """A key that sorts versions: "" < "1.9" < "1.10rc1" < "1.10" = "v1.10.0" < "1.10.1". What follows a "+" is ignored."""
-    plain = re.sub(r"^v?([0-9]+(?:\.[0-9]+)*?)(?:\.0+)*(?!\.?[0-9])", r"\1", version.partition("+")[0])
-    parts = [(2, int(one)) if one.isdecimal() else (0, one) for one in re.findall(r"\d+|[^\W\d_]+", plain)]
-    return (*parts, (1, 0)) if parts else ()
-
-
 class _Pool:
     """The nodes on which some singletons may run."""
 
     def __init__(self, suitable: Sequence[Member]) -> None:
-        versions = {member.node: version_order(member.labels.version) for member in suitable}
         able = [member for member in suitable if not member.draining and not member.cordoned]
-        highest = max((versions[member.node] for member in able), default=())
         self.weights = {member.node: member.weight for member in able}
         self.weight = sum(self.weights.values())
-        self.zones = {member.labels.zone for member in able}
         self.cordoned = [member.node for member in suitable if member.cordoned and not member.draining]
-        self.mixed = any(version != highest for version in versions.values())
-        self.newest = dict.fromkeys(node for node in self.weights if versions[node] == highest)
+        self.versions = Versions(suitable)
+        self.mixed = self.versions.mixed
+        self.limits = {one.node: one.max_singletons for one in able if one.max_singletons is not None}
+        self.immovable = frozenset[str]().union(*(one.immovable for one in suitable))
 
     def takes(self, wanted: PlacementInput, node: str | None) -> bool:
         return node in self.weights and node not in wanted.excluded
@@ -110,13 +110,31 @@ class _Pool:
         return (node in self.weights or node in self.cordoned) and node not in wanted.excluded
 
 
+class _GroupKey(NamedTuple):
+    pool: _Pool
+    pinned: bool
+    apart: bool
+    partitions_of: str | None
+
+
+GroupKey = _GroupKey | str
+"""A group, or siblings by their `apart`."""
+
+
 class _Group:
-    """Singletons that are balanced together, and how many are assigned to each node."""
+    """Singletons that are balanced together, or siblings, and how many are assigned to each node."""
 
     def __init__(self) -> None:
         self.nodes: dict[bytes, str | None] = {}
         self.loads: Counter[str | None] = Counter()
         self.to_fill: dict[str, None] | None = None  # see rule 5; found when it is first needed
+
+    def add(self, name: bytes, node: str | None) -> None:
+        self.nodes[name] = node
+        self.loads[node] += 1
+
+    def remove(self, name: bytes) -> None:
+        self.loads[self.nodes.pop(name)] -= 1
 
 
 class Choice:
@@ -132,30 +150,47 @@ class Choice:
             if one.weight > 0 and one.exports and not one.draining
         }
         self._ring: Ring = Ring(able) if before is None else before._ring.with_nodes(able)
-        self._groups: dict[object, _Group] = defaultdict(_Group)  # siblings by their `apart`
-        self._counted: dict[bytes, object] = {}  # the key of each singleton's group
+        self._groups: dict[GroupKey, _Group] = defaultdict(_Group)
+        self._counted: dict[bytes, tuple[_GroupKey, str | None]] = {}  # each singleton's group and `apart`
+        self._singletons: Counter[str | None] = Counter()  # on each node, without partitions
+        self.unsteady: Collection[str] = ()  # nodes that get nothing for the sake of balance
 
-    def count(self, wanted: PlacementInput, node: str | None) -> list[str]:
-        """Record where a singleton is assigned. Returns the groups of siblings that this has changed."""
-        key, before = self._group_key(wanted), self._counted.get(wanted.name)
-        if before == key and self._groups[key].nodes[wanted.name] == node:
+    def count(self, wanted: PlacementInput, node: str | None) -> list[GroupKey]:
+        """Record where a singleton is assigned. Returns the groups that need a review because of that."""
+        name, key = wanted.name, self._group_key(wanted)
+        if self._counted.get(name) == (key, wanted.apart) and self._groups[key].nodes[name] == node:
             return []
-        changed = [] if before is None else self.forget(wanted.name)
-        group = self._groups[key]
-        self._counted[wanted.name], group.nodes[wanted.name] = key, node
-        group.loads[node] += 1
-        return changed if wanted.apart is None else [*changed, wanted.apart]
+        _, left = self.place(name) or (None, None)
+        changed = self._uncount(name)
+        self._counted[name] = key, wanted.apart
+        self._groups[key].add(name, node)
+        if left in key.pool.versions.replaced and not self._groups[key].loads[left]:
+            changed.append(key)
+        self._singletons[node] += not wanted.partition
+        if wanted.apart is not None:
+            self._groups[wanted.apart].add(name, node)
+            changed.append(wanted.apart)
+        return changed
 
-    def forget(self, name: bytes) -> list[str]:
-        """The singleton is gone. Returns the same as `count`."""
-        key = self._counted.pop(name, None)
-        if key is None:
+    def forget(self, name: bytes) -> list[GroupKey]:
+        """The singleton is gone. Returns the same as `count`. A partition needs no review, because it returns when it is called."""
+        if name not in self._counted:
             return []
-        group = self._groups[key]
-        group.loads[group.nodes.pop(name)] -= 1
-        if not group.nodes:
-            del self._groups[key]
-        return [key] if isinstance(key, str) else []
+        key, _ = self._counted[name]
+        siblings = self._uncount(name)
+        return siblings if key.pinned or key.partitions_of is not None else [*siblings, key]
+
+    def _uncount(self, name: bytes) -> list[GroupKey]:
+        if name not in self._counted:
+            return []
+        key, apart = self._counted.pop(name)
+        self._singletons[self._groups[key].nodes[name]] -= key.partitions_of is None
+        siblings: list[GroupKey] = [] if apart is None else [apart]
+        for one in (key, *siblings):
+            self._groups[one].remove(name)
+            if not self._groups[one].nodes:
+                del self._groups[one]
+        return siblings
 
     @property
     def pools(self) -> int:
@@ -164,11 +199,26 @@ class Choice:
 
     def place(self, name: bytes) -> Place | None:
         """Where the singleton is counted."""
-        key = self._counted.get(name)
-        return None if key is None else (key, self._groups[key].nodes[name])
+        if name not in self._counted:
+            return None
+        key, _ = self._counted[name]
+        return key, self._groups[key].nodes[name]
 
-    def siblings(self, apart: str) -> list[bytes]:
-        return list(self._groups[apart].nodes) if apart in self._groups else []
+    def review(self, key: GroupKey) -> list[bytes]:
+        """The singletons of a group that may have to move now. Rule 5 finds the nodes to fill anew."""
+        if (group := self._groups.get(key)) is None:
+            return []
+        if isinstance(key, _GroupKey):
+            pool, total = key.pool, _movable(key.pool, group)
+            if not any(_has_too_many(pool, node, group.loads[node], total) for node in pool.weights):
+                return []
+            group.to_fill = None
+        return list(group.nodes)
+
+    def has_room(self, node: str | None) -> bool:
+        """Whether this node has a limit, and is below it."""
+        member = self._members.get(node or "")
+        return member is not None and self._singletons[node] < (member.max_singletons or 0)
 
     def may_stay(self, wanted: PlacementInput) -> bool:
         """Whether the singleton can run on the node that it is assigned to."""
@@ -184,64 +234,85 @@ class Choice:
         holder = wanted.assigned if pool.keeps(wanted) else None
         if wanted.pin is not None and pool.takes(wanted, wanted.pin):
             return wanted.pin
-        if holder is not None and (pool.mixed or holder in pool.cordoned):
+        if holder is not None and (pool.mixed or holder in pool.cordoned or wanted.kind in pool.immovable):
             return holder
         if wanted.assigned not in self._members and pool.takes(wanted, wanted.owner):
             return wanted.owner  # the target of its move is gone
-        nodes: Collection[str] = pool.newest
-        if wanted.excluded:
-            fit = [node for node in pool.weights if node not in wanted.excluded]
-            nodes = [node for node in nodes if node not in wanted.excluded] or fit
+        nodes = pool.versions.allowed(wanted.kind, wanted.version, wanted.owner)
+        full = self._full(wanted, pool)
+        if full or wanted.excluded:
+            left_out = {*full, *wanted.excluded}
+            fit = [node for node in pool.weights if node not in left_out]
+            nodes = [node for node in nodes if node not in left_out] or fit
         if not nodes:
-            return next((node for node in wanted.excluded if node in pool.weights), None)
-        group = self._groups[self._counted[wanted.name]]
+            again = (node for node in wanted.excluded if node in pool.weights)
+            return holder or next((node for node in again if node not in full), None)
+        group = self._groups[self._counted[wanted.name][0]]
+        if holder is not None and any(group.loads[node] for node in pool.versions.replaced):
+            return holder  # the deploy is not over
+        if holder is not None and holder in nodes:
+            if wanted.apart is None:
+                return self._departure(wanted, pool, group, nodes, rebalance=rebalance) or holder
+            return self._among_siblings(wanted, pool, group, nodes, rebalance=rebalance)
         if wanted.apart is not None:
-            return self._apart(wanted, pool, group, nodes)
-        if holder is None:
-            return self._arrival(wanted, pool, group.loads.__getitem__, _movable(pool, group), nodes)
-        return self._departure(wanted, pool, group, nodes, rebalance=rebalance) or holder
+            nodes = self._least_crowded(wanted, pool, nodes)
+        return self._arrival(wanted, pool, group.loads.__getitem__, _movable(pool, group), nodes)
 
     def first_node(self, wanted: PlacementInput, loads: Sequence[Counter[str | None]]) -> str | None:
-        """`goal` for a shard without an owner or siblings, if nothing is counted. The sum of `loads` is that of its group.
+        """`goal` for a shard without siblings, if nothing is counted. The sum of `loads` is that of its group.
 
-        Returns None also if it is pinned to a node that does not take it.
+        Returns None also if it is pinned to a node that does not take it, or if a limit applies, which only the leader can keep.
         """
         pool = self._pool(wanted)
         if wanted.pin is not None:
             return wanted.pin if pool.takes(wanted, wanted.pin) else None
         if pool.keeps(wanted):
             return wanted.assigned
+        if not pool.weights or (pool.limits and not wanted.partition):
+            return None
         load, total = _summed(pool, loads)
         total += wanted.assigned is None
-        return self._arrival(wanted, pool, load, total, pool.newest) if pool.newest else None
+        nodes = pool.versions.allowed(wanted.kind, wanted.version, wanted.assigned)
+        return self._arrival(wanted, pool, load, total, nodes)
 
     def relief(self, wanted: PlacementInput, loads: Sequence[Counter[str | None]]) -> str | None:
         """Another node for a shard without a pin or siblings, if its own has too many. `loads` is as for `first_node`."""
         pool = self._pool(wanted)
-        if pool.mixed or wanted.assigned not in pool.weights:
+        if pool.mixed or pool.limits or wanted.assigned not in pool.weights:
             return None
-        return self._overflow(wanted, pool, *_summed(pool, loads), pool.newest)
+        return self._overflow(wanted, pool, *_summed(pool, loads), pool.weights)
 
-    def _apart(
-        self, wanted: PlacementInput, pool: _Pool, group: _Group, nodes: Collection[str]
+    def _full(self, wanted: PlacementInput, pool: _Pool) -> list[str]:
+        """The nodes whose limit leaves no room for this singleton."""
+        if wanted.partition or not pool.limits:
+            return []
+        limits = pool.limits.items()
+        return [node for node, limit in limits if self._singletons[node] - (node == wanted.assigned) >= limit]
+
+    def _among_siblings(
+        self, wanted: PlacementInput, pool: _Pool, group: _Group, nodes: Collection[str], *, rebalance: bool
     ) -> str | None:
-        others = group.loads.copy()
+        """`goal` for a singleton that is kept apart, and may stay on its node."""
+        best = self._least_crowded(wanted, pool, nodes)
+        if wanted.assigned not in best:
+            return self._arrival(wanted, pool, group.loads.__getitem__, _movable(pool, group), best)
+        target = self._departure(wanted, pool, group, best, rebalance=True) if rebalance else None
+        return target or wanted.assigned
+
+    def _least_crowded(self, wanted: PlacementInput, pool: _Pool, nodes: Collection[str]) -> Collection[str]:
+        assert wanted.apart is not None
+        others = self._groups[wanted.apart].loads.copy()
         others[wanted.assigned] -= 1
         zones: Counter[str] = Counter()
         for node, load in others.items():
             if node is not None and node in self._members:
                 zones[self._members[node].labels.zone] += load
-
-        def crowding(node: str) -> tuple[float, int]:
-            return others[node] / pool.weights[node], zones[self._members[node].labels.zone]
-
-        here = crowding(wanted.assigned) if wanted.assigned is not None and wanted.assigned in nodes else None
-        if here == (0, min(zones[zone] for zone in pool.zones)):
-            return wanted.assigned  # the usual case, without a look at all nodes
-        least = min(map(crowding, nodes))
-        if here == least:
-            return wanted.assigned
-        return self._pick(wanted, nodes, lambda node: crowding(node) == least)
+        crowding = {
+            node: (others[node] / pool.weights[node], zones[self._members[node].labels.zone])
+            for node in nodes
+        }
+        least = min(crowding.values())
+        return dict.fromkeys(node for node in nodes if crowding[node] == least)
 
     def _arrival(
         self,
@@ -253,12 +324,38 @@ class Choice:
     ) -> str:
         """The node for a singleton that has none. A leave or a deploy fills nodes evenly, so that nothing has to move again."""
         weights = pool.weights
+        if pool.mixed:
+            nodes = self._one_side(wanted, pool, load, total, nodes)
         limit = total / pool.weight * (FACTOR if wanted.assigned is None and not pool.mixed else 1)
         node = self._pick(wanted, nodes, lambda node: load(node) < limit * weights[node])
         if node is None:  # only nodes that are left out have room
             more = total / sum(weights[node] for node in nodes)
             node = self._pick(wanted, nodes, lambda node: load(node) < more * weights[node])
         return node or next(iter(nodes))
+
+    def _one_side(
+        self,
+        wanted: PlacementInput,
+        pool: _Pool,
+        load: Callable[[str], int],
+        total: int,
+        nodes: Collection[str],
+    ) -> Collection[str]:
+        """Either the newest of these nodes, or the older ones.
+
+        A partition is placed again after each release, and never returns from the newest nodes. So they get only those that the ring
+        gives them, or they would have all in the end.
+        """
+        newest = dict.fromkeys(node for node in nodes if node in pool.versions.newest)
+        older = dict.fromkeys(node for node in nodes if node not in newest)
+        if not newest or not older:
+            return nodes
+        if wanted.assigned is None:
+            ring = self._ring.owners(placement_key(wanted.key, wanted.name), len(self._members))
+            if next(node for node in ring if node in nodes) in older:
+                return older
+        limit = NEWEST_FACTOR * total / pool.weight
+        return newest if any(load(node) < limit * pool.weights[node] for node in newest) else older
 
     def _departure(
         self, wanted: PlacementInput, pool: _Pool, group: _Group, nodes: Collection[str], *, rebalance: bool
@@ -276,11 +373,18 @@ class Choice:
             group.to_fill = dict.fromkeys(
                 node for node in pool.weights if loads[node] < share(node) * (1 / FACTOR - arriving)
             )
+        load, weight = loads[wanted.assigned], pool.weights[wanted.assigned]
+
+        def lacks_one(node: str) -> bool:
+            if node not in nodes or node in self.unsteady:
+                return False
+            if not loads[node] and 1 / pool.weights[node] <= (load - 1) / weight:
+                return True  # even if its share is below 1
+            return loads[node] + 1 <= share(node)
+
         node = None
-        if rebalance and group.to_fill and loads[wanted.assigned] > share(wanted.assigned):
-            node = self._pick(
-                wanted, group.to_fill, lambda node: node in nodes and loads[node] + 1 <= share(node)
-            )
+        if rebalance and group.to_fill and load > share(wanted.assigned):
+            node = self._pick(wanted, group.to_fill, lacks_one)
         return node or self._overflow(wanted, pool, loads.__getitem__, total, nodes)
 
     def _overflow(
@@ -293,10 +397,13 @@ class Choice:
     ) -> str | None:
         """A node with less than its share, if the singleton's own has more than `FACTOR` times its share."""
         assert wanted.assigned is not None
-        weights = pool.weights
-        if load(wanted.assigned) <= ceil(FACTOR * (total * weights[wanted.assigned] / pool.weight)):
+        if not _has_too_many(pool, wanted.assigned, load(wanted.assigned), total):
             return None
-        return self._pick(wanted, nodes, lambda node: load(node) < total * weights[node] / pool.weight)
+
+        def has_room(node: str) -> bool:
+            return load(node) < total * pool.weights[node] / pool.weight and node not in self.unsteady
+
+        return self._pick(wanted, nodes, has_room)
 
     def _pick(
         self, wanted: PlacementInput, nodes: Collection[str], fits: Callable[[str], bool]
@@ -310,12 +417,10 @@ class Choice:
         fitting = [node for node in nodes if fits(node)]
         return fitting[hash64(wanted.name) % len(fitting)] if fitting else None
 
-    def _group_key(self, wanted: PlacementInput) -> object:
+    def _group_key(self, wanted: PlacementInput) -> _GroupKey:
         pool = self._pool(wanted)
-        if wanted.apart is not None:
-            return wanted.apart
         pinned = wanted.pin is not None and pool.takes(wanted, wanted.pin)
-        return pool, pinned, wanted.kind if wanted.partition else None
+        return _GroupKey(pool, pinned, wanted.apart is not None, wanted.kind if wanted.partition else None)
 
     def _pool(self, wanted: PlacementInput) -> _Pool:
         """Isolated nodes are left out, unless the singleton would have no other."""
@@ -335,6 +440,10 @@ class Choice:
             pool = self._shared.get(nodes) or _Pool(suitable)
             self._pools[key] = self._shared[nodes] = pool
         return pool
+
+
+def _has_too_many(pool: _Pool, node: str, load: int, total: int) -> bool:
+    return load > ceil(FACTOR * (total * pool.weights[node] / pool.weight))
 
 
 def _summed(pool: _Pool, loads: Sequence[Counter[str | None]]) -> tuple[Callable[[str], int], int]:

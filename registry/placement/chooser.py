@@ -34,6 +34,7 @@ class Chooser:
         """Later choices count this one, until it is passed to `forget`. Do that when its transaction has ended.
 
         Siblings are left to the leader, because two that are chosen at the same time could meet on one node.
+        `want.version` must be that of `PlacementInput`.
         """
         if want.apart is not None:
             return Chosen(None, assigned, None)
@@ -86,5 +87,12 @@ class Chooser:
 def _input(name: bytes, want: SingletonSpec, assigned: str | None, cohort: Cohort | None) -> PlacementInput:
     is_partition = cohort is not None and cohort.partitions
     return PlacementInput(
-        name, want.key, want.kind, want.pin, assigned=assigned, where=want.where, partition=is_partition
+        name,
+        want.key,
+        want.kind,
+        want.pin,
+        assigned=assigned,
+        where=want.where,
+        partition=is_partition,
+        version=want.version,
     )

@@ -201,6 +201,7 @@ class Controller:
             where=want.where,
             apart=want.apart,
             partition=is_partition(name),
+            version=directory.last_version(name),
         )
 
     def _alive(self, starts: Iterable[tuple[str, int]]) -> tuple[str, ...]:

@@ -10,6 +10,7 @@ In these cases, the transaction has only the want, and the leader assigns it:
 * There is no link for a probe, or the caller's time limit is too short for one. A node may never call what it creates, so it makes no link.
 """
 
+from dataclasses import replace
 from functools import lru_cache, partial
 
 from quorate.consensus import (
@@ -80,7 +81,7 @@ class Creation:
         claim = keys.NAMES + name
         guards = [absent(keys.WANTS + name), absent(keys.OWNERS + name)]
         guards.append(created_at(claim, dead_claim) if dead_claim else absent(claim))
-        puts = [Put(keys.WANTS + name, encode_spec(self._codec, want))]
+        puts = [Put(keys.WANTS + name, encode_spec(self._codec, want, want.version))]
         if state is not None:
             puts.append(state)
         if owner is not None:
@@ -128,6 +129,8 @@ class Creations:
         self, name: bytes, want: SingletonSpec, state: Put | None, dead_claim: int, timeout_s: float | None
     ) -> TxnResult:
         """See `Creation.txn`. If it fails, the results are the name's want, claim and owner. Raises as `Store.txn` does."""
+        if (version := self._directory.creator_version(want.kind)) is not None:
+            want = replace(want, version=version)
         has_time = timeout_s is None or timeout_s >= PROBED_FROM_S
         if has_time and self._directory.current and not want.partitioned:
             chosen = self._chooser.choose(name, want)

@@ -19,7 +19,7 @@ from quorate.registry.records.deaths import scattered
 from quorate.registry.records.members import Member
 from quorate.registry.records.singleton_records import SingletonSpec
 
-from .choice import version_order
+from .versions import version_order
 
 TRIES = 3
 FIRST_S = 120.0

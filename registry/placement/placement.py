@@ -12,26 +12,29 @@ immediately. Running ones move a few at a time:
   cannot move does not delay the others.
 * A node that stops has a deadline, so all its singletons are assigned immediately. It paces their moves itself (`departures.py`),
   because only it knows which of them are busy.
-* Drains and pins come before moves for balance, which wait until no node has joined or left for `settle_s`.
+* Drains and pins come before moves for balance, which wait for a *review* of their group. A group is reviewed `settle_s` after the last
+  change that can unbalance it: a change of the members, a removal, the move of a sibling, or the end of a deploy. If the changes continue, it is reviewed
+  after `LONGEST_WAIT` times as long, and nodes that have just joined get nothing.
 * A node that has too many passes new singletons on by itself (`referrals.py`). So an excess moves only when no singleton of its group
   has overfilled that node for `settle_s`. Other moves do not wait for that.
 
 The planner considers only singletons for which something has changed. When the members have changed, it
 counts all of them, a slice at a time, and considers those that may have to move now. The others
-could only move for balance, so it considers them after `settle_s`.
+could only move for balance, so it considers them at the review.
 """
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
-from itertools import islice
+from itertools import islice, takewhile
 
 from quorate.core import record
 from quorate.registry.records.members import Member
 
-from .choice import Choice, Pair, Place, PlacementInput
+from .choice import Choice, GroupKey, Pair, Place, PlacementInput
 
 MAX_MOVES = 8
 SETTLE_S = 5.0  # so that a cluster in trouble recovers first
+LONGEST_WAIT = 6  # times `settle_s`, from a change to its review
 ONE_IN = 500  # of all singletons may move between two nodes at a time, if that is more than `max_moves`
 PATIENCE_S = 3.0
 PARTITION_PATIENCE = 4  # times as long, because a partition may have to stop thousands of entities
@@ -47,6 +50,38 @@ class Assign:
     node: str
     want_revision: int
     assigned_revision: int
+
+
+def _passed(times: Mapping[GroupKey | None, float], now: float) -> list[GroupKey | None]:
+    return list(takewhile(lambda key: times[key] <= now, islice(times, SLICE)))
+
+
+class _Reviews:
+    """Says when each group is reviewed. The key None stands for all groups."""
+
+    def __init__(self, settle_s: float) -> None:
+        self._settle_s = settle_s
+        # Both are in the order of their times.
+        self._settled_at: dict[GroupKey | None, float] = {}
+        self._latest_at: dict[GroupKey | None, float] = {}
+
+    def __contains__(self, key: GroupKey | None) -> bool:
+        return key in self._latest_at
+
+    def changed(self, key: GroupKey | None, now: float) -> None:
+        self._settled_at.pop(key, None)
+        self._settled_at[key] = now + self._settle_s
+        self._latest_at.setdefault(key, now + LONGEST_WAIT * self._settle_s)
+
+    def due(self, now: float) -> list[GroupKey | None]:
+        """Some groups to review now. One that has not settled yet is returned again when it has."""
+        settled, overdue = _passed(self._settled_at, now), _passed(self._latest_at, now)
+        for key in settled:
+            del self._settled_at[key]
+        due = list(dict.fromkeys(settled + overdue))
+        for key in due:
+            self._latest_at.pop(key, None)
+        return due
 
 
 class Planner:
@@ -67,12 +102,13 @@ class Planner:
         self._members: Mapping[str, Member] = {}
         self._choice = Choice({})
         self._slice = SLICE
-        self._quiet_at = 0.0
+        self._reviews = _Reviews(settle_s)
+        self._steady_at: dict[str, float] = {}  # when each node has been a member for `settle_s`
         self._due: dict[bytes, None] = {}  # singletons to consider
         self._rest: list[bytes] = []  # those to consider because the members have changed
-        self._unbalanced: list[bytes] = []  # the same, from `_quiet_at` on
+        self._unbalanced: list[bytes] = []  # the same, at each review of all groups
+        self._unplaced: dict[bytes, None] = {}  # those that no node has room for
         self._uncounted: list[bytes] = []  # those that `_choice` does not know yet
-        self._regrouped: dict[str, float] = {}  # when to consider groups of siblings again, in order
         self._moves: dict[bytes, Pair] = {}  # moves in progress
         # Moves that count, and until when; the oldest first. Those of singletons, and those of partitions.
         self._counted: tuple[dict[bytes, float], ...] = ({}, {})
@@ -90,7 +126,9 @@ class Planner:
         self._members = dict(members)
         self._choice = Choice(self._members, self._choice)
         self._slice = max(1, SLICE * SLICE_NODES // max(len(members), SLICE_NODES))
-        self._quiet_at = now + self._settle_s
+        self._reviews.changed(None, now)
+        self._steady_at = {node: self._steady_at.get(node, now + self._settle_s) for node in members}
+        self._unplaced = {}
         names = list(names)
         if self._max_moves:
             self._move_limit = max(self._max_moves, len(names) // ONE_IN)
@@ -111,9 +149,7 @@ class Planner:
         if self._uncounted:
             self._count_slice()
             return []
-        if self._unbalanced and now >= self._quiet_at:
-            self._rest, self._unbalanced = self._rest + self._unbalanced, []
-        self._recall_siblings(now)
+        self._begin_reviews(now)
         self._recall_crowds(now)
         due = list(islice(self._due, self._slice))
         for name in due:
@@ -155,6 +191,11 @@ class Planner:
         self._count(name, wanted.on_its_way if wanted is not None else None, now, partition=partition)
         self._regroup(choice.forget(name) if wanted is None else choice.count(wanted, wanted.assigned), now)
         goal = None if wanted is None else choice.goal(wanted, rebalance=rebalance)
+        self._unplaced.pop(name, None)
+        if was_at is not None and was_at != choice.place(name):
+            self._offer_room(was_at[1])
+        if wanted is not None and goal is None:
+            self._unplaced[name] = None
         if wanted is None or goal is None or goal == wanted.assigned:
             return None
         may_stay = choice.may_stay(wanted)
@@ -166,29 +207,35 @@ class Planner:
             if is_excess and not holder.stopping and (not has_waited or was_at in self._crowds):
                 self._add_to_crowd(name, now, was_at)
                 return None
-            if not holder.stopping and (pair != room or not (urgent or now >= self._quiet_at)):
+            if not holder.stopping and (pair != room or (not urgent and None in self._reviews)):
                 self._queue(name, 0 if urgent else 1, pair)
                 if is_excess:
                     self._excess.add(name)
                 return None
             self._count(name, pair, now, partition=partition)
         self._regroup(choice.count(wanted, goal), now)
+        self._offer_room(wanted.assigned)
         return Assign(name, goal, wanted.want_revision, wanted.assigned_revision)
 
-    # Siblings
+    def _offer_room(self, node: str | None) -> None:
+        """A singleton has left this node."""
+        if self._unplaced and self._choice.has_room(node):
+            self._rest += self._unplaced
+            self._unplaced = {}
 
-    def _regroup(self, groups: list[str], now: float) -> None:
-        """Some siblings have come, gone or moved. When that is over, there may be better nodes for the others."""
-        for apart in groups:
-            self._regrouped.pop(apart, None)
-            self._regrouped[apart] = now + self._settle_s
+    # Reviews
 
-    def _recall_siblings(self, now: float) -> None:
-        for apart, at in list(islice(self._regrouped.items(), SLICE)):
-            if now < at:
-                return
-            del self._regrouped[apart]
-            self._rest += self._choice.siblings(apart)
+    def _regroup(self, groups: list[GroupKey], now: float) -> None:
+        for key in groups:
+            self._reviews.changed(key, now)
+
+    def _begin_reviews(self, now: float) -> None:
+        for key in self._reviews.due(now):
+            if key is not None:
+                self._rest += self._choice.review(key)
+                continue
+            self._choice.unsteady = {node for node, at in self._steady_at.items() if now < at}
+            self._rest += self._unbalanced
 
     # Nodes that have too many
 
@@ -255,7 +302,7 @@ class Planner:
     def _admit(self, now: float) -> list[Assign]:
         """Return the waiting moves that can begin now. Each is considered again, because earlier ones change the loads."""
         found: list[Assign] = []
-        quiet, left = now >= self._quiet_at, self._slice
+        quiet, left = None not in self._reviews, self._slice
         queues = self._waiting if quiet else self._waiting[:1]
         self._admits = False
         for pair in list(self._open):

@@ -42,6 +42,7 @@ from quorate.registry.records.singleton_records import (
     decode_spec,
     encode_spec,
     released_in,
+    version_in,
 )
 
 from .class_check import CURE, is_unrelated
@@ -360,14 +361,16 @@ class Wants:
 
     async def _add_partition(self, name: bytes, timeout_s: float | None) -> bytes:
         part = partition_named(name)
-        put = Put(WANTS + name, encode_spec(self._codec, SingletonSpec(part.kind, part.number)))
+        key, spec = WANTS + name, SingletonSpec(part.kind, part.number)
         # A singleton's record has its class, so only entities need an identity.
         renamed = [] if holds_singletons(name) else [identity_key(part.kind)]
-        known, reads = self._store.peek(put.key).value, list(map(Get, (put.key, *renamed)))
+        known, reads = self._store.peek(key).value, list(map(Get, (key, *renamed)))
         if released_in(self._codec, known) is None:
             known = None
         while True:
-            guards = [unchanged(put.key, known.mod_revision)] if known else [absent(one.key) for one in reads]
+            version = version_in(self._codec, known) if known else self._directory.creator_version(part.kind)
+            put = Put(key, encode_spec(self._codec, spec, version))
+            guards = [unchanged(key, known.mod_revision)] if known else [absent(one.key) for one in reads]
             result = await self._store.txn(guards, [put], reads, timeout_s=timeout_s)
             if result.succeeded:
                 return name

@@ -83,7 +83,10 @@ class DirectoryListener(Protocol):
 class Directory:
     """The records as this node last saw them."""
 
-    def __init__(self, store: Store, exports: Exports, codec: Codec, clock: Clock) -> None:
+    def __init__(
+        self, store: Store, exports: Exports, codec: Codec, clock: Clock, own_version: str = ""
+    ) -> None:
+        self.own_version = own_version  # of the application on this node
         self._exports = exports
         self.wants: dict[bytes, SingletonSpec] = {}  # all that has an owner of its own
         self.partitioned: dict[bytes, SingletonSpec] = {}  # the other singletons
@@ -318,7 +321,30 @@ class Directory:
         assigned = self.places.get(name, (None, 0))[0]
         if all(member.cordoned and member.node != assigned for member in able):
             return f"all nodes for {want.kind} are cordoned"
+        able = [member for member in able if member.takes(want.kind, want.where)]
+        if able and all(self.is_full(member, name) for member in able):
+            return f"max_singletons is reached on all nodes for {want.kind}"
         return None
+
+    def is_full(self, member: Member, name: bytes) -> bool:
+        """Whether the limit of a node leaves no room for this shard."""
+        limit = member.max_singletons
+        return limit is not None and not is_partition(name) and self.tally.singletons_on[member.node] >= limit
+
+    def last_version(self, name: bytes) -> str | None:
+        """The version of the application that has run a shard last, or else has created it. None: unknown."""
+        if (own := self.owners.get(name)) is not None:
+            member = self.members.get(own.node)
+            return member.labels.version if member is not None and member.session == own.session else None
+        return self.wants[name].version if name in self.wants and name not in self.places else None
+
+    def creator_version(self, kind: str) -> str | None:
+        """`SingletonSpec.version` for a shard that this node creates: its own, if some but not all nodes of the class have that.
+
+        Another version could be that of another application.
+        """
+        versions = {one.labels.version for one in self.members.values() if one.suits(kind)}
+        return self.own_version if len(versions) > 1 and self.own_version in versions else None
 
     def failure(self, name: bytes) -> StartFailure | None:
         """Why a singleton does not start, unless its spec was written since, for example by `resume`."""

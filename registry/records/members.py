@@ -104,9 +104,15 @@ class Member:
 
     `hostname` and `process_id` are those of the operating system, only for display. Nodes of 0.4.0 and simulated nodes have none.
 
-    `class_versions`: the exported classes that have a `state_version`, with that.
+    `class_versions`: the exported `Durable` classes that have a `state_version`, with that.
 
     `unfit`: the classes whose objects do not start on this node (`shards/fitness.py`).
+
+    `state_forms`: the exported classes, each with a text that differs if another class could not use its stored state. A plain `Singleton`
+    without a `state_version` is left out. `ran_without_older`: at some time since its start, no node had a lower version of the application.
+    Both are for `placement/versions.py`.
+
+    `max_singletons`: see `Node`. `immovable`: the exported classes that are not `movable`.
     """
 
     node: str
@@ -133,6 +139,10 @@ class Member:
     process_id: int = 0
     class_versions: frozenset[tuple[str, int]] = frozenset()
     unfit: frozenset[str] = frozenset()
+    state_forms: frozenset[tuple[str, str]] = frozenset()
+    ran_without_older: bool = False
+    max_singletons: int | None = None
+    immovable: frozenset[str] = frozenset()
     revision: int = field(default=0, compare=False)  # of its record
 
     def can(self, capability: str) -> bool:
@@ -156,6 +166,7 @@ class Member:
             since=self.since,
             labels=self.labels,
             has_states=self.has_states,
+            ran_without_older=self.ran_without_older,
         )
 
     def suits(self, kind: str, where: Where = ANYWHERE) -> bool:
@@ -192,8 +203,9 @@ def encode_member(codec: Codec, member: Member) -> bytes:
     later += [member.states_version, member.library, member.has_states, member.may_hand_over]
     later += [member.isolated, sorted(member.keeps)]
     later += [member.passes_on, sorted(member.capabilities), member.hostname, member.process_id]
-    later += [dict(sorted(member.class_versions))] if member.class_versions or member.unfit else []
-    later += [sorted(member.unfit)] if member.unfit else []
+    later += [dict(sorted(member.class_versions)), sorted(member.unfit)]
+    later += [dict(sorted(member.state_forms)), member.ran_without_older]
+    later += [member.max_singletons, sorted(member.immovable)]
     return codec.encode([member.node, member.creation, member.host, weight, member.draining, exports, *later])
 
 
@@ -225,6 +237,8 @@ def decode_member(codec: Codec, item: KeyValue) -> Member:
             keeps = more[13] if len(more) > 13 and isinstance(more[13], list) else []
             versions = more[18] if len(more) > 18 and isinstance(more[18], dict) else {}
             unfit = more[19] if len(more) > 19 and isinstance(more[19], list) else []
+            forms = more[20] if len(more) > 20 and isinstance(more[20], dict) else {}
+            immovable = more[23] if len(more) > 23 and isinstance(more[23], list) else []
             if len(more) > 15 and isinstance(more[15], list):
                 capabilities = frozenset(map(str, more[15]))
             else:
@@ -254,6 +268,10 @@ def decode_member(codec: Codec, item: KeyValue) -> Member:
                 more[17] if len(more) > 17 and type(more[17]) is int else 0,
                 frozenset((str(kind), one) for kind, one in versions.items() if type(one) is int),
                 frozenset(map(str, unfit)),
+                frozenset((str(kind), str(form)) for kind, form in forms.items()),
+                more[21:22] == [True],
+                more[22] if len(more) > 22 and type(more[22]) is int else None,
+                frozenset(map(str, immovable)),
                 item.mod_revision,
             )
     raise DecodeError(f"{item.key!r} does not hold a member record")

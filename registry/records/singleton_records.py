@@ -84,6 +84,8 @@ class SingletonSpec:
     partition does, and the record stays while it is being `removed`. If it has `retired`, the record stays for its outbox.
 
     A partition that was `released` runs only while it has an assignment. That field is the encoded `Hint` for its next start, or empty.
+
+    `version` is that of the application on the node that has created or released it. It counts only while there is no assignment.
     """
 
     kind: str
@@ -97,6 +99,7 @@ class SingletonSpec:
     removed: bool = False
     retired: bool = False
     released: bytes | None = None
+    version: str | None = None
 
     @property
     def is_placed(self) -> bool:
@@ -214,10 +217,10 @@ class StartFailure:
         return min(self.failing_s / 10, LONGEST_REST_S)
 
 
-def partition_spec(name: bytes) -> SingletonSpec:
+def partition_spec(name: bytes, version: str | None = None) -> SingletonSpec:
     """That of a partition without a pin."""
     part = partition_named(name)
-    return SingletonSpec(part.kind, part.number)
+    return SingletonSpec(part.kind, part.number, version=version)
 
 
 def is_on_demand(name: bytes, want: SingletonSpec) -> bool:
@@ -225,27 +228,28 @@ def is_on_demand(name: bytes, want: SingletonSpec) -> bool:
     return is_partition(name) and not holds_singletons(name) and not want.is_placed
 
 
-def encode_spec(codec: Codec, want: SingletonSpec) -> bytes:
-    """This leaves `released` out, so every change of a released partition starts it."""
+def encode_spec(codec: Codec, want: SingletonSpec, version: str | None = None) -> bytes:
+    """This leaves `released` out, so every change of a released partition starts it. `want.version` could be outdated, so it is not kept."""
     retired = [True] if want.retired else []  # earlier releases ignore further fields
     if want.partitioned:  # an earlier version cannot decode this, so it does not start a second instance
         return codec.encode([want.kind, want.key, True, want.paused, want.removed, *retired])
     fields: list[object] = [want.kind, want.key, want.pin, want.paused]
-    if want.where != ANYWHERE or want.apart is not None or retired:
+    later: Sequence[object] = retired if version is None else [want.retired, version]
+    if want.where != ANYWHERE or want.apart is not None or later:
         fields += [
             want.apart,
             list(want.where.roles),
             list(want.where.zones),
             dict(want.where.tags),
-            *retired,
+            *later,
         ]
     return codec.encode(fields)
 
 
-def encode_released(codec: Codec, want: SingletonSpec, hint: bytes) -> bytes:
-    """Earlier releases ignore the last field. So after a rollback, the partition runs."""
+def encode_released(codec: Codec, want: SingletonSpec, hint: bytes, version: str | None = None) -> bytes:
+    """Earlier releases ignore the last fields. So after a rollback, the partition runs."""
     assert not want.is_placed
-    return codec.encode([want.kind, want.key, None, False, hint])
+    return codec.encode([want.kind, want.key, None, False, hint, *([] if version is None else [version])])
 
 
 def released_in(codec: Codec, item: KeyValue | None) -> bytes | None:
@@ -272,19 +276,31 @@ def decode_spec(codec: Codec, item: KeyValue) -> SingletonSpec:
                 removed=removed,
                 retired=later[:1] == [True],
             )
-        case [str(kind), key, None, False, bytes(hint), *_]:
-            return SingletonSpec(kind, key, None, item.mod_revision, released=hint)
+        case [str(kind), key, None, False, bytes(hint), *later]:
+            return SingletonSpec(kind, key, None, item.mod_revision, released=hint, version=_text(later[:1]))
         case [str(kind), key, (str() | None) as pin, *more]:
             want = SingletonSpec(kind, key, pin, item.mod_revision, paused=more[:1] == [True])
             match more[1:]:
                 case [(str() | None) as apart, list(roles), list(zones), dict(tags), *later]:
-                    want = replace(want, retired=later[:1] == [True])
+                    want = replace(want, retired=later[:1] == [True], version=_text(later[1:2]))
                     try:
                         return replace(want, apart=apart, where=Where(roles=roles, zones=zones, tags=tags))
                     except ConfigError:
                         raise _bad(item) from None
             return want
     raise _bad(item)
+
+
+def _text(field: Sequence[object]) -> str | None:
+    return field[0] if field and isinstance(field[0], str) else None
+
+
+def version_in(codec: Codec, item: KeyValue) -> str | None:
+    """`SingletonSpec.version` of a record, which may be invalid."""
+    try:
+        return decode_spec(codec, item).version
+    except DecodeError:
+        return None
 
 
 def assignment(

@@ -56,6 +56,7 @@ class Tally:
         self.job_runs: Counter[str] = Counter()  # that have ended on this node, by result; their owners count
         self.loads: Loads = {}
         self._owned: dict[str, set[bytes]] = {}  # by node
+        self.singletons_on: Counter[str] = Counter()  # that each node owns, without partitions
 
     def owned_by(self, node: str) -> Collection[bytes]:
         return self._owned.get(node, ())
@@ -94,9 +95,12 @@ class Tally:
         if before is not None:
             names = self._owned[before.node]
             names.remove(name)
+            self.singletons_on[before.node] -= not is_partition(name)
             if not names:
                 del self._owned[before.node]
+                del self.singletons_on[before.node]
             if want is not None and not want.paused and (now is None or now.fence != before.fence):
                 self.ownerships_ended += 1
         if now is not None:
             self._owned.setdefault(now.node, set()).add(name)
+            self.singletons_on[now.node] += not is_partition(name)

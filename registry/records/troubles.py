@@ -19,6 +19,7 @@ CRASH, START, REMINDER, OUTBOX = "crash", "start", "reminder", "outbox"
 JOB, CANCELLED, OWNER, HANG = "job", "cancelled", "owner", "hang"
 DEATH = "death"  # of the nodes of a singleton that is held back
 UNFIT = "unfit"  # a class does not start on some nodes
+OVERFULL = "overfull"  # a node, in a deploy
 DROP = "drop"  # of a state; its `method` is the reason
 
 REPEATED = 3  # failures that make a trouble

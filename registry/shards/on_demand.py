@@ -38,6 +38,7 @@ from .sleepers import Sleepers
 LOOK_S = 10.0  # after its idle time, within which an entity is stopped
 LEAST_LOOK_S = 0.1
 REST_S = 10.0  # without an entity, before a partition is released; or `idle_after_s`, if that is shorter
+MOVED_REST_S = 300.0  # the same, after a move
 LEAST_REST_S = 1.0  # since its last message, also in a drain: a partition in use moves faster than it starts
 STOPPED_AT_ONCE = 50
 STOPPED_FOR_ONE = 2  # that starts beyond the limit: more than one, because some may be busy
@@ -66,7 +67,14 @@ class OnDemand(Keys):
                 timer.cancel()
 
     def opened(self) -> None:
-        self._report_later(REST_S)  # the messages for which it has started may be slow
+        """The messages for which it has started may be slow. After a move, it waits as long as its entities would have run.
+
+        Otherwise it would be released before their next calls, which would then undo the move.
+        """
+        own = self.shard.site.directory.owners.get(self.shard.lease.name)
+        has_moved = own is not None and own.after
+        idle_s = self.shard.kind.idle_after_s or MOVED_REST_S
+        self._report_later(max(REST_S, min(idle_s, MOVED_REST_S)) if has_moved else REST_S)
 
     def called(self, key: bytes, running: Activation | None) -> Activation | None:
         if running is None:

@@ -307,8 +307,12 @@ def _can_hand_over(host: Host) -> bool:
     """Whether another node could take something that runs here. True if nothing runs here."""
     directory = host.site.directory
     others = [member for node, member in directory.members.items() if node != host.site.node.name]
-    specs = (directory.wants[name] for name in host.shards if name in directory.wants)
-    return not host.shards or any(member.takes(spec.kind, spec.where) for spec in specs for member in others)
+    specs = ((name, directory.wants[name]) for name in host.shards if name in directory.wants)
+    return not host.shards or any(
+        member.takes(spec.kind, spec.where) and not directory.is_full(member, name)
+        for name, spec in specs
+        for member in others
+    )
 
 
 async def _stay_for_callers(host: Host, until: float) -> None:

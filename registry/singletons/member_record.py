@@ -10,6 +10,7 @@ from quorate.core import sleep, timeout
 from quorate.registry.description import description_of
 from quorate.registry.partitions.releases import releases_if_new
 from quorate.registry.placement.identities import Identities
+from quorate.registry.placement.versions import has_older
 from quorate.registry.records.members import Labels, Member, encode_member, member_key
 from quorate.registry.states import buckets
 
@@ -20,6 +21,14 @@ log = logging.getLogger("quorate.registry")
 
 RETRY_S = 0.2
 CLEAR_UP_S = 15.0  # after the loss of a session, before a node may be a member again although it still stops singletons
+
+
+def _state_form(kind: type) -> str:
+    """See `Member.state_forms`."""
+    description, version = description_of(kind), getattr(kind, "state_version", 0)
+    if description.durable:
+        return f"{'durable' if description.schema is None else 'model'} {version}"
+    return f"checkpoint {version}" if version else ""
 
 
 class MemberRecord:
@@ -33,6 +42,7 @@ class MemberRecord:
         *,
         listed: bool,
         draining: bool,
+        max_singletons: int | None,
         library: str,
         passes_on: bool,
         refused: Callable[[Exception], None],
@@ -55,6 +65,8 @@ class MemberRecord:
         self._passes_on = passes_on
         self._progress = asyncio.Event()
         self._weight = weight
+        self._max_singletons = max_singletons
+        self._ran_without_older = False  # see `Member`
         self._labels = labels
         self._listed = listed
         self._written: tuple[int, Member] | None = None
@@ -131,6 +143,14 @@ class MemberRecord:
                 for name, one in node.exports.servers().items()
                 if description_of(one).durable and (version := getattr(one, "state_version", 0))
             ),
+            state_forms=frozenset(
+                (name, form) for name, one in node.exports.servers().items() if (form := _state_form(one))
+            ),
+            ran_without_older=self._ran_without_older,
+            max_singletons=self._max_singletons,
+            immovable=frozenset(
+                name for name, one in node.exports.servers().items() if getattr(one, "movable", True) is False
+            ),
             passes_on=self._passes_on,
             has_states=self._admission.has_states(),
             may_hand_over=any(description_of(one).hands_over for one in node.exports.servers().values()),
@@ -156,6 +176,10 @@ class MemberRecord:
             self._nothing_before = max(self._nothing_before, session if emptied else self.first_session)
         if not session:
             return
+        directory, version = self._site.directory, self._labels.version
+        if version and not self._ran_without_older and directory.up_to_date:
+            is_seen = self._site.node.name in directory.members  # and so are all earlier members
+            self._ran_without_older = is_seen and not has_older(directory.members.values(), version)
         self._admission.look(self._site.kinds() if self._listed else frozenset())
         self._progress.set()
         if self._listed and not self._clears_up() and not self._writing and self._unwritten():

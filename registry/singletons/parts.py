@@ -86,13 +86,14 @@ class Parts:
         record: Callable[[Host], MemberRecord],
         max_moves: int,
         settle_s: float,
+        version: str,
     ) -> None:
         self._node = node
         self._store = store
         self._disk = disk
         self._clock = node.runtime.clock
         transport = self.transport = SingletonTransport(node, self)
-        directory = self.directory = Directory(store, node.exports, node.kernel.codec, self._clock)
+        directory = self.directory = Directory(store, node.exports, node.kernel.codec, self._clock, version)
         renames = self._renames = Renames(store, directory, node.exports, transport.task)
         self._probes = Probes(self._clock, transport)
         creations = Creations(store, directory, node.kernel.codec, self._clock, transport, self._probes)

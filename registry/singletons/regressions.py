@@ -2,8 +2,8 @@
 
 from itertools import islice
 
-from quorate.registry.placement.choice import version_order
 from quorate.registry.placement.exclusions import TRIES
+from quorate.registry.placement.versions import version_order
 from quorate.registry.records.keys import decode_name
 from quorate.registry.shards.site import Site
 

@@ -92,6 +92,7 @@ class Singletons:
         *,
         disk: Disk | None = None,
         weight: float = 1.0,
+        max_singletons: int | None = None,
         draining: bool = False,
         labels: Labels = NO_LABELS,
         listed: bool = True,
@@ -108,6 +109,7 @@ class Singletons:
         offer = partial(
             MemberRecord,
             weight=weight,
+            max_singletons=max_singletons,
             labels=labels,
             listed=listed,
             draining=draining,
@@ -116,7 +118,7 @@ class Singletons:
             refused=refused,
         )
         parts = self._parts = Parts(
-            node, store, disk, states, config or HostConfig(), offer, max_moves, settle_s
+            node, store, disk, states, config or HostConfig(), offer, max_moves, settle_s, labels.version
         )
         if opener is not None:
             parts.host.site.stores.homes.equip(opener)

@@ -10,7 +10,7 @@ MACHINE = "registry/partitions/partition_machine.py"
 NO_TIME = "neither an owner nor a time"
 
 BUGS = {
-    "a release without a time": (REMINDER, "spec, hint)", 'spec, b"")', NO_TIME),
+    "a release without a time": (REMINDER, "spec, hint,", 'spec, b"",', NO_TIME),
     "a start after the work": (REMINDER, "idle.idle_s - idle.rest_s", "idle.idle_s + idle.rest_s", NO_TIME),
     "a release that hides its hints": (REMINDER, "[keys.NEW_FENCES] if hint else ", "", "would not read"),
     "a release that overlooks a finding": (RESTORE, "(HAS_HINTS + name, keys.STORED + name)", "()", NO_TIME),

@@ -286,8 +286,8 @@ MUTANTS = (
     Mutant(
         "a singleton moved to an older version in a deploy",
         "placement/choice.py",
-        "nodes: Collection[str] = pool.newest",
-        "nodes: Collection[str] = pool.weights",
+        "nodes = pool.versions.allowed(wanted.kind, wanted.version, wanted.owner)",
+        "nodes = pool.weights",
         first="placement/test_placement.py::test_a_deploy_that_starts_each_new_node_first_moves_each_singleton_once",
     ),
     Mutant(

@@ -6,7 +6,15 @@ from dataclasses import replace
 from math import ceil
 
 from quorate.registry.placement.choice import FACTOR, Pair, PlacementInput
-from quorate.registry.placement.placement import MAX_MOVES, ONE_IN, PATIENCE_S, SETTLE_S, Assign, Planner
+from quorate.registry.placement.placement import (
+    LONGEST_WAIT,
+    MAX_MOVES,
+    ONE_IN,
+    PATIENCE_S,
+    SETTLE_S,
+    Assign,
+    Planner,
+)
 from quorate.registry.records.members import Member
 
 
@@ -17,7 +25,7 @@ class World:
         self.members = dict(members)
         self.singletons: dict[bytes, PlacementInput] = {}
         self.now = 100.0
-        self.quiet_at = 0.0
+        self.quiet_at = self.latest_at = 0.0
         self.max_moves = self.least_moves = max_moves
         self.revision = 1000
         self.since: dict[bytes, tuple[Pair, float]] = {}  # of the moves in progress
@@ -29,7 +37,9 @@ class World:
             self.members.pop(node, None)
             if member is not None:
                 self.members[node] = member
-        self.quiet_at = self.now + SETTLE_S
+        if self.now >= self.quiet_at:
+            self.latest_at = self.now + LONGEST_WAIT * SETTLE_S
+        self.quiet_at = min(self.now + SETTLE_S, self.latest_at)
         if self.least_moves:
             self.max_moves = max(self.least_moves, len(self.singletons) // ONE_IN)
         for name, wanted in self.singletons.items():
@@ -96,7 +106,7 @@ class World:
     def _is_balanced(self, wanted: PlacementInput) -> bool:
         """Whether the singleton may be moved for the sake of balance."""
         suitable = [member for member in self.members.values() if member.suits(wanted.kind, wanted.where)]
-        one_version = len({member.labels.version for member in suitable}) == 1
+        one_version = len({member.labels.version for member in suitable if not member.draining}) == 1
         return (
             one_version and not self._is_pinned(wanted) and not self.members[wanted.assigned or ""].cordoned
         )

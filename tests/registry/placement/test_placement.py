@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from quorate.core import Pid
 from quorate.hashing import Ring
-from quorate.registry.placement.choice import FACTOR, PlacementInput, version_order
+from quorate.registry.placement.choice import FACTOR, PlacementInput
 from quorate.registry.placement.placement import (
     MAX_MOVES,
     PARTITION_PATIENCE,
@@ -18,6 +18,7 @@ from quorate.registry.placement.placement import (
     SLICE,
     Planner,
 )
+from quorate.registry.placement.versions import version_order
 from quorate.registry.records.members import ANYWHERE, Labels, Member, Where
 from tests.registry.placement.placement_model import World
 

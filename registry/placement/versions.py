@@ -1,0 +1,106 @@
+"""Decides which versions of the application may get a singleton while the nodes differ. Pure.
+
+Older code may not understand what newer code has stored. But if the newest nodes got everything, a canary would run the whole
+cluster, and a rollback would end on one node. So a singleton goes to the newest nodes, with two exceptions:
+
+* An older version has run it last, or has created it. Then that version and all later ones may get it. If the records do not say
+  which version that was, as after the death of its node, it counts as the newest.
+* The deploy is being rolled back: one of the newest nodes has run without any older one, and all older nodes have started after all
+  the newest. A single older node may only have restarted, so it gets nothing but singletons of nodes that drain.
+
+Neither applies to a class whose state has different forms on the nodes (`Member.state_forms`), or if a node does not state them.
+"""
+
+import re
+from collections.abc import Collection, Iterator, Sequence
+from functools import lru_cache
+from typing import NamedTuple
+
+from quorate.registry.records.capabilities import STATE_FORMS
+from quorate.registry.records.members import Member
+from quorate.registry.records.tally import Loads
+
+OVERFULL = 1.5  # times its share of a class, and
+SLACK = 5  # so many more, before a node is reported
+
+
+@lru_cache(maxsize=1000)
+def version_order(version: str) -> tuple[tuple[int, int | str], ...]:
+    """A key that sorts versions: "" < "1.9" < "1.10rc1" < "1.10" = "v1.10.0" < "1.10.1". What follows a "+" is ignored."""
+    plain = re.sub(r"^v?([0-9]+(?:\.[0-9]+)*?)(?:\.0+)*(?!\.?[0-9])", r"\1", version.partition("+")[0])
+    parts = [(2, int(one)) if one.isdecimal() else (0, one) for one in re.findall(r"\d+|[^\W\d_]+", plain)]
+    return (*parts, (1, 0)) if parts else ()
+
+
+class Versions:
+    """Those of the nodes that suit some singletons. `newest` has the nodes of the highest version that take singletons.
+
+    `mixed` ignores the nodes that drain. Those of them that have another version are `replaced`.
+    """
+
+    def __init__(self, suitable: Sequence[Member]) -> None:
+        self._members = suitable
+        self._forms_agree: dict[str, bool] = {}  # by class
+        self._draining = {one.node for one in suitable if one.draining}
+        self._orders = orders = {one.node: version_order(one.labels.version) for one in suitable}
+        self._able = [one.node for one in suitable if not one.draining and not one.cordoned]
+        highest = max(map(orders.__getitem__, self._able), default=())
+        self.newest = dict.fromkeys(node for node in self._able if orders[node] == highest)
+        self.mixed = any(orders[one.node] != highest for one in suitable if not one.draining)
+        self.replaced = [one.node for one in suitable if one.draining and orders[one.node] != highest]
+        newer = [one for one in suitable if orders[one.node] >= highest]
+        older = [one for one in suitable if orders[one.node] < highest]
+        self._older = len(older)
+        self.rolls_back = (
+            bool(older)
+            and any(one.ran_without_older for one in newer)
+            and all(one.since for one in newer)
+            and min(one.since for one in older) > max(one.since for one in newer)
+        )
+
+    def allowed(self, kind: str, version: str | None, owner: str | None) -> Collection[str]:
+        """The nodes that may get a singleton. `version` is that of `PlacementInput`."""
+        if len(self.newest) == len(self._able) or not self._have_one_form(kind):
+            return self.newest
+        if self.rolls_back and (self._older > 1 or owner in self._draining):
+            return dict.fromkeys(self._able)
+        if version is None:
+            return self.newest
+        lowest = version_order(version)
+        return dict.fromkeys(node for node in self._able if self._orders[node] >= lowest) or self.newest
+
+    def _have_one_form(self, kind: str) -> bool:
+        if kind not in self._forms_agree:
+            forms = {dict(one.state_forms).get(kind) for one in self._members}
+            self._forms_agree[kind] = len(forms) == 1 and all(one.can(STATE_FORMS) for one in self._members)
+        return self._forms_agree[kind]
+
+
+def has_older(members: Collection[Member], version: str) -> bool:
+    """Whether a node of a lower version runs singletons."""
+    own = version_order(version)
+    return any(one.weight > 0 and one.exports and version_order(one.labels.version) < own for one in members)
+
+
+class Overfull(NamedTuple):
+    """A node of the highest version that has `load` of the `total` shards of a class."""
+
+    kind: str
+    member: Member
+    load: int
+    total: int
+
+
+def overfull(members: Collection[Member], table: Loads) -> Iterator[Overfull]:
+    """The nodes that have far more than their share, because the other nodes have older code."""
+    if len({one.labels.version for one in members}) < 2:
+        return
+    for cohort, loads in table.items():
+        able = {one.node: one for one in members if one.takes(cohort.kind, cohort.where)}
+        newest = Versions(list(able.values())).newest
+        if len(newest) == len(able):
+            continue
+        total, weight = loads.total(), sum(one.weight for one in able.values())
+        for node in newest:
+            if loads[node] > OVERFULL * total * able[node].weight / weight + SLACK:
+                yield Overfull(cohort.kind, able[node], loads[node], total)

@@ -1,0 +1,273 @@
+"""Which nodes get singletons and entities in a canary, a rollback and a changing cluster, and the settings that restrict that."""
+
+import asyncio
+from collections import Counter
+from dataclasses import dataclass, replace
+
+import pytest
+
+import quorate
+from quorate.jepsen_like import Simulation, simulate
+from quorate.monitoring.troubles import list_troubles
+from quorate.registry.placement.placement import LONGEST_WAIT, SETTLE_S
+from quorate.registry.records.capabilities import UNSTATED
+from quorate.registry.records.members import Labels
+from tests.registry.placement.placement_model import World
+from tests.registry.placement.test_placement import member, running, wanted
+
+
+def started(node, version, since, **changes):
+    return member(node, labels=Labels(version=version), since=since, **changes)
+
+
+def drained(newer, older, **changes):
+    """The loads after a, one of the newer nodes a and b with 30 singletons each, has drained."""
+    members = {node: started(node, "2", since, **newer) for since, node in enumerate("ab", 10)}
+    world = World(members | {node: started(node, "1", since, **changes) for node, since in older.items()})
+    world.planner.members_changed(world.members, (), world.now)
+    world._check = lambda actions: None  # the model knows only forward deploys
+    for number, node in enumerate("ab" * 30):
+        name = b"%d" % number
+        world.change(name, wanted(name, assigned=node, owner=node, version="2"))
+    world.change_members({"a": replace(members["a"], draining=True)})
+    world.finish()
+    return world.loads()
+
+
+ALONE = {"ran_without_older": True}
+
+
+def test_a_rollback_fills_no_node_beyond_its_share():
+    assert drained(ALONE, {"c": 20}) == {"b": 36, "c": 24}
+
+
+@pytest.mark.parametrize(
+    ("newer", "older", "changes"),
+    [
+        ({}, {"c": 1, "d": 2}, {}),
+        ({}, {"c": 20, "d": 21}, {}),  # all older nodes have restarted, one after the other
+        (ALONE, {"c": 1, "d": 21}, {}),  # they have only lost their sessions
+        (ALONE, {"c": 20}, {"state_forms": frozenset({("Ledger", "checkpoint 1")})}),
+        (ALONE, {"c": 20}, {"capabilities": UNSTATED}),
+    ],
+)
+def test_otherwise_what_has_run_on_the_newer_version_stays_with_it(newer, older, changes):
+    assert drained(newer, older, **changes) == {"b": 60}
+
+
+def test_pairs_that_are_kept_apart_move_to_nodes_that_join():
+    world = World({node: member(node) for node in "abc"})
+    for number in range(40):
+        world.change(b"%d" % number, wanted(b"%d" % number, apart=str(number // 2)))
+    world.finish()
+    world.change_members({node: member(node) for node in "def"})
+    world.finish()
+    assert min(world.loads()[node] for node in "abcdef") >= 6
+    assert len({(one.apart, one.assigned) for one in world.singletons.values()}) == 40
+
+
+def test_a_restless_node_gets_nothing_and_delays_balancing_only_for_a_while():
+    world = running(30, "a")
+    world.change_members({"b": member("b")})
+    for second in range(int(LONGEST_WAIT * SETTLE_S) + 1):
+        world.change_members({"c": None if second % 2 else member("c")})
+        world.now += 1
+        world.settle()
+    assert world.loads()["b"] > 0 == world.loads()["c"]
+
+
+def test_an_emptied_node_of_an_older_version_does_not_stop_balancing():
+    world = running(20, "a", labels=Labels(version="2"))
+    world.change_members({"old": started("old", "1", 1, draining=True), "b": started("b", "2", 2)})
+    world.finish()
+    assert world.loads() == {"a": 10, "b": 10}
+
+
+def test_fewer_singletons_than_nodes_get_a_node_each():
+    world = running(9, "abc")
+    world.change_members({node: member(node) for node in "defghij"})
+    world.finish()
+    assert set(world.loads().values()) == {1}
+
+
+def test_removals_are_followed_by_balancing():
+    world = running(40, "abcd")
+    for name in [name for name, one in world.singletons.items() if one.assigned in "cd"]:
+        world.change(name, None)
+    assert world.finish()
+    world.check_balance()
+
+
+class Room(quorate.Singleton[int], name="room"):
+    def where(self) -> str:
+        return self.pid.node
+
+
+class Line(Room, name="line"):
+    movable = False
+
+
+@dataclass
+class Basket:
+    items: int = 0
+
+
+class Cart(quorate.Durable[Basket], name="cart"):
+    idle_after_s = 1
+
+    def where(self) -> str:
+        return self.pid.node
+
+
+class LaterCart(Cart, name="cart"):
+    state_version = 1
+
+    def upgrade(self, old: quorate.Versioned) -> None:
+        pass
+
+
+class SlowCart(Cart, name="slow cart"):
+    idle_after_s = 300
+
+
+async def boot(sim, *names, **settings):
+    for name in names:
+        sim.configure(name, **settings)
+        sim.restart(name)
+        await sim.start(name, (await sim.up(name)).ready())
+    await sim.run_for(1)
+
+
+async def places(sim, caller, kind, keys):
+    async def place(key):
+        node = sim.node(caller)
+        ref = (
+            node.entity(kind, key)
+            if issubclass(kind, Cart)
+            else await node.singleton(quorate.Name(kind, key))
+        )
+        return sim.short(await ref.call(kind.where))
+
+    async def ask():
+        return await asyncio.gather(*map(place, keys))
+
+    return dict(zip(keys, await sim.start(caller, ask()), strict=True))
+
+
+def troubles(node):
+    return list_troubles(node.store, node.singletons.survey.directory, None)
+
+
+def cluster(count, *exports):
+    return Simulation(seed=1, nodes=count, store="sql", exports=exports, start=False)
+
+
+@pytest.mark.long
+def test_a_canary_gets_its_share_and_keeps_what_it_has_run_or_created():
+    async def main():
+        async with cluster(3, Cart, Room) as sim:
+            await boot(sim, "n1", "n2", version="1")
+            await places(sim, "n1", Cart, range(30))
+            await boot(sim, "n3", version="2")
+            on_canary = []
+            for caller in ("n1", "n3", "n2"):
+                await sim.run_for(15)
+                found = await places(sim, caller, Cart, range(30))
+                on_canary.append({key for key, node in found.items() if node == "n3"})
+            assert len(on_canary[0]) > 0 and len(on_canary[2]) <= 15
+            assert on_canary[0] <= on_canary[1] <= on_canary[2]
+
+            assert 0 < Counter((await places(sim, "n1", Room, "abcdefghijkl")).values())["n3"] <= 6
+            assert set((await places(sim, "n3", Room, "mnopqrstuvwx")).values()) == {"n3"}
+
+    simulate(main)
+
+
+@pytest.mark.long
+def test_a_canary_with_a_later_state_gets_every_entity_and_the_status_names_the_cure():
+    async def main():
+        async with cluster(3, Cart) as sim:
+            await boot(sim, "n1", "n2", version="1")
+            await boot(sim, "n3", version="2", exports=[LaterCart])
+            assert set((await places(sim, "n1", Cart, range(20))).values()) == {"n3"}
+            (trouble,) = troubles(sim.node("n1"))
+            assert trouble["kind"] == "overfull" and "quorate cordon" in trouble["cure"]
+
+    simulate(main)
+
+
+@pytest.mark.long
+def test_nodes_tell_a_rollback_from_their_records():
+    async def main():
+        async with cluster(4, Room) as sim:
+            await boot(sim, "n1", "n2", version="2")
+            keys = [str(number) for number in range(20)]
+            await places(sim, "n1", Room, keys)
+            await boot(sim, "n3", version="1")
+            await sim.stop("n1")
+            assert Counter((await places(sim, "n2", Room, keys)).values())["n2"] <= 13
+
+    simulate(main)
+
+
+@pytest.mark.long
+def test_entities_that_are_seldom_called_stay_on_the_node_to_which_they_were_moved():
+    async def main():
+        async with cluster(2, SlowCart) as sim:
+            await boot(sim, "n1")
+            await places(sim, "n1", SlowCart, range(20))
+            await boot(sim, "n2")
+            await sim.run_for(30)
+            assert len(sim.node("n1").singletons.survey.directory.tally.owned_by(sim.node("n2").name)) == 10
+
+    simulate(main)
+
+
+@pytest.mark.long
+def test_a_singleton_that_fits_nowhere_waits_is_shown_and_starts_when_there_is_room():
+    async def main():
+        async with cluster(2, Room) as sim:
+            await boot(sim, "n1", "n2", max_singletons=2)
+            node = sim.node("n1")
+            assert Counter((await places(sim, "n1", Room, "abcd")).values()) == {"n1": 2, "n2": 2}
+            await sim.start("n1", node.singletons.create(quorate.Name(Room, "e")))
+            await sim.run_for(10)
+            (trouble,) = troubles(node)
+            assert trouble["names"] == ["e"] and "max_singletons" in trouble["cure"]
+
+            await sim.start("n1", node.singletons.remove(quorate.Name(Room, "a")))
+            assert Counter((await places(sim, "n1", Room, "bcde")).values()) == {"n1": 2, "n2": 2}
+
+    simulate(main)
+
+
+@pytest.mark.long
+def test_a_class_that_is_not_movable_moves_only_in_a_drain():
+    async def main():
+        async with cluster(2, Line) as sim:
+            await boot(sim, "n1")
+            await places(sim, "n1", Line, "abcd")
+            await boot(sim, "n2")
+            await sim.run_for(2 * SETTLE_S)
+            assert set((await places(sim, "n2", Line, "abcd")).values()) == {"n1"}
+            await sim.stop("n1")
+            assert set((await places(sim, "n2", Line, "abcd")).values()) == {"n2"}
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("limit", [0, -1, 2.5, "3", True])
+def test_a_wrong_limit_is_refused(limit):
+    with pytest.raises(quorate.ConfigError, match="max_singletons"):
+        quorate.Node(max_singletons=limit)
+
+
+def test_a_wrong_value_of_movable_is_refused_but_a_method_may_have_that_name():
+    with pytest.raises(TypeError, match="movable must be True or False, not 'no'"):
+
+        class Wrong(Room):
+            movable = "no"
+
+    class Piece(Room):
+        def movable(self) -> bool:
+            return True
