@@ -27,6 +27,7 @@ from .checking import Checked, check_run, told
 from .driver import Body, Run, drive
 from .isolations import IsolationProbe
 from .majority import MajorityProbe
+from .shares import EXPORTS, Deploys, has_deploys
 from .spec import RunSpec
 from .state_moves import StateMoves
 
@@ -62,6 +63,8 @@ class _WorkloadBody(Body):
         self.exports, self.goals = workload.exports, declared(type(workload), *workload.exports)
         if workload.has_bursts:
             self.exports = (*self.exports, Bottleneck)
+        if has_deploys(spec.workload, spec.seed):
+            self.exports = (*self.exports, *EXPORTS)
         self.covers = ":" in spec.workload
         self._bursts: Bursts | None = None
         self._context: RunContext | None = None
@@ -69,6 +72,7 @@ class _WorkloadBody(Body):
         self._bridges: BridgeProbe | None = None
         self._isolations: IsolationProbe | None = None
         self._moves: StateMoves | None = None
+        self._deploys: Deploys | None = None
 
     async def play(self, run: Run[Body]) -> None:
         spec, workload, sim = self.spec, self._workload, run.sim
@@ -95,6 +99,10 @@ class _WorkloadBody(Body):
         if workload.has_bursts:
             self._bursts = Bursts(sim)
             bursting = asyncio.create_task(self._bursts.run(spec.time_s), name="bursts")
+        deploying = None
+        if has_deploys(spec.workload, spec.seed):
+            self._deploys = Deploys(sim, self.exports)
+            deploying = asyncio.create_task(self._deploys.rollout.run(spec.time_s), name="deploy")
         await sim.run_for(spec.time_s)
         if probing.done():  # it ends only with an error
             await probing
@@ -103,6 +111,8 @@ class _WorkloadBody(Body):
         await run.nemesis.heal_all()
         await faults
         await _within(sim, LATE_S, clients)
+        if deploying is not None:
+            await _within(sim, LATE_S, deploying)
         await workload.settle(context)
         if self._moves is not None and moving is not None:
             await _within(sim, LATE_S, moving)
@@ -110,6 +120,8 @@ class _WorkloadBody(Body):
         if self._bursts is not None and bursting is not None:
             await _within(sim, LATE_S, bursting)
             await self._bursts.finish()
+        if self._deploys is not None:
+            await self._deploys.measure()
 
     def _happened(self, context: RunContext, event: SimEvent) -> None:
         if event.kind == "ready":
@@ -133,6 +145,8 @@ class _WorkloadBody(Body):
                     verdicts.append(verdict)
             if self._moves is not None:
                 verdicts += self._moves.verdicts()
+            if self._deploys is not None:
+                verdicts += self._deploys.verdicts()
             if self._bursts is not None and run.error is None:
                 verdicts += self._bursts.verdicts(run.history)
             if self.spec.plan:

@@ -58,15 +58,19 @@ class Rollout:
         """Spread the steps over `time_s` seconds. Faults can make that take longer."""
         sim, begun_s = self._sim, self._sim.now
         for step, (earliest, latest) in BEGINS.items():
-            if changes := self._changes(step):
+            if self._changes(step):
                 at_s = begun_s + time_s * self._stream.uniform(earliest, latest)
                 await sim.run_for(max(0.0, at_s - sim.now))
-                self.step = step
-                while changes:
-                    name = self._stream.choice(list(changes))
-                    await self._replace(name, changes.pop(name))
-                    await sim.run_for(self._stream.uniform(*BETWEEN_S) if changes else HOLD_S)
+                await self.take(step)
         self.is_over = True
+
+    async def take(self, step: int) -> None:
+        """Replace each node that has another version after this step."""
+        self.step, changes = step, self._changes(step)
+        while changes:
+            name = self._stream.choice(list(changes))
+            await self._replace(name, changes.pop(name))
+            await self._sim.run_for(self._stream.uniform(*BETWEEN_S) if changes else HOLD_S)
 
     def _changes(self, step: int) -> dict[str, Release]:
         names = self._sim.names
