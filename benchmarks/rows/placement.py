@@ -146,6 +146,7 @@ async def _canary(count: int) -> list[float]:
         await _boot(sim, old, "1")
         await sim.start(old[0], use(sim.node(old[0])))
         await _boot(sim, [canary], "2")
+        nodes: list[str] = []
         for _ in range(3):
             await sim.run_for(40)
             nodes = await sim.start(old[0], use(sim.node(old[0])))
@@ -162,7 +163,8 @@ async def play(host: Host, scene: str, count: int) -> list[float]:
 
 def _row(name: str, figures: Sequence[Figure], method: str, scene: str, count: int) -> Row:
     async def setup(site: Site) -> Round:
-        return partial((await site.worker()).run, play, scene, site.size.of(count))
+        worker = await site.worker()
+        return lambda: worker.run(play, scene, site.size.of(count))
 
     return Row(name, figures, f"{method} Simulated, one seed.", setup, release.of(RELEASE, setup), rounds=1)
 

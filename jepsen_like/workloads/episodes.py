@@ -100,6 +100,12 @@ class Diary(Singleton[list[str]]):
         return self._words
 
 
+class PlainDiary(Diary):
+    """Holds nothing, so it is saved around its merges, and a failed one is undone."""
+
+    terminate = Singleton.terminate  # type: ignore[assignment]  # the default
+
+
 class SharingDiary(Diary):
     """A diary in a partition."""
 
@@ -118,7 +124,7 @@ class IdleDiary(Diary):
     idle_after_s: ClassVar[float | None] = 0.5
 
 
-DIARIES = (Diary, SharingDiary, HastyDiary, IdleDiary)
+DIARIES = (Diary, PlainDiary, SharingDiary, HastyDiary, IdleDiary)
 
 
 class Episodes:
@@ -161,7 +167,9 @@ class Episodes:
         long += [self.unlinked] if sim.has_database else []
         long += [self.diskless] if sim.node(sim.names[-1]).runtime.disk is None else []
         long += [self.expired] if sim.has_database and stream.chance(EXPIRY_CHANCE) else []
-        return chosen + stream.sample(brief, BRIEF) + [(episode, Diary) for episode in long]
+        chosen += stream.sample(brief, BRIEF)
+        need_undo = self.refused, self.contained
+        return chosen + [(episode, PlainDiary if episode in need_undo else Diary) for episode in long]
 
     async def play(self, episode: Episode, kind: type[Diary]) -> None:
         """Record the result with f "episode"."""
