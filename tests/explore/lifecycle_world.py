@@ -30,6 +30,7 @@ from quorate.registry.errors import ClaimLost
 from quorate.registry.objects.runtime import Runtime
 from quorate.registry.records.keys import encode_name
 from quorate.registry.shards.activation import Activation, Handed
+from quorate.registry.shards.fitness import Fitness
 from quorate.registry.shards.lifecycle import OVER, Stage
 from quorate.registry.shards.on_demand import OnDemand
 from quorate.registry.shards.policy import ON_DEMAND, SOLO
@@ -138,6 +139,7 @@ class Process:
     exited: bool = False
 
     pid, dependents, terminated = None, NoTasks(), False
+    ended_by_message = True
     _quorate_hands_over, _quorate_description = True, Description()
 
     @property
@@ -231,6 +233,7 @@ class Home(Shard):
     lease = site = kernel = pacer = states = reports = property(lambda self: self)
     listener = kind = None
     counts = property(lambda self: Counter())  # only for reports, so no part of the searched state
+    fitness = property(lambda self: Fitness())  # likewise
 
     def __init__(self, *, alone: bool) -> None:
         self.alone, self.lease_valid, self.is_open, self.over = alone, True, False, False
