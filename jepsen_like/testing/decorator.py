@@ -113,7 +113,7 @@ def sim_test(
     spec = replace(spec, aim="both", fault_s=fault_s)
     require_states(states, has_database=store == SQL)
     require_list("exports", exports)
-    upgrade = upgrade_of(upgrade_to, rollback)
+    upgrade = upgrade_of(exports, upgrade_to, rollback)
     if goals is not None:
         require_list("goals", goals)
     if isinstance(faults, str):

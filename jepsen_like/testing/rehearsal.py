@@ -14,6 +14,7 @@ from typing import Any
 
 from quorate.core import ConfigError, DecodeError, Exports, NotCallable, RemoteError, Request
 from quorate.core.runtime.signatures import signature
+from quorate.core.values.exports import is_pool
 from quorate.jepsen_like.coverage import VersionMoves
 from quorate.jepsen_like.observers import ShardObserver, site_of
 from quorate.jepsen_like.simulation import SimEvent, Simulation
@@ -34,6 +35,7 @@ from quorate.registry.shards.site import Site
 
 from .mistakes import require_list
 from .outcomes import explain_error
+from .type_names import require_same_names
 
 OLD_VERSION, NEW_VERSION = "1", "2"
 OTHER = {OLD_VERSION: NEW_VERSION, NEW_VERSION: OLD_VERSION}
@@ -53,7 +55,7 @@ class Upgrade:
     rollback: bool = True
 
 
-def upgrade_of(upgrade_to: Sequence[Any] | None, rollback: bool) -> Upgrade | None:
+def upgrade_of(exports: Sequence[Any], upgrade_to: Sequence[Any] | None, rollback: bool) -> Upgrade | None:
     """Check these arguments of `sim_test`. Raises `ConfigError`."""
     if not isinstance(rollback, bool):
         raise ConfigError(f"rollback must be True or False, not {rollback!r:.80}")
@@ -65,17 +67,18 @@ def upgrade_of(upgrade_to: Sequence[Any] | None, rollback: bool) -> Upgrade | No
     if not upgrade_to:
         raise ConfigError("upgrade_to is empty: list all exports of the new version, also the unchanged ones")
     try:
-        _servers(upgrade_to)
+        new = _exported(upgrade_to)
     except ConfigError as error:
         raise ConfigError(f"upgrade_to: {error}") from None
+    require_same_names(_exported(exports), new)
     return Upgrade(tuple(upgrade_to), rollback)
 
 
-def _servers(things: Sequence[Any]) -> dict[str, type[Any]]:
+def _exported(things: Sequence[Any]) -> Exports:
     exports = Exports()
-    for thing in things:
+    for thing in sorted(things, key=lambda one: not is_pool(one)):  # plain functions need a pool
         exports.export(thing)
-    return exports.servers()
+    return exports
 
 
 class Rehearsal:
@@ -87,7 +90,7 @@ class Rehearsal:
         self.rollout = Rollout(sim, deploy, releases)
         self._sim = sim
         self._seen = _Seen(
-            {one.version: _servers(one.exports) for one in releases.values()}, upgrade.rollback
+            {one.version: _exported(one.exports).servers() for one in releases.values()}, upgrade.rollback
         )
         self._observers: list[_Observer] = []  # one for each process, in the order of their starts
         sim.on_event(self._happened)
@@ -125,6 +128,7 @@ class Rehearsal:
         seen = self._seen
         problems = [
             f"{name} does not start on version {version}, in a deploy from version 1 to 2: {errors[-1]}"
+            + self._hint(name, version, errors[-1])
             for (name, version), errors in seen.failed_starts.items()
             if len(errors) >= REPEATED or error is not None
         ]
@@ -136,6 +140,16 @@ class Rehearsal:
         if error is not None and self.rollout.step:
             problems.append(self._describe(error))
         return judge("deploy", problems, 1, "a deploy from version 1 to 2", doubts=doubts)
+
+    def _hint(self, name: str, version: str, error: str) -> str:
+        """Return the cure for a failed start, if a raised `state_version` explains it."""
+        old, new = (
+            getattr(self._seen.classes[one].get(name), "state_version", 0)
+            for one in (OLD_VERSION, NEW_VERSION)
+        )
+        if version == OLD_VERSION and new > old and DecodeError.__name__ in error:
+            return f". Version 2 raises state_version to {new}. If this release need not be rolled back, pass rollback=False"
+        return ""
 
     def _describe(self, error: BaseException) -> str:
         what = "a call was refused" if _is_raised(error, NotCallable) else "the test failed"

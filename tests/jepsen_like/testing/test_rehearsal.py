@@ -10,7 +10,7 @@ import quorate
 from quorate.jepsen_like import RunSpec
 from quorate.jepsen_like.report import render
 from quorate.jepsen_like.runs.campaign import quiet
-from quorate.jepsen_like.testing.rehearsal import Upgrade
+from quorate.jepsen_like.testing.rehearsal import upgrade_of
 from quorate.jepsen_like.testing.trial import Scenario, Trial, try_seed
 
 
@@ -59,6 +59,35 @@ class WithOtherState(quorate.Singleton[OtherCount], name="counter"):
         pass
 
 
+@dataclass
+class NextCount:
+    value: int = 0
+    round: int = 1
+
+
+NextCount.__module__, NextCount.__qualname__ = "next_app", "Count"  # as in a copy of this module
+
+
+class WithAddedField(quorate.Singleton[NextCount], name="counter"):
+    def take_over(self, state: NextCount | None) -> None:
+        self.count = state or NextCount()
+
+    def hand_over(self) -> NextCount:
+        return self.count
+
+    def add(self) -> None:
+        self.count.value += 1
+
+
+class WithCountInReply(quorate.Singleton[None], name="counter"):
+    def read(self) -> NextCount:
+        return NextCount()
+
+
+class WithListedCount(quorate.Singleton[Any], name="counter"):
+    state_types = (NextCount,)
+
+
 class Alarm(quorate.Durable[Count], name="counter"):
     def add(self) -> None:
         if not self.state.value:
@@ -94,7 +123,7 @@ async def cast_reset(node: quorate.Node) -> None:
 
 
 def rehearse(
-    new: type, operation: Any = add, *, old: type = Counter, rollback: bool = True, repeats: bool = True
+    new: object, operation: Any = add, *, old: type = Counter, rollback: bool = True, repeats: bool = True
 ) -> Trial:
     async def body(given: Mapping[str, Any]) -> None:
         clients = given["clients"]
@@ -104,7 +133,7 @@ def rehearse(
 
     spec = RunSpec(nodes=3, faults="none", time_s=5)
     with quiet():
-        return try_seed(Scenario("deploy", body, spec, [old], upgrade=Upgrade([new], rollback)), 1)
+        return try_seed(Scenario("deploy", body, spec, [old], upgrade=upgrade_of([old], [new], rollback)), 1)
 
 
 def problems(trial: Trial) -> str:
@@ -141,7 +170,6 @@ def test_each_node_gets_the_new_version_and_then_the_old_one(rollback: bool, ver
     [
         (WithoutStart, add, "counter does not start on version 2, in a deploy from version 1 to 2: KeyError"),
         (WithOtherState, add, "counter does not start on version 2"),
-        (WithLaterState, add, "counter does not start on version 1"),
         (WithoutHandOver, add, "a state of counter was dropped on version 2"),
         (WithoutHandOver, add_to_entity, "a state of counter was dropped on version 2"),
         (NextCounter, cast_reset, "counter.reset on version 1 cannot take a call of version 2"),
@@ -151,6 +179,36 @@ def test_a_failure_names_the_class_and_the_versions(new: type, operation: Any, f
     trial = rehearse(new, operation)
     assert trial.record.outcome == "invalid"
     assert found in problems(trial)
+    assert "rollback=False" not in problems(trial)
+
+
+@pytest.mark.long
+def test_a_raised_state_version_fails_the_rollback_and_names_the_cure() -> None:
+    found = problems(rehearse(WithLaterState))
+    assert "counter does not start on version 1" in found
+    assert "pass rollback=False" in found
+
+
+@pytest.mark.parametrize("new", [WithAddedField, WithCountInReply, WithListedCount])
+def test_a_type_that_only_its_module_renames_is_refused_with_the_cure(new: type) -> None:
+    with pytest.raises(quorate.ConfigError) as refusal:
+        quorate.sim_test(exports=[Counter], upgrade_to=[new])
+    assert f"NEXT.export(next_app.Count, name='{__name__}.Count')" in str(refusal.value)
+
+
+@pytest.mark.long
+def test_an_added_field_is_rolled_back_under_the_old_name_but_not_after_a_move() -> None:
+    kept, moved = quorate.Exports(), quorate.Exports()
+    kept.export(WithAddedField)
+    kept.export(NextCount, name=f"{__name__}.Count")
+    moved.export(WithAddedField)
+    moved.export(NextCount, formerly=[f"{__name__}.Count"])
+
+    record = rehearse(kept).record
+    assert record.outcome == "valid"
+    assert record.coverage is not None
+    assert record.coverage.version_moves["counter"].to_old == 1
+    assert "has fields that Count lacks" in problems(rehearse(moved))
 
 
 @pytest.mark.long
