@@ -28,6 +28,7 @@ from typing import NamedTuple
 from quorate.consensus import Compare, Delete, KeyValue, Op, Put, absent, unchanged
 from quorate.core import Codec, DecodeError, Pid
 from quorate.registry.custody.histories import Histories
+from quorate.registry.placement.versions import version_for_call
 from quorate.registry.records import keys
 from quorate.registry.records import singleton_records as records
 from quorate.registry.records.capabilities import APPOINTMENTS
@@ -177,10 +178,9 @@ class PartitionMachine:
         if not self.directory.current or (want and records.decode_spec(self._codec, want).is_placed):
             return None
         assigned = None if place is None else records.decode_assignment(self._codec, place)
-        if want is None:
-            version = self.directory.creator_version(partition_named(name).kind)
-        else:
-            version = records.version_in(self._codec, want)
+        version = self.directory.creator_version(partition_named(name).kind)
+        if want is not None:
+            version = version_for_call(records.version_in(self._codec, want), version)
         return Vacancy(name, revision_of(want), assigned, revision_of(place), None if place else version)
 
     def candidate(self, name: bytes, node: str | None) -> tuple[Member, Compare] | None:

@@ -5,8 +5,8 @@ cluster, and a rollback would end on one node. So a singleton goes to the newest
 
 * An older version has run it last, or has created it. Then that version and all later ones may get it. If the records do not say
   which version that was, as after the death of its node, it counts as the newest.
-* The deploy is being rolled back: one of the newest nodes has run without any older one, and all older nodes have started after all
-  the newest. A single older node may only have restarted, so it gets nothing but singletons of nodes that drain.
+* The deploy is being rolled back: one of the newest nodes has seen the end of its deploy (`deploy_end.py`), and all older nodes have
+  started after all the newest. A single older node may only have restarted, so it gets nothing but singletons of nodes that drain.
 
 Neither applies to a class whose state has different forms on the nodes (`Member.state_forms`), or if a node does not state them.
 """
@@ -76,10 +76,11 @@ class Versions:
         return self._forms_agree[kind]
 
 
-def has_older(members: Collection[Member], version: str) -> bool:
-    """Whether a node of a lower version runs singletons."""
-    own = version_order(version)
-    return any(one.weight > 0 and one.exports and version_order(one.labels.version) < own for one in members)
+def version_for_call(released_by: str | None, caller: str | None) -> str | None:
+    """The version of a released partition that a call starts. The call may create an entity, so the caller's counts if it is higher."""
+    if released_by is None or caller is None:
+        return released_by
+    return max(released_by, caller, key=version_order)
 
 
 class Overfull(NamedTuple):

@@ -47,6 +47,7 @@ from quorate.registry.records.singleton_records import (
 
 from .class_check import CURE, is_unrelated
 from .creations import Creations, left_by
+from .versions import version_for_call
 
 RETRY_S = 0.2
 EXPORTED_S = 0.7  # until the record of a running node lists a class that it has just exported
@@ -344,14 +345,14 @@ class Wants:
             raise SingletonError(f"{name!r} is a partition, which can only be moved")
         return encode_name(term_of(name))
 
-    async def add_partition(self, name: bytes) -> bytes:
-        """Have a new or released partition run. Messages to its entities wait meanwhile.
+    async def add_partition(self, name: bytes, *, for_call: bool = True) -> bytes:
+        """Have a new or released partition run. Messages to its entities wait meanwhile. `for_call`: see `version_for_call`.
 
         If the class has another identity, nothing is added, and this returns the name of the partition to use instead.
         """
         while name not in self._directory.wants:
             try:
-                return await self._add_partition(name, None)
+                return await self._add_partition(name, None, for_call=for_call)
             except StoreError as error:
                 log_about(self._node, decode_name(name)).info(
                     "cannot start the partition %r yet, will retry: %s", decode_name(name), error
@@ -359,7 +360,7 @@ class Wants:
                 await sleep(self._clock, RETRY_S)
         return name
 
-    async def _add_partition(self, name: bytes, timeout_s: float | None) -> bytes:
+    async def _add_partition(self, name: bytes, timeout_s: float | None, *, for_call: bool = True) -> bytes:
         part = partition_named(name)
         key, spec = WANTS + name, SingletonSpec(part.kind, part.number)
         # A singleton's record has its class, so only entities need an identity.
@@ -368,7 +369,9 @@ class Wants:
         if released_in(self._codec, known) is None:
             known = None
         while True:
-            version = version_in(self._codec, known) if known else self._directory.creator_version(part.kind)
+            version = self._directory.creator_version(part.kind)
+            if known:
+                version = version_for_call(version_in(self._codec, known), version if for_call else None)
             put = Put(key, encode_spec(self._codec, spec, version))
             guards = [unchanged(key, known.mod_revision)] if known else [absent(one.key) for one in reads]
             result = await self._store.txn(guards, [put], reads, timeout_s=timeout_s)

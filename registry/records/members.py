@@ -109,7 +109,7 @@ class Member:
     `unfit`: the classes whose objects do not start on this node (`shards/fitness.py`).
 
     `state_forms`: the exported classes, each with a text that differs if another class could not use its stored state. A plain `Singleton`
-    without a `state_version` is left out. `ran_without_older`: at some time since its start, no node had a lower version of the application.
+    without a `state_version` is left out. `ran_without_older`: the deploy of its version of the application has ended (`placement/deploy_end.py`).
     Both are for `placement/versions.py`.
 
     `max_singletons`: see `Node`. `immovable`: the exported classes that are not `movable`.

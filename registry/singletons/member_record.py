@@ -9,8 +9,8 @@ from quorate.consensus import Put, SessionLost, StoreError, unchanged
 from quorate.core import sleep, timeout
 from quorate.registry.description import description_of
 from quorate.registry.partitions.releases import releases_if_new
+from quorate.registry.placement.deploy_end import DeployEnd
 from quorate.registry.placement.identities import Identities
-from quorate.registry.placement.versions import has_older
 from quorate.registry.records.members import Labels, Member, encode_member, member_key
 from quorate.registry.states import buckets
 
@@ -66,7 +66,7 @@ class MemberRecord:
         self._progress = asyncio.Event()
         self._weight = weight
         self._max_singletons = max_singletons
-        self._ran_without_older = False  # see `Member`
+        self._deploy_end = DeployEnd(site.node.name, labels.version)
         self._labels = labels
         self._listed = listed
         self._written: tuple[int, Member] | None = None
@@ -77,6 +77,9 @@ class MemberRecord:
 
     def changed(self) -> None:
         self._site.transport.submit(self.write)
+
+    def members_changed(self) -> None:
+        self._deploy_end.note(self._site.directory.members)
 
     def follow_exports(self) -> None:
         """Offer a class that was exported just now, without waiting for the next periodic `write`."""
@@ -146,7 +149,7 @@ class MemberRecord:
             state_forms=frozenset(
                 (name, form) for name, one in node.exports.servers().items() if (form := _state_form(one))
             ),
-            ran_without_older=self._ran_without_older,
+            ran_without_older=self._deploy_end.reached,
             max_singletons=self._max_singletons,
             immovable=frozenset(
                 name for name, one in node.exports.servers().items() if getattr(one, "movable", True) is False
@@ -176,10 +179,10 @@ class MemberRecord:
             self._nothing_before = max(self._nothing_before, session if emptied else self.first_session)
         if not session:
             return
-        directory, version = self._site.directory, self._labels.version
-        if version and not self._ran_without_older and directory.up_to_date:
-            is_seen = self._site.node.name in directory.members  # and so are all earlier members
-            self._ran_without_older = is_seen and not has_older(directory.members.values(), version)
+        directory = self._site.directory
+        if directory.up_to_date:
+            has_objects = bool(directory.wants or directory.released_kinds)
+            self._deploy_end.look(directory.members, self._site.now(), has_objects=has_objects)
         self._admission.look(self._site.kinds() if self._listed else frozenset())
         self._progress.set()
         if self._listed and not self._clears_up() and not self._writing and self._unwritten():

@@ -99,9 +99,12 @@ class Parts:
         creations = Creations(store, directory, node.kernel.codec, self._clock, transport, self._probes)
         self.wants = Wants(node, store, directory, renames, creations)
         site = Site(node, store, directory, renames, transport, config, self._ref, states)
-        self.host = Host(site, Parking(disk), start := self.wants.add_partition)
+        start = partial(self.wants.add_partition, for_call=False)
+        self.host = Host(site, Parking(disk), start)
         partitions = self.host.partitions
-        self._appointments = Appointments(partitions, store, self._clock, transport, self._probes, start)
+        self._appointments = Appointments(
+            partitions, store, self._clock, transport, self._probes, self.wants.add_partition
+        )
         self.router = Router(
             node,
             directory,
@@ -268,6 +271,7 @@ class Parts:
         self.transport.submit(self.router.failure_changed, name)
 
     def members_changed(self) -> None:
+        self.record.members_changed()
         self._old_nodes.bar_members()
         self.controller.members_changed()
         self.host.changed.set()  # a drain may have no node left to wait for

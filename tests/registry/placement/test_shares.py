@@ -9,6 +9,8 @@ import pytest
 import quorate
 from quorate.jepsen_like import Simulation, simulate
 from quorate.monitoring.troubles import list_troubles
+from quorate.registry.partitions.partition_machine import PartitionMachine
+from quorate.registry.placement.deploy_end import AFTER_DRAIN_S, ALONE_S, DeployEnd
 from quorate.registry.placement.placement import LONGEST_WAIT, SETTLE_S
 from quorate.registry.records.capabilities import UNSTATED
 from quorate.registry.records.members import Labels
@@ -53,6 +55,27 @@ def test_a_rollback_fills_no_node_beyond_its_share():
 )
 def test_otherwise_what_has_run_on_the_newer_version_stays_with_it(newer, older, changes):
     assert drained(newer, older, **changes) == {"b": 60}
+
+
+@pytest.mark.parametrize(
+    ("gone", "peers", "has_objects", "wait_s"),
+    [
+        ([started("old", "1", 1)], [], False, ALONE_S),
+        ([started("old", "1", 1, stopping=True)], [], True, AFTER_DRAIN_S),
+        ([started("old", "1", 1), started("other", "1", 2, stopping=True)], [], True, ALONE_S),
+        ([], [started("b", "2", 3)], False, ALONE_S),  # it has started while the older nodes were down
+        ([], [], True, ALONE_S),
+        ([], [started("b", "2", 3, **ALONE)], True, 0),
+        ([], [], False, 0),
+    ],
+)
+def test_a_deploy_ends_only_when_older_nodes_are_unlikely_to_restart(gone, peers, has_objects, wait_s):
+    members = {one.node: one for one in (started("a", "2", 10), *peers)}
+    end = DeployEnd("a", "2")
+    end.note(members | {one.node: one for one in gone})
+    for now in (0, AFTER_DRAIN_S - 1, AFTER_DRAIN_S, ALONE_S - 1, ALONE_S):
+        end.look(members, now, has_objects=has_objects)
+        assert end.reached == (now >= wait_s)
 
 
 def test_pairs_that_are_kept_apart_move_to_nodes_that_join():
@@ -170,7 +193,7 @@ def test_a_canary_gets_its_share_and_keeps_what_it_has_run_or_created():
             await places(sim, "n1", Cart, range(30))
             await boot(sim, "n3", version="2")
             on_canary = []
-            for caller in ("n1", "n3", "n2"):
+            for caller in ("n1", "n2", "n1"):
                 await sim.run_for(15)
                 found = await places(sim, caller, Cart, range(30))
                 on_canary.append({key for key, node in found.items() if node == "n3"})
@@ -179,6 +202,43 @@ def test_a_canary_gets_its_share_and_keeps_what_it_has_run_or_created():
 
             assert 0 < Counter((await places(sim, "n1", Room, "abcdefghijkl")).values())["n3"] <= 6
             assert set((await places(sim, "n3", Room, "mnopqrstuvwx")).values()) == {"n3"}
+
+    simulate(main)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("appoints", [True, False])
+def test_entities_that_a_newer_node_creates_in_released_partitions_start_on_newer_code(appoints, monkeypatch):
+    if not appoints:  # the leader assigns them
+        monkeypatch.setattr(PartitionMachine, "vacancy", lambda self, name: None)
+
+    async def main():
+        async with cluster(2, Cart) as sim:
+            await boot(sim, "n1", version="1")
+            await places(sim, "n1", Cart, range(60))
+            await boot(sim, "n2", version="2")
+            await sim.run_for(15)
+            assert set((await places(sim, "n2", Cart, range(100, 160))).values()) == {"n2"}
+
+    simulate(main)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("crashes", "is_rollback"), [(True, False), (False, True)])
+def test_the_return_of_the_last_older_node_is_a_rollback_only_after_a_drain(crashes, is_rollback):
+    async def main():
+        async with cluster(3, Room) as sim:
+            await boot(sim, "n1", version="1")
+            await boot(sim, "n2", "n3", version="2")
+            await places(sim, "n2", Room, "abcdefghijkl")
+            if crashes:
+                sim.crash("n1")
+            else:
+                await sim.stop("n1")
+            await sim.run_for(AFTER_DRAIN_S + 15)
+            await boot(sim, "n1", version="1")
+            await sim.stop("n3")
+            assert ("n1" in (await places(sim, "n2", Room, "abcdefghijkl")).values()) == is_rollback
 
     simulate(main)
 
