@@ -341,7 +341,7 @@ class Choice:
         total: int,
         nodes: Collection[str],
     ) -> Collection[str]:
-        """Either the newest of these nodes, or the older ones.
+        """Either the newest of these nodes that have room, or the older ones.
 
         A partition is placed again after each release, and never returns from the newest nodes. So they get only those that the ring
         gives them, or they would have all in the end.
@@ -355,7 +355,7 @@ class Choice:
             if next(node for node in ring if node in nodes) in older:
                 return older
         limit = NEWEST_FACTOR * total / pool.weight
-        return newest if any(load(node) < limit * pool.weights[node] for node in newest) else older
+        return dict.fromkeys(node for node in newest if load(node) < limit * pool.weights[node]) or older
 
     def _departure(
         self, wanted: PlacementInput, pool: _Pool, group: _Group, nodes: Collection[str], *, rebalance: bool

@@ -39,6 +39,19 @@ def drained(newer, older, **changes):
 ALONE = {"ran_without_older": True}
 
 
+def test_a_newer_node_that_is_full_gets_nothing_in_a_rollback_although_another_has_room():
+    members = {node: started(node, "2", since, **ALONE) for since, node in enumerate("abc", 10)}
+    world = World(members | {"d": started("d", "1", 20)})
+    world.planner.members_changed(world.members, (), world.now)
+    world._check = lambda actions: None  # the model knows only forward deploys
+    for number, node in enumerate("a" * 30 + "b" * 40 + "c" * 30):
+        name = b"%d" % number
+        world.change(name, wanted(name, assigned=node, owner=node, version="2"))
+    world.change_members({"a": replace(members["a"], draining=True)})
+    world.finish()
+    assert world.loads() == {"b": 40, "c": 40, "d": 20}
+
+
 def test_a_rollback_fills_no_node_beyond_its_share():
     assert drained(ALONE, {"c": 20}) == {"b": 36, "c": 24}
 
