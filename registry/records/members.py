@@ -175,7 +175,10 @@ class Member:
 
     def gives_up(self, kind: str) -> bool:
         """Whether singletons of this class should run on another node, because their callers cannot reach this one, or they fail here."""
-        return (self.isolated and kind not in self.keeps) or kind in self.unfit
+        return self.is_out_of_reach(kind) or kind in self.unfit
+
+    def is_out_of_reach(self, kind: str) -> bool:
+        return self.isolated and kind not in self.keeps
 
     def why_not(self, kind: str, where: Where) -> str | None:
         """Why this node does not suit such a singleton, to be put after its name; None if it does."""

@@ -179,7 +179,7 @@ class OnDemand(Keys):
         return shard.activate(key, fence)[0]
 
     def began(self, activation: Activation) -> None:
-        self.shard.started_well()
+        self.shard.started_well(activation.key)
         if activation.key in self._sleepers.by_key:
             self._sleepers.began(activation.key)
 

@@ -195,7 +195,7 @@ class Residents(Keys):
         if not (self.shard.description.runs or (failing is not None and failing.after_start)):
             self._started_well(key)  # otherwise its own work may fail again
         elif failing is None:
-            self.shard.started_well()
+            self.shard.started_well(key)
         if failing is not None or self._has_record(key):
             self._site.clock.call_later(STEADY_S, self._is_steady, activation)
 
@@ -203,7 +203,7 @@ class Residents(Keys):
         return self._site.store.peek(FAILURES + key).value is not None
 
     def _started_well(self, key: bytes) -> None:
-        self.shard.started_well()
+        self.shard.started_well(key)
         if (failing := self._failing.get(key)) is not None:
             failing.tries, failing.error = 0, ""
         if self._has_record(key):

@@ -890,12 +890,14 @@ class Shard:
     def activate(self, key: bytes, fence: int) -> tuple[Activation, "asyncio.Future[Any] | None"]:
         """Start an activation, and give it the messages that wait. Also returns the future of `Activation.start`."""
         one = self.active[key] = Activation(self, key, fence, self.states.record(key))
-        self.site.fitness.active[self.kind] += bool(key)
+        if key:
+            self.site.fitness.starts(one)
         for message in self._take_waiting(key) if self.waiting else ():
             one.returned(message)
         return one, one.start()
 
     def began(self, one: Activation) -> None:
+        self.site.fitness.began(one, self.kind)
         self.states.began(one)
         self.keys.began(one)
         if self._intake is not None and self._intake.risky:
@@ -913,16 +915,17 @@ class Shard:
             error, ClaimLost | StaleFence | StateUnavailable | StoreError
         ):
             return
-        if site.fitness.failed(kind, one.key, site.fitness.active[self.kind], site.now()):
+        if site.fitness.failed(kind, one.key, site.fitness.running[self.kind], site.now()):
             text = "several objects of %s do not start on %s, so other nodes run that class for a while, if they can: %s"
             one.log.error(text, kind, site.node.name, failure_text(error))
 
-    def started_well(self) -> None:
-        self.site.fitness.started_well(self.site.class_of(self.lease.name), self.site.now())
+    def started_well(self, key: bytes) -> None:
+        self.site.fitness.started_well(self.site.class_of(self.lease.name), key, self.site.now())
 
     def gone(self, one: Activation) -> None:
         del self.active[one.key]
-        self.site.fitness.active[self.kind] -= bool(one.key)
+        if one.key:
+            self.site.fitness.gone(one, self.kind)
         if unbegun := sorted(one.take_unbegun(), key=lambda message: message.number):
             self.waiting[one.key] = unbegun
         if self._waker is not None:

@@ -102,7 +102,6 @@ class Site:
         self.post = Post(node, store, directory, ref, transport.task)
         self.failures = Failures(self.class_of)
         self.fitness = Fitness()
-        self.failed_starts: Counter[bytes] = Counter()  # of singletons, since their last good start here
         self.reports = StateReports(self.clock, self.failures)
         self.merge_pasts: dict[tuple[bytes, bytes, int], Past] = {}  # by shard, key and the state's fence
         self.listener: ShardListener | None = None

@@ -16,6 +16,7 @@ from quorate.registry.states import buckets
 
 from .admission import Admission
 from .host import Host
+from .regressions import excuse_bad_keys
 
 log = logging.getLogger("quorate.registry")
 
@@ -157,7 +158,7 @@ class MemberRecord:
             passes_on=self._passes_on,
             has_states=self._admission.has_states(),
             may_hand_over=any(description_of(one).hands_over for one in node.exports.servers().values()),
-            unfit=self._site.fitness.unfit(self._site.now()),
+            unfit=frozenset(self._site.fitness.unfit(self._site.now())),
             isolated=self.isolated,
             keeps=self._loops_and_jobs() if self.isolated else frozenset(),
         )
@@ -183,6 +184,7 @@ class MemberRecord:
         if directory.up_to_date:
             has_objects = bool(directory.wants or directory.released_kinds)
             self._deploy_end.look(directory.members, self._site.now(), has_objects=has_objects)
+        excuse_bad_keys(self._site)
         self._admission.look(self._site.kinds() if self._listed else frozenset())
         self._progress.set()
         if self._listed and not self._clears_up() and not self._writing and self._unwritten():

@@ -1,32 +1,43 @@
-"""Finds what fails on this node although nodes of an older version run it. Such a node is not ready, so that the deploy stops."""
+"""Compares what fails on this node with the other nodes. If those of an older version run it, this one is not ready, so that the deploy stops."""
 
-from itertools import islice
-
-from quorate.registry.placement.exclusions import TRIES
 from quorate.registry.placement.versions import version_order
-from quorate.registry.records.keys import decode_name
+from quorate.registry.records.keys import TROUBLES, decode_name
+from quorate.registry.records.troubles import START, decode_troubles
 from quorate.registry.shards.site import Site
 
-LOOKED_AT = 100  # singletons that have failed here
+
+def excuse_bad_keys(site: Site) -> None:
+    """End the verdict on a class whose keys also fail on a node that is fit for it."""
+    directory, now = site.directory, site.now()
+    for kind, keys in site.fitness.unfit(now).items():
+        fit = {one.node for one in directory.members.values() if kind not in one.unfit} - {site.node.name}
+        failing = [key for key in keys if key in directory.failures and directory.failures[key].node in fit]
+        for node in fit:  # entities have no failure records
+            item = site.store.peek(TROUBLES + node.encode()).value
+            for trouble in decode_troubles(item.value) if item is not None else ():
+                if (trouble.kind, trouble.of) == (START, kind):
+                    failing += trouble.names
+        site.fitness.fail_elsewhere(kind, failing, now)
 
 
 def find_regression(site: Site) -> str:
     """Why this node is not ready, or ""."""
     directory = site.directory
     me = directory.members.get(site.node.name)
-    if me is None or not (site.fitness.in_doubt or site.failed_starts):
+    classes, names = site.fitness.unfit(site.now()), list(site.fitness.unfit_singletons(site.now()))
+    if me is None or not (classes or names):
         return ""
     version = version_order(me.labels.version)
     older = {
         one.node: one for one in directory.members.values() if version_order(one.labels.version) < version
     }
-    for kind in site.fitness.in_doubt:
+    for kind in classes:
         for member in older.values():
             if member.suits(kind) and kind not in member.unfit:
                 return _why(f"the class {kind}", member.labels.version)
-    for name, tries in islice(site.failed_starts.items(), LOOKED_AT):
+    for name in names:
         own = directory.owners.get(name)
-        if tries >= TRIES and own is not None and own.node in older and name not in directory.failures:
+        if own is not None and own.node in older and name not in directory.failures:
             return _why(f"the singleton {decode_name(name)!r}", older[own.node].labels.version)
     return ""
 

@@ -12,22 +12,32 @@ def fail(fitness, keys, *, others=0, now=0.0):
     return [fitness.failed("cart", key.encode(), others, now) for key in keys][-1]
 
 
-def test_bad_keys_do_not_count_beside_as_many_that_run_or_after_a_good_start():
-    assert not fail(Fitness(), "abc", others=3)
+def test_bad_keys_do_not_count_beside_one_that_runs_or_after_a_good_start():
+    assert not fail(Fitness(), "abcde", others=1)
     fitness = Fitness()
     fail(fitness, "ab")
-    fitness.started_well("cart", 0.0)
+    fitness.started_well("cart", b"z", 0.0)
     assert not fail(fitness, "cd")
 
 
-def test_the_node_is_tried_again_ever_more_rarely_and_stays_in_doubt_until_a_good_start():
+def test_the_node_is_tried_again_ever_more_rarely():
     fitness = Fitness()
     assert fail(fitness, "abc")
-    assert (fitness.unfit(119), fitness.unfit(121), [*fitness.in_doubt]) == ({"cart"}, set(), ["cart"])
+    assert ([*fitness.unfit(119)], [*fitness.unfit(121)]) == (["cart"], [])
     assert fail(fitness, "abc", now=121)
-    assert fitness.unfit(360) == {"cart"}
-    fitness.started_well("cart", 360)
-    assert not fitness.unfit(360) and not fitness.in_doubt
+    assert [*fitness.unfit(360)] == ["cart"]
+    fitness.started_well("cart", b"z", 360)
+    assert not fitness.unfit(360)
+
+
+def test_keys_that_fail_elsewhere_count_no_more():
+    fitness = Fitness()
+    fail(fitness, "abc")
+    fitness.fail_elsewhere("cart", [b"z"], 1)
+    assert fitness.unfit(1)
+    fitness.fail_elsewhere("cart", [b"a"], 1)
+    assert not fitness.unfit(1)
+    assert not fail(fitness, "abc", now=2)
 
 
 def test_the_stored_member_record_is_read():

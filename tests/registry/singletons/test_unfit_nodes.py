@@ -28,14 +28,20 @@ def model_class(kind, is_broken):
 
 
 @asynccontextmanager
-async def cluster(cls, *versions):
-    async with Simulation(seed=1, nodes=3, exports=[cls], start=False) as sim:
+async def cluster(cls, *versions, later=None):
+    store = "raft" if later is None else "sql"  # a first start on Raft needs all voters
+    async with Simulation(seed=1, nodes=3, store=store, exports=[cls], start=False) as sim:
         for name, version in zip(sim.names, versions or "111", strict=True):
             sim.configure(name, version=version)
-            sim.restart(name)
-        for name in sim.names:
-            await (await sim.up(name)).ready()
+        await boot(sim, [name for name in sim.names if name != later])
         yield sim
+
+
+async def boot(sim, names):
+    for name in names:
+        sim.restart(name)
+    for name in names:
+        await (await sim.up(name)).ready()
 
 
 async def ask(sim, cls, kind, keys=KEYS):
@@ -84,6 +90,66 @@ def test_one_bad_key_moves_nothing(kind):
                 assert await ask(sim, cls, kind, [0]) == [None]
             await sim.run_for(1)
             assert (await ask(sim, cls, kind), unfit(sim)) == (before, [])
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("kind", ["singleton", "entity"])
+def test_a_newer_node_becomes_ready_again_although_nothing_returns_to_it(kind, monkeypatch):
+    monkeypatch.setattr("quorate.registry.shards.fitness.FIRST_S", 10.0)
+    broken = ["sim@n3"]
+    cls = model_class(kind, lambda node, key: node.startswith(tuple(broken)))
+
+    async def main():
+        async with cluster(cls, "1", "1", "2") as sim:
+            await ask(sim, cls, kind)
+            await sim.run_for(5)
+            assert not sim.node("n3").health().ready
+            broken.clear()
+            await sim.run_for(10)
+            assert sim.node("n3").health().ready
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("kind", [pytest.param("partitioned", marks=pytest.mark.long), "entity"])
+def test_a_node_is_fit_again_when_its_keys_fail_elsewhere_too(kind, caplog):
+    failed_there = []
+
+    def is_broken(node, key):
+        if node.startswith("sim@n3"):
+            failed_there.append(key)
+        return key in KEYS
+
+    cls = model_class(kind, is_broken)
+
+    async def main():
+        async with cluster(cls, "1", "1", "2", later="n3") as sim:
+            await ask(sim, cls, kind, range(100, 110))
+            await boot(sim, ["n3"])
+            await sim.run_for(2)
+            await ask(sim, cls, kind)
+            await sim.run_for(2)
+            await ask(sim, cls, kind, failed_there[:3])
+            await sim.run_for(20)
+            assert "several objects of model do not start on sim@n3" in caplog.text
+            assert (unfit(sim), sim.node("n3").health().ready) == ([], True)
+
+    simulate(main)
+
+
+def test_a_class_does_not_leave_for_nodes_with_another_state_version():
+    old, new = (model_class("entity", lambda node, key: key in KEYS) for _ in range(2))
+    new.state_version, new.upgrade = 1, classmethod(lambda cls, state, version: state)
+
+    async def main():
+        async with cluster(old, later="n1") as sim:
+            sim.configure("n1", version="2", exports=[new])
+            await boot(sim, ["n1"])
+            await ask(sim, new, "entity")
+            await sim.run_for(3)
+            assert unfit(sim) == [("model", "n1")]
+            assert await ask(sim, new, "entity", ["good"]) == ["n1"]
 
     simulate(main)
 
