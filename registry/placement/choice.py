@@ -27,11 +27,10 @@ from typing import NamedTuple
 from quorate.core import record
 from quorate.core.values.address import has_no_port
 from quorate.hashing import Key, Ring, encode, hash64
-from quorate.registry.records.capabilities import STATE_FORMS
 from quorate.registry.records.members import ANYWHERE, Member, Where
 from quorate.registry.records.tally import Cohort
 
-from .versions import Versions
+from .versions import Versions, have_one_form
 
 FACTOR = 1.25
 NEWEST_FACTOR = (
@@ -435,7 +434,7 @@ class Choice:
         if pool is None:
             suitable = [one for one in self._members.values() if one.suits(kind, where)]
             # Nodes with another state form could not read what an unfit node has stored.
-            leaves = Member.gives_up if _have_one_form(kind, suitable) else Member.is_out_of_reach
+            leaves = Member.gives_up if have_one_form(kind, suitable) else Member.is_out_of_reach
             reached = [one for one in suitable if with_isolated or not leaves(one, kind)]
             if any(one.takes(kind, where) and not has_no_port(one.node) for one in reached):
                 suitable = reached
@@ -443,11 +442,6 @@ class Choice:
             pool = self._shared.get(nodes) or _Pool(suitable)
             self._pools[key] = self._shared[nodes] = pool
         return pool
-
-
-def _have_one_form(kind: str, members: Sequence[Member]) -> bool:
-    forms = {dict(one.state_forms).get(kind) for one in members}
-    return len(forms) == 1 and all(one.can(STATE_FORMS) for one in members)
 
 
 def _has_too_many(pool: _Pool, node: str, load: int, total: int) -> bool:

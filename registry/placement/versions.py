@@ -71,9 +71,14 @@ class Versions:
 
     def _have_one_form(self, kind: str) -> bool:
         if kind not in self._forms_agree:
-            forms = {dict(one.state_forms).get(kind) for one in self._members}
-            self._forms_agree[kind] = len(forms) == 1 and all(one.can(STATE_FORMS) for one in self._members)
+            self._forms_agree[kind] = have_one_form(kind, self._members)
         return self._forms_agree[kind]
+
+
+def have_one_form(kind: str, members: Sequence[Member]) -> bool:
+    """Whether all these nodes say that the state of a class has the same form on them."""
+    forms = {dict(one.state_forms).get(kind) for one in members}
+    return len(forms) == 1 and all(one.can(STATE_FORMS) for one in members)
 
 
 def version_for_call(released_by: str | None, caller: str | None) -> str | None:
