@@ -7,7 +7,7 @@ import pytest
 from quorate.core import Codec
 from quorate.registry.custody.histories import EXPIRY_S
 from quorate.registry.records.keys import ENTITIES, HISTORIES
-from quorate.registry.records.singleton_records import MISSING_LIMIT, decode_history
+from quorate.registry.records.singleton_records import MISSING_LIMIT, STEADY_S, decode_history
 from quorate.registry.shards.interruptions import CROWDED
 from tests.registry.support import next_write
 
@@ -26,6 +26,7 @@ async def kill_and_return(stage, times):
         await stage.pin(FIRST)
         await stage.until_on(FIRST)
         await stage.tell("read")
+        await stage.sim.run_for(2 * STEADY_S)  # or the deaths would hold it back
         stage.sim.kill(FIRST)
         await stage.until_on(SECOND)
         await stage.start(FIRST)

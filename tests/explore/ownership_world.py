@@ -40,6 +40,7 @@ from quorate.core import Codec, Pid
 from quorate.registry.errors import ClaimLost
 from quorate.registry.partitions.partition_machine import PartitionMachine
 from quorate.registry.partitions.releases import as_idle
+from quorate.registry.records.deaths import NO_DEATHS
 from quorate.registry.records.keys import ASSIGNMENTS, CHECKPOINTS, HISTORIES, OWNERS, encode_name
 from quorate.registry.records.singleton_records import (
     OwnerRecord,
@@ -231,7 +232,7 @@ class Replay:
         self.site = self.store = cast(Any, self)
         self.session = SimpleNamespace(id=0)  # only passed to `groups`
         self.groups = SimpleNamespace(txn=lambda session, *txn, **options: self.txn(*txn))
-        self.directory = SimpleNamespace(members={}, wants={NAME: SingletonSpec("kind", 0)})
+        self.directory = SimpleNamespace(members={}, wants={NAME: SingletonSpec("kind", 0)}, own_version=None)
         self.shard = SimpleNamespace(idle_s=lambda: inf, last_marks=list, keys=SimpleNamespace(rest_s=float))
         self.last_save = call.copy.saved
         self.parking = SimpleNamespace(get=lambda name, fence: None)
@@ -273,7 +274,7 @@ class Replay:
         data = self._call.process.data if self._call.process else b""
         match effect:
             case o.Acquire():
-                return await transactions.acquire(NAME, effect.session, effect.assigned_revision)
+                return await transactions.acquire(NAME, effect.session, effect.assigned_revision, NO_DEATHS)
             case o.Commit():
                 return await transactions.commit(
                     tenure, data, effect.target, effect.target_session, effect.attempt

@@ -16,7 +16,9 @@ def reminder_without_a_hint():
 def release_without_a_hint():
     """The spec of a released partition does not say when to start it."""
     encode = partition_machine.encode_released
-    return patch.object(partition_machine, "encode_released", lambda codec, spec, _: encode(codec, spec, b""))
+    return patch.object(
+        partition_machine, "encode_released", lambda codec, spec, _, *more: encode(codec, spec, b"", *more)
+    )
 
 
 def front_without_reminders():

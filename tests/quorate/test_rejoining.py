@@ -78,6 +78,7 @@ def test_a_founder_that_has_founded_again_joins_without_a_restart_of_its_process
     node = cluster.start("a", "--states", "voters")
     node.until("session_opened")
     assert cluster.singletons("a") == []
+    until((cluster.folder / "a" / "states.db").exists, lambda: "the node has not opened its states")
     cluster.signal("bc", signal.SIGCONT)
     node.until("rejoining")
     node.until("session_opened")

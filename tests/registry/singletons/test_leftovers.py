@@ -8,6 +8,7 @@ import quorate
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry import HostConfig
 from quorate.registry.records.keys import ENTITIES
+from quorate.registry.records.singleton_records import STEADY_S
 from quorate.registry.routing.messages import ParkedStateOffer, ParkedStateRequest
 from tests.registry.states.support import cluster, find, move, owner
 from tests.registry.support import (
@@ -137,7 +138,7 @@ def test_workers_that_are_gone_slow_no_later_failover(kind):
                         await ref.call(kind.add, 0)
                         break
                 gaps.append(sim.now - began)
-                await sim.run_for(1)
+                await sim.run_for(2 * STEADY_S)  # or the deaths would hold it back
             assert max(gaps) < gaps[0] + 1
 
     simulate(main)
