@@ -36,7 +36,7 @@ from quorate.registry.placement.isolation_machine import (
     situation_of,
     takes_objects,
 )
-from quorate.registry.records.capabilities import ISOLATION, REACH_REPORTS
+from quorate.registry.records.capabilities import ISOLATION
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import COMPLAINTS, REACH
 from quorate.registry.records.members import Member
@@ -125,7 +125,8 @@ class Isolation:
         due = sorted(
             host.node for host, one in self._unreached.items() if now - one.since >= self._patience_s
         )
-        due = [node for node in due if self._is_ranked_by(node) or self._could_be_served()]
+        if due and not self._could_be_served():
+            due = []
         for node, filed_at in list(self._filed.items()):
             complaint = self._complaint_about(node)
             if complaint is None or complaint.session != session:
@@ -141,11 +142,6 @@ class Isolation:
                     absent(key), Put(key, self._node.kernel.codec.encode([self._transport.pid]), session)
                 )
                 return
-
-    def _is_ranked_by(self, node: str) -> bool:
-        """Whether a complaint about that member would tell this node if it is the one that is cut off."""
-        members = self._directory.members
-        return self._node.name in members and members[node].can(REACH_REPORTS)
 
     def _could_be_served(self) -> bool:
         """Whether objects could move to this node, or to one that it reaches."""

@@ -77,11 +77,11 @@ async def test_a_neighbour_without_objects_does_not_prevent_the_isolation(sim, n
 
 
 @simulated(["a1", "b1"])
-async def test_a_member_that_only_calls_is_not_ready_while_it_is_cut_off(sim):
+async def test_a_member_that_only_calls_and_reaches_nobody_stays_ready(sim):
     await sim.boot_all(a1={"weight": 0})
     await split(sim)
     await try_call(sim, "a1", "b1")
-    assert ready(sim) == ["b1"]
+    assert ready(sim) == ["a1", "b1"]
 
 
 @simulated(["a1", "b1", "b2"])

@@ -224,6 +224,14 @@ async def test_the_complaint_of_a_node_that_is_cut_off_itself_isolates_only_that
 
 
 @simulated(2)
+async def test_a_caller_that_reaches_nobody_and_runs_nothing_does_not_complain(sim):
+    await sim.boot_all(n2={"weight": 0})
+    await sim.cut_off("n2")
+    await sim.call_in_vain("n2", "n1")
+    assert not sim.complaints() and not sim.isolated()
+
+
+@simulated(2)
 async def test_a_client_that_reaches_nobody_does_not_complain(sim):
     await sim.boot_all(n2={"weight": 0, "topology": "hidden"})
     await sim.cut_off("n2")
