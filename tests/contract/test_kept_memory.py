@@ -1,6 +1,7 @@
 """The class says which errors keep an object's memory. The library's own repeats multiply no half-finished change."""
 
 import asyncio
+from unittest import TestCase
 
 import pytest
 
@@ -102,6 +103,16 @@ async def test_the_repeats_of_a_reminder_do_not_multiply_its_change(stage):
     await stage.sim.run_for(100)
     counts = {key: len(some) for key, some in (await words(stage)).items()}
     assert counts == stage.seen(lambda key: 1 if key.endswith("KeepsNone") else 2)
+
+
+@on_stage(Books)
+async def test_the_dropped_change_of_a_reminder_is_a_notice(stage):
+    stage.world.broken = "peer"
+    with TestCase().assertLogs("quorate", "WARNING") as logged:
+        await stage.tell("plan")
+        await stage.sim.run_for(20)
+    drops = [line for line in logged.output if "drops the changes" in line]
+    assert drops and all("[notice]" in line for line in drops)
 
 
 class Changes(Fails):
