@@ -1033,8 +1033,8 @@ class States(Protocol):
     def put_away(self, activation: Activation, handed: Handed) -> Coroutine[Any, Any, object] | None:
         """Take what it has handed over. Returns what is left to do for that, if anything."""
 
-    def carry(self, activation: Activation, handed: Handed, *, stays: bool) -> bool:
-        """Take a state that `put_away` has refused, for the next start if the shard `stays`, or for `reconcile`. False: it cannot."""
+    def carry(self, activation: Activation, handed: Handed) -> bool:
+        """Keep a state that `put_away` has refused in memory, for the next start or owner. False: it cannot."""
         ...
 
     def immovable(self) -> str | None:

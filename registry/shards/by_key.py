@@ -251,9 +251,9 @@ class StatesByKey:
         self._left[key] = self._leave(activation, data)
         return self._save_left(activation, data) if self._lease.valid() else None
 
-    def carry(self, activation: Activation, handed: Handed, *, stays: bool) -> bool:
+    def carry(self, activation: Activation, handed: Handed) -> bool:
         """The object starts again with a state that fits into no checkpoint, or that goes with the shard."""
-        if not isinstance(handed.outcome, bytes) or (self._merges is None and not stays):
+        if not isinstance(handed.outcome, bytes):
             return False
         reachable("partitions: a state that is too large for a checkpoint is kept in memory")
         self._left[activation.key] = self._leave(activation, handed.outcome)
@@ -270,7 +270,7 @@ class StatesByKey:
         try:
             saving = self.put_away(activation, handed)
         except (EncodeError, TooLarge):
-            if not self.carry(activation, handed, stays=False):
+            if not self.carry(activation, handed):
                 raise
         else:
             if saving is not None:
@@ -435,6 +435,9 @@ class StatesByKey:
                     await record.settle(self._lease)
             may_replace = key in self._adopting and self._may_start_with(left)
             if decide(left, record.last, unused=may_replace) == Restart():
+                if len(left.state or b"") > CHECKPOINT_BYTES:
+                    self._left[key] = left  # as in `carry`
+                    return
                 runs = () if merges is None else merges.ledger.runs_of(key, left)
                 if await self._write(key, left.state, runs=runs, based_on=left.revision):
                     reachable("partitions: a state that was left is saved by a later owner")

@@ -71,6 +71,7 @@ class MergeMachine:
     undo: Undo
     before: Past = Past.NONE
     is_recorded: bool = False  # the store has confirmed a checkpoint that contains the parked state
+    is_whole: bool = False  # that is a result of `hand_over`; a checkpoint of `reconcile` may be only a part
 
     @classmethod
     def begin(cls, past: Past, *, holds: bool, has_changes: bool) -> "MergeMachine":
@@ -126,7 +127,7 @@ class MergeMachine:
     def saved(self) -> None:
         """The store has what `hand_over` has returned."""
         if self.phase is Phase.SAVE_MERGED:
-            self.is_recorded = True
+            self.is_recorded = self.is_whole = True
             self.phase = Phase.GO_ON if self.runs_hooks else Phase.RESTART
         else:
             self.undo = Undo.WHOLE

@@ -349,7 +349,7 @@ class OnDemand(Keys):
 
     async def _keep_unsavable(self, entity: Activation, handed: Handed, error: Exception) -> None:
         shard = self.shard
-        is_carried = shard.states.carry(entity, handed, stays=shard.lease.valid())
+        is_carried = shard.states.carry(entity, handed)
         if is_carried and (_has_ties(entity) or not shard.lease.valid()):
             entity.log.warning(
                 "%s is idle, and its state stays in memory, because it is not saved: %s", entity, error

@@ -997,7 +997,7 @@ class Shard:
             saving = None if one.stage in DELETED else self.states.put_away(one, handed)
         except (EncodeError, TooLarge) as error:
             stays = self._may_stay and self.lease.valid()
-            is_carried = self.states.carry(one, handed, stays=stays or self.is_open)
+            is_carried = self.states.carry(one, handed)
             if stays:
                 reachable("partitions: one stays, because a state cannot be saved")
                 self.unsavable = self.states.immovable() or f"{one} cannot be saved: {error}"

@@ -109,7 +109,7 @@ class WholeState:
 
     leave = put_away
 
-    def carry(self, activation: Activation, handed: Handed, *, stays: bool) -> bool:
+    def carry(self, activation: Activation, handed: Handed) -> bool:
         return False  # `put_away` refuses nothing
 
     def immovable(self) -> str | None:

@@ -176,6 +176,29 @@ async def test_a_checkpoint_of_a_reminder_that_then_fails_stands(stage):
     assert all(len(offers) == 1 for offers in stage.world.offered.values())
 
 
+class MergesAndSavesAPart(Books):
+    async def reconcile(self, parked):
+        await MergesInMemory.reconcile(self, parked)
+        await self.checkpoint([])
+
+
+class TerminatesAndSavesAPart(MergesAndSavesAPart, BooksAndTerminates):
+    pass
+
+
+@pytest.mark.long
+@on_stage(MergesAndSavesAPart, TerminatesAndSavesAPart)
+async def test_a_checkpoint_of_reconcile_may_lack_a_part_of_the_memory(stage):
+    stage.world.broken = "peer"
+    await stage.tell("note", "acknowledged")
+    await stage.tell("plan")
+    await stage.sim.run_for(180)
+    stage.world.broken = None
+    await stage.sim.run_for(100)
+    found = await words(stage)
+    assert all("acknowledged" in some and len(some) == 3 for some in found.values()), found
+
+
 class Raises(quorate.GenServer):
     def group(self, *errors):
         inner = ExceptionGroup("inner", [ERRORS[one]() for one in errors[1:]] or [ERRORS["call"]()])

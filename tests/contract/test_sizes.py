@@ -78,15 +78,29 @@ async def test_a_partition_moves_when_its_state_can_be_saved_again(stage):
 
 @pytest.mark.long
 @on_stage(Probe, MergesInMemory)
-async def test_a_drain_lists_what_it_cannot_move_and_reconcile_still_gets_it(stage):
-    stage.subjects = [one for one in stage.subjects if one.kind == "entity"]
+async def test_a_drain_lists_what_it_cannot_move_and_the_next_owner_still_gets_it(stage):
+    stage.subjects = [one for one in stage.subjects if one.kind != "singleton"]
     await stage.tell("save", "a")
     await stage.tell("note", TOO_MUCH)
     report = await stage.sim.start(FIRST, stage.sim.node(FIRST).drain(20))
-    assert set(report.left) == set(map(stage.owned_as, stage.subjects))
+    assert len(report.left) == len(stage.subjects)
+    assert set(report.left) >= {stage.owned_as(one) for one in stage.subjects if one.kind == "entity"}
     await stage.sim.stop(FIRST)
     await stage.sim.run_for(10)
-    assert await words(stage) == {"entity/Probe": ["a"], "entity/MergesInMemory": ["a", SHOWN]}
+    assert await words(stage) == stage.all_are(["a", SHOWN])
+
+
+@pytest.mark.long
+@on_stage(Probe)
+async def test_a_state_that_is_too_large_outlasts_two_stops_without_a_message(stage):
+    stage.subjects = [one for one in stage.subjects if one.kind != "singleton"]
+    await stage.tell("note", TOO_MUCH)
+    await stage.sim.stop(FIRST, drain_s=10)
+    await stage.sim.run_for(10)
+    await stage.start(FIRST)
+    await stage.sim.stop(SECOND, drain_s=10)
+    await stage.sim.run_for(10)
+    assert await words(stage) == stage.all_are([SHOWN])
 
 
 @pytest.mark.long
