@@ -1,11 +1,14 @@
 """No size loses a state in a routine."""
 
 import asyncio
+from unittest.mock import patch
 
 import pytest
 
+from quorate.registry.custody.tenure import Tenure
 from quorate.registry.records.keys import MERGE_MARKS, PIECES
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
+from quorate.registry.routing.messages import ParkedStateRequest
 
 from .probes import Probe
 from .stage import CLIENT, FIRST, SECOND, on_stage
@@ -133,6 +136,32 @@ async def test_a_merged_state_that_is_too_large_for_a_checkpoint_stays_in_memory
     await stage.sim.run_for(120)
     assert not stage.world.tries
     assert stage.sim.node(FIRST).singletons.parked() == 0
+
+
+@pytest.mark.long
+@on_stage(MergesInMemory)
+async def test_many_requests_for_a_large_state_do_not_delay_its_next_offer(stage):
+    only(stage, key := "singleton/MergesInMemory")
+    await stage.tell("note", TOO_MUCH)
+    stage.sim.isolate(FIRST)
+    await stage.until_on(SECOND)
+    await stage.pin(SECOND)
+    await stage.tell("note", "living")
+    ignored = []
+
+    def ask_again(tenure, offer):
+        """As an owner does whose inquiry has not been answered yet."""
+        if len(ignored) < 8:
+            site = tenure.lease.site
+            site.send(offer.host, tenure.lease.name, ParkedStateRequest(site.pid, offer.fence))
+        ignored.append(offer.fence)
+        return False
+
+    with patch.object(Tenure, "offered", ask_again):
+        stage.sim.heal()
+        await stage.until(lambda: len(ignored) > 8)
+    await stage.sim.run_for(70)
+    assert await words(stage) == {key: ["living", SHOWN]}
 
 
 class Ticks(Probe):
