@@ -630,7 +630,10 @@ class Activation:
         handed = None if self.merging is None else self.merging.handed
         if self.merging is None and self._has_only_a_repeat(reason) and not (drops and self._unsaved):
             reachable("shards: an interrupted object has nothing to keep")
-            text = "%s drops the changes of a message that has failed and is repeated, because it has handled nothing else [notice]"
+            text = (
+                "%s drops the unsaved changes of a message that has failed and is repeated, because it has handled nothing else. "
+                "To keep the progress of such a message, make a checkpoint after each step [notice]"
+            )
             self.log.warning(text, self)
             handed, self._is_sealed = self._unsaved, True
             self.write_off()

@@ -187,10 +187,6 @@ class MergeMachine:
             self.undo = Undo.SPOILT
         return self.has_returned or (by_reconcile and self.phase is Phase.CHECKPOINT)
 
-    def too_large(self) -> None:
-        """The merged state fits into no checkpoint. An undo would only lead to the same again, so the object keeps that state."""
-        self.undo = Undo.NONE
-
     def recorded(self) -> None:
         """The store has confirmed a checkpoint that contains the parked state."""
         self.is_recorded = True

@@ -342,19 +342,18 @@ class OnDemand(Keys):
         except (EncodeError, TooLarge) as error:
             await self._keep_unsavable(entity, handed, error)
             return
-        if why is not None and shard.lease.valid():
-            await self._go_on(entity, handed, why)
-        else:
+        if why is None or not shard.lease.valid():
             self._let_sleep(entity)
+        elif _has_ties(entity):
+            self._sleep_unsaved(entity, why)
+        else:
+            await self._go_on(entity, handed, why)
 
     async def _keep_unsavable(self, entity: Activation, handed: Handed, error: Exception) -> None:
         shard = self.shard
         is_carried = shard.states.carry(entity, handed)
         if is_carried and (_has_ties(entity) or not shard.lease.valid()):
-            entity.log.warning(
-                "%s is idle, and its state stays in memory, because it is not saved: %s", entity, error
-            )
-            self._let_sleep(entity)
+            self._sleep_unsaved(entity, error)
         elif not shard.lease.valid():
             shard.lost(entity, error)
         elif not await self._go_on(entity, handed, error) and not is_carried:
@@ -366,6 +365,12 @@ class OnDemand(Keys):
         reachable("entities: an idle entity goes on, because its state is not saved")
         entity.log.warning("%s is idle, but goes on, because its state is not saved: %s", entity, why)
         return await entity.take_over(handed.state) is None
+
+    def _sleep_unsaved(self, entity: Activation, why: object) -> None:
+        entity.log.warning(
+            "%s is idle, and its state stays in memory, because it is not saved: %s", entity, why
+        )
+        self._let_sleep(entity)
 
     def _let_sleep(self, entity: Activation) -> None:
         if not self.shard.over:

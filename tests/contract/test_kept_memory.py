@@ -111,7 +111,7 @@ async def test_the_dropped_change_of_a_reminder_is_a_notice(stage):
     with TestCase().assertLogs("quorate", "WARNING") as logged:
         await stage.tell("plan")
         await stage.sim.run_for(20)
-    drops = [line for line in logged.output if "drops the changes" in line]
+    drops = [line for line in logged.output if "drops the unsaved changes" in line]
     assert drops and all("[notice]" in line for line in drops)
 
 

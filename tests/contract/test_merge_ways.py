@@ -265,3 +265,21 @@ async def test_a_state_that_equals_its_checkpoint_after_a_merge_is_parked(stage,
     stage.sim.heal()
     await stage.sim.run_for(40)
     assert await stage.ask("total") == {key: 10}
+
+
+class DeclinesOnce(Merges):
+    async def reconcile(self, parked):
+        self.words += [word for word in parked.state if word not in (parked.base or [])]
+        if not self.world.offered[self.name]:
+            self.world.offered[self.name].append(parked.state)
+            raise quorate.CallerError(ValueError("not now"))
+
+
+@on_stage(DeclinesOnce)
+async def test_a_declared_error_of_reconcile_is_undone_too(stage):
+    await park(stage)
+    await stage.pin(SECOND)
+    await stage.tell("note", "living")
+    stage.sim.heal()
+    await stage.sim.run_for(15)
+    assert await words(stage) == stage.all_are(["a", "living", "parked"])

@@ -5,15 +5,16 @@ from unittest.mock import patch
 
 import pytest
 
+from quorate.consensus import NoQuorum
 from quorate.registry.custody.tenure import Tenure
-from quorate.registry.records.keys import MERGE_MARKS, PIECES
+from quorate.registry.records.keys import PIECES
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
 from quorate.registry.routing.messages import ParkedStateRequest
+from quorate.registry.shards.by_key import StatesByKey
 
 from .probes import Probe
 from .stage import CLIENT, FIRST, SECOND, on_stage
 from .test_interruptions import NeedsThePeer
-from .test_kept_memory import KeepsNone
 from .test_merge_ways import AssignsLast, Terminates
 from .test_merges import Merges, MergesInMemory, only, park, words
 
@@ -119,23 +120,30 @@ async def test_a_state_that_is_too_large_for_a_checkpoint_survives_a_cut(stage):
     assert await words(stage) == stage.all_are(["living", SHOWN])
 
 
+class Shrinks(Merges):
+    async def shorten(self):
+        self.words = [word[:20] for word in self.words]
+        await self._commit()
+
+
+class ShrinksAndAssignsLast(Shrinks, AssignsLast):
+    pass
+
+
 @pytest.mark.long
-@on_stage(Merges, Terminates, AssignsLast, KeepsNone)
-async def test_a_merged_state_that_is_too_large_for_a_checkpoint_stays_in_memory(stage):
+@on_stage(Shrinks, ShrinksAndAssignsLast)
+async def test_a_parked_state_waits_while_the_merged_one_is_too_large_for_its_checkpoint(stage):
     await stage.tell("note", "p" * 600_000)
     stage.sim.isolate(FIRST)
     await stage.until_on(SECOND)
     await stage.pin(SECOND)
     await stage.tell("note", "l" * 600_000)
     stage.sim.heal()
-    await stage.sim.run_for(20)
-    assert await words(stage) == stage.all_are(["l" * 20, "p" * 20])
-    marks = stage.sim.node(CLIENT).store.peek_range(MERGE_MARKS).value
-    assert len(marks) >= len([one for one in stage.subjects if one.kind != "singleton"])
-    stage.world.tries.clear()
-    await stage.sim.run_for(120)
-    assert not stage.world.tries
-    assert stage.sim.node(FIRST).singletons.parked() == 0
+    await stage.sim.run_for(10)
+    await stage.tell("save", "later")
+    await stage.tell("shorten")
+    await stage.sim.run_for(70)
+    assert await words(stage) == stage.all_are(["later", "l" * 20, "p" * 20])
 
 
 @pytest.mark.long
@@ -161,6 +169,27 @@ async def test_many_requests_for_a_large_state_do_not_delay_its_next_offer(stage
         stage.sim.heal()
         await stage.until(lambda: len(ignored) > 8)
     await stage.sim.run_for(70)
+    assert await words(stage) == {key: ["living", SHOWN]}
+
+
+class WaitsForThePeer(NeedsThePeer, MergesInMemory):
+    pass
+
+
+@pytest.mark.long
+@on_stage(WaitsForThePeer)
+async def test_a_large_state_whose_merges_were_interrupted_is_offered_as_soon_as_a_small_one(stage):
+    only(stage, key := "singleton/WaitsForThePeer")
+    await stage.tell("note", TOO_MUCH)
+    stage.sim.isolate(FIRST)
+    await stage.until_on(SECOND)
+    await stage.pin(SECOND)
+    await stage.tell("note", "living")
+    stage.world.broken = "peer"
+    stage.sim.heal()
+    await stage.sim.run_for(330)
+    stage.world.broken = None
+    await stage.sim.run_for(125)
     assert await words(stage) == {key: ["living", SHOWN]}
 
 
@@ -218,6 +247,19 @@ async def test_a_paused_object_keeps_a_state_that_is_too_large_and_gets_a_parked
     await stage.sim.run_for(15)
     expected = {"partitioned/Probe": ["a", SHOWN], "partitioned/MergesInMemory": ["a", "parked", SHOWN]}
     assert await words(stage) == expected
+
+
+class StartsOnceAndTerminates(StartsOnlyOnce, Terminates):
+    pass
+
+
+@on_stage(StartsOnceAndTerminates, idle_after_s=15)
+async def test_an_idle_entity_whose_save_fails_takes_nothing_over_twice(stage):
+    only(stage, key := "entity/StartsOnceAndTerminates")
+    await stage.tell("note", "a")
+    with patch.object(StatesByKey, "_save", side_effect=NoQuorum("no reply")) as save:
+        await stage.until(lambda: save.called)
+    assert await words(stage) == {key: ["a"]}
 
 
 class RefusesTwice(StartsOnlyOnce, Terminates, MergesInMemory):
