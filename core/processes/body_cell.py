@@ -14,7 +14,7 @@ from quorate.core.values.match import matches
 from quorate.core.values.pid import CANCELLED, NORMAL, Exit, Pid
 
 from .calls import Request
-from .cell import Cell, Screen
+from .cell import Cell
 from .crash_report import crash, report_late
 from .status import ALIVE, EXITING
 
@@ -25,13 +25,12 @@ if TYPE_CHECKING:
 class BodyCell(Cell):
     """A process that runs a coroutine as its body, in one task for its whole life."""
 
-    __slots__ = ("_quota", "_screen", "_waiter")
+    __slots__ = ("_quota", "_waiter")
 
     def __init__(self, kernel: "Kernel", pid: Pid, context: Any, label: str) -> None:
         super().__init__(kernel, pid, context, label)
         self._waiter: asyncio.Future[None] | None = None
         self._quota = kernel.config.slice_messages
-        self._screen: Screen | None = None
 
     def begin(self, steps: Steps) -> None:
         self.context.run(CALL_CONTEXT.set, CallContext((self.pid,)))
@@ -48,7 +47,7 @@ class BodyCell(Cell):
             if message.caller is None:
                 self.kernel.warn_of_dropped_cast(str(self.pid), error)
             message.fail(error)
-        elif self.state == ALIVE and (self._screen is None or not self._screen(message)):
+        elif self.state == ALIVE:
             if self.mailbox is None:
                 self.mailbox = deque((message,))
             elif (limit := self.limit) is None or len(self.mailbox) < limit.messages or self.admits(message):
@@ -60,13 +59,6 @@ class BodyCell(Cell):
 
     def hold_messages(self, held: bool) -> None:
         self._quota = 0  # so that `receive` is an `await` that gives way
-
-    def set_screen(self, screen: Screen) -> None:
-        self._screen = screen
-
-    def remove_screen(self, screen: Screen) -> None:
-        if self._screen == screen:
-            self._screen = None
 
     def take_now(self) -> Any:
         """Take the first message without waiting. Returns `NOTHING` if there is none, or if `receive` is needed."""

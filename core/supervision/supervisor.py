@@ -43,7 +43,7 @@ from quorate.core.processes.exits import is_reason
 from quorate.core.processes.kernel import Kernel
 from quorate.core.processes.status import ALIVE
 from quorate.core.runtime.safe_logger import SafeLogger
-from quorate.core.runtime.timers import MessageTimer
+from quorate.core.runtime.timers import MessageTimer, timeout
 from quorate.core.servers.gen_server import GenServer
 from quorate.core.servers.invocation import CallRejected
 from quorate.core.servers.server_cell import ServerCell
@@ -51,7 +51,7 @@ from quorate.core.values.pid import KILLED, SHUTDOWN, Down, Exit, ExitSignal, Pi
 from quorate.core.values.text import exception_summary, safe_repr
 
 from .child_process import Stopping, oversee, start_child
-from .child_spec import ChildSpec
+from .child_spec import DEFAULT_SHUTDOWN_S, ChildSpec
 from .supervisor_machine import (
     Action,
     AutoShutdown,
@@ -148,7 +148,8 @@ class Supervisor(GenServer):
     - `intensity` is 3, not 1. A restart after `ClaimLost`, `NoQuorum` or `OutcomeUnknown` does not count, if the child had
       run for 0.5 s.
     - The restart of a child that has lost a conflict about a name does not count either. Nor does it count if that child, or one
-      that was restarted with it, then exits with `NameTaken`. If it does so quickly, it is restarted alone, after 0.5 to 30 s.
+      that was restarted with it, then exits with `NameTaken`. It is then restarted alone, after up to 30 s. Unless the strategy is
+      "one_for_one", the children after it stay stopped until it has the name.
     """
 
     strategy: Strategy = "one_for_one"
@@ -190,6 +191,7 @@ class Supervisor(GenServer):
         self._failure: ChildStartFailed | None = None
         self._failures: dict[Key, BaseException] = {}  # errors of children that could not be started
         self._quorate_waits: dict[Key, MessageTimer] = {}
+        self._quorate_merges: dict[Pid, set[asyncio.Task[None]]] = {}  # in each child, or below it
         self._quorate_unwanted: list[tuple[Key, ChildSpec]] = []  # the children of cancelled callers
         self._tree = self._make_tree()
         specs = list(children)
@@ -314,12 +316,33 @@ class Supervisor(GenServer):
         """A child has exited. (Signals from the supervisor above or from the node stop this process; all
         others are ignored.)
         """
-        tree = self._the_tree()
-        verdict = tree.exited(signal.pid, signal.reason, self._now())
+        for pid in self._the_tree().contested_before(signal.pid):
+            # A loser that is slow to exit already fails the calls of later children. So its exit is the cause, and comes first.
+            if (cause := await self._quorate_exit_of(pid)) is not None:
+                await self._quorate_exited(pid, cause.reason)
+        await self._quorate_exited(signal.pid, signal.reason)
+
+    async def _quorate_exit_of(self, child: Pid) -> Down | ExitSignal | None:
+        """How a child has exited, if it has begun to. This waits for its end."""
+        kernel = self._quorate_cell.kernel
+        if (cell := kernel.find(child)) is None:
+            signals = (one for one in self._quorate_cell.mailbox or () if type(one) is ExitSignal)
+            return next((one for one in signals if one.pid == child), None)
+        if cell.state == ALIVE:
+            return None
+        gone: asyncio.Future[Down] = kernel.loop.create_future()
+        ref = kernel.watch(child, lambda down: None if gone.done() else gone.set_result(down))
+        try:
+            return await gone
+        finally:
+            kernel.unwatch(ref)
+
+    async def _quorate_exited(self, pid: Pid, reason: object) -> None:
+        verdict = self._the_tree().exited(pid, reason, self._now())
         if verdict is not None:
-            if is_lost_conflict(signal.reason):
+            if is_lost_conflict(reason):
                 _contest_upwards(self._quorate_cell.kernel, self.pid)
-            self._report(verdict, signal.pid, signal.reason)
+            self._report(verdict, pid, reason)
             await self._carry_out()
 
     async def terminate(self, reason: object) -> None:
@@ -360,7 +383,7 @@ class Supervisor(GenServer):
             timer.cancel()
         if self._the_tree().resume(key):
             self._quorate_cell.kernel.restarts += 1
-            await self._carry_out()
+        await self._carry_out()
 
     # -- steps ---------------------------------------------------------------------------------------------
 
@@ -373,7 +396,9 @@ class Supervisor(GenServer):
                     if self._quorate_cell.state != ALIVE:
                         return  # this process is exiting, and `terminate` runs next
                     await self._start(tree, key)
-                case Stop(children):
+                case Stop(children, in_conflict):
+                    if in_conflict:
+                        await self._quorate_await_merges(children)
                     await self._stop(tree, children)
                 case Retry(key):
                     self._quorate_cell.kernel.send(self.pid, _Again(key))
@@ -393,6 +418,25 @@ class Supervisor(GenServer):
         if (earlier := self._quorate_waits.get(key)) is not None:
             earlier.cancel()
         self._quorate_waits[key] = self._quorate_cell.kernel.send_after(delay_s, self.pid, _Resume(key))
+
+    async def _quorate_await_merges(self, children: tuple[tuple[Key, Pid], ...]) -> None:
+        """A child that is stopped during its merge loses its state. So it first gets its `shutdown_s` for that."""
+        for key, pid in children:
+            limit_s = self._the_tree().row(key).rule.spec.shutdown_s
+            if (merges := self._quorate_merges.get(pid)) and limit_s != "brutal_kill":
+                with suppress(TimeoutError):
+                    async with timeout(self._quorate_cell.kernel.clock, limit_s or DEFAULT_SHUTDOWN_S):
+                        await asyncio.wait(merges)
+
+    def _quorate_merges_in(self, child: Pid, merge: asyncio.Task[None]) -> None:
+        def ended(_: object) -> None:
+            merges.remove(merge)
+            if not merges:
+                del self._quorate_merges[child]
+
+        merges = self._quorate_merges.setdefault(child, set())
+        merges.add(merge)
+        merge.add_done_callback(ended)
 
     async def _start(self, tree: SupervisorMachine[Pid], key: Key) -> None:
         cell = self._quorate_cell
@@ -544,6 +588,13 @@ def note_lost_conflict(kernel: Kernel, pid: Pid) -> None:
         with suppress(NoSuchChild):  # it is still starting
             tree.lose(tree.key_of(pid))
         _contest_upwards(kernel, above.pid)
+
+
+def note_merge(kernel: Kernel, pid: Pid, merge: asyncio.Task[None]) -> None:
+    """Tell the supervisors above a loser of the task that passes its state to the winner."""
+    while (above := _supervisor_of(kernel, pid)) is not None:
+        above._quorate_merges_in(pid, merge)
+        pid = above.pid
 
 
 def _contest_upwards(kernel: Kernel, pid: Pid) -> None:

@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Hashable
 from dataclasses import dataclass
 from enum import Enum
+from itertools import takewhile
 from typing import Any, Generic, Literal, TypeVar
 
 from quorate.core.errors import ChildExists, ChildRunning, NoSuchChild, QuorateError, TooManyChildren
@@ -41,6 +42,14 @@ class Rule:
     spec: Any = None
 
 
+class Standby(Enum):
+    """Why the start of a child has not finished, after a child has found its name taken."""
+
+    NAME = 1  # it is stopped, and tries its name again after a `Wait`
+    TRIAL = 2  # it runs again. If it outlives a `Wait`, it has got the name
+    TURN = 3  # it is stopped, because an earlier child is in one of the other two states
+
+
 @dataclass(slots=True)
 class ChildState(Generic[P]):
     """One child in the table."""
@@ -49,8 +58,9 @@ class ChildState(Generic[P]):
     pid: P | None = None
     started_at: float = 0.0
     restarting: bool = False  # its last start failed and will be repeated
-    waiting: bool = False  # it is `restarting`, but only after a `Wait`
-    delay_s: float = 0.0  # of its last `Wait`, if it has met nothing but a taken name since
+    standby: Standby | None = None
+    trial_s: float = 0.0  # longer than it has needed to find its name taken
+    delay_s: float = 0.0  # before its last start, if it has met nothing but a taken name since
     lost: bool = False  # its current process has lost a conflict about a name
     contested: bool = False  # a conflict about a name has stopped it, or a process below it, at some time
 
@@ -91,9 +101,10 @@ class Start:
 
 @dataclass(frozen=True, slots=True)
 class Stop(Generic[P]):
-    """Stop these children concurrently, then call `stopped` for each."""
+    """Stop these children concurrently, then call `stopped` for each. `in_conflict`: first let their merges finish."""
 
     children: tuple[tuple[Key, P], ...]
+    in_conflict: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,8 +155,9 @@ class SupervisorMachine(Generic[P]):
 
     Nor is a lost conflict about a name a failure, however the loser exits. The loser is *contested* from then on, and so are
     the children that are restarted with it, because they may have been about to lose. If a contested child finds its name
-    taken, its restart does not count. If it has run so briefly that it would use up the limit, it is restarted alone, with
-    growing delays.
+    taken, its restart does not count. It is restarted alone, with growing delays if it has run so briefly that it would use up
+    the limit. Its start has not finished, so unless the strategy is "one_for_one", the children after it are stopped. They start
+    when it has run for longer than it took to find the name taken, or is not restarted any more.
 
     `dynamic`: children have no order, are stopped concurrently, and are removed from the table when they are
     not restarted. There are at most `max_children`.
@@ -193,13 +205,12 @@ class SupervisorMachine(Generic[P]):
         restart = row.rule.restart
         if restart == "temporary" or (restart == "transient" and is_orderly(reason)):
             return self._left(row, now)
-        taken = row.contested and _is_name_taken(reason)
-        if taken and (now - row.started_at) * self.intensity < self.period_s:
-            return self._yield(row, now)
+        if row.contested and _is_name_taken(reason):
+            return self._yield(row, now, now - row.started_at)
         row.delay_s = 0.0
         settled = now >= row.started_at + SETTLED_S
         outage = isinstance(reason, QuorateError) and reason.outage and settled
-        return self._restart(row, now, counts=not (lost or taken or outage), contests=lost)
+        return self._restart(row, now, counts=not (lost or outage), contests=lost)
 
     def lose(self, key: Key) -> None:
         """The process of this child has lost a conflict about a name. It may live on."""
@@ -213,14 +224,18 @@ class SupervisorMachine(Generic[P]):
     def retry(self, key: Key, now: float) -> RestartDecision | None:
         """Carry out a `Retry`. Returns None if the child is no longer to be restarted."""
         row = self.rows.get(key)
-        return self._restart(row, now) if row is not None and row.restarting else None
+        is_due = row is not None and row.restarting and row.standby is None
+        return self._restart(row, now) if row is not None and is_due else None
 
     def resume(self, key: Key) -> bool:
-        """Carry out a `Wait`. Returns False if the child does not wait any more."""
+        """Carry out a `Wait`. Returns whether this child is restarted now."""
         row = self.rows.get(key)
-        if row is None or not (row.restarting and row.waiting):
+        if row is None or row.standby not in (Standby.NAME, Standby.TRIAL):
             return False
-        row.waiting = False
+        if row.standby is Standby.TRIAL:
+            self._end_standby(row)
+            return False
+        row.standby = Standby.TRIAL
         self._start(Purpose.RESTART, [key])
         return True
 
@@ -242,6 +257,7 @@ class SupervisorMachine(Generic[P]):
             self._plan.append(Stop(((key, row.pid),)))
         elif self._dynamic:
             del self.rows[key]
+        self._end_standby(row)
 
     def restart(self, key: Key) -> None:
         """Start a stopped child. Raises `NoSuchChild`, `ChildRunning`."""
@@ -275,6 +291,8 @@ class SupervisorMachine(Generic[P]):
         row.pid, row.restarting, row.started_at = pid, False, now
         row.lost = False
         self._keys[pid] = key
+        if row.standby is Standby.TRIAL:
+            self._plan.append(Wait(key, row.trial_s))
 
     def start_yielded(self, key: Key, error: object, now: float) -> RestartDecision | None:
         """The result of a `Start`, if a contested child has found its name taken. Otherwise returns None: call `start_failed`."""
@@ -283,7 +301,7 @@ class SupervisorMachine(Generic[P]):
             return None
         if row.rule.restart == "temporary":
             return self._left(row, now)
-        return self._yield(row, now)
+        return self._yield(row, now, 0.0)
 
     def start_failed(self, key: Key) -> None:
         """The result of a `Start`: the child could not be started. The remaining steps are dropped."""
@@ -295,7 +313,7 @@ class SupervisorMachine(Generic[P]):
                 self._stop_all(list(self.rows.values()))
                 self._plan.append(Failed(key))
             case Purpose.RESTART:
-                row.restarting, row.waiting = True, False
+                row.restarting, row.standby = True, None
                 self._plan.append(Retry(key))
             case Purpose.ADD:
                 del self.rows[key]
@@ -319,6 +337,13 @@ class SupervisorMachine(Generic[P]):
         if row is None:
             raise NoSuchChild(f"there is no child {key!r}; nothing happened")
         return row
+
+    def contested_before(self, pid: P) -> list[P]:
+        """The contested children that this one may depend on."""
+        if self.strategy == "one_for_one" or pid not in self._keys:
+            return []
+        earlier = takewhile(lambda row: row.pid != pid, self.rows.values())
+        return [row.pid for row in earlier if row.contested and row.pid is not None]
 
     def key_of(self, pid: P) -> Key:
         """The key of a running child. Raises `NoSuchChild`."""
@@ -370,36 +395,66 @@ class SupervisorMachine(Generic[P]):
             self._plan.append(End())
             return RestartDecision(row.rule, Action.GIVE_UP, restarts)
         if self.strategy == "one_for_one":
+            row.standby = None
             self._start(Purpose.RESTART, [key])
         else:
             rows = list(self.rows.values())
             affected = rows if self.strategy == "one_for_all" else rows[rows.index(row) :]
             for one in affected:
                 one.contested = one.contested or contests
-            self._stop_all(affected)
+            self._stop_all(affected, in_conflict=contests)
             # Like OTP, this starts all that stay in the table, even those that had exited or were terminated before.
             kept = [one.rule.key for one in affected if one.rule.restart != "temporary"]
             self._start(Purpose.RESTART, kept)
         return RestartDecision(row.rule, Action.RESTART, restarts, counts)
 
-    def _yield(self, row: ChildState[P], now: float) -> RestartDecision:
-        """Restart a contested child later, because it has found its name taken."""
-        row.restarting = row.waiting = True
-        row.delay_s = min(max(2 * row.delay_s, FIRST_DELAY_S), DELAY_LIMIT_S)
+    def _yield(self, row: ChildState[P], now: float, ran_s: float) -> RestartDecision:
+        """Restart a contested child later, because it has found its name taken after `ran_s` seconds."""
+        row.restarting, row.standby = True, Standby.NAME
+        row.trial_s = 2 * ran_s + SETTLED_S
+        if ran_s * self.intensity < self.period_s:
+            row.delay_s = min(max(2 * row.delay_s, FIRST_DELAY_S), DELAY_LIMIT_S)
+        else:
+            row.delay_s = 0.0
+        if self.strategy != "one_for_one":
+            self._put_off(self._after(row))
         self._plan.appendleft(
             Wait(row.rule.key, row.delay_s)
         )  # first, because a failed start drops the steps
         return RestartDecision(row.rule, Action.YIELD, self.restarts(now), counts=False)
 
+    def _put_off(self, rows: list[ChildState[P]]) -> None:
+        """Stop these children, or drop their starts, until `_end_standby`. No other child is still to be started."""
+        starts = {step.key for step in self._plan if isinstance(step, Start)}
+        self._plan.clear()
+        active = [row for row in rows if row.pid is not None or row.restarting or row.rule.key in starts]
+        self._stop_all(active, in_conflict=True)
+        for row in active:
+            row.restarting, row.standby = True, Standby.TURN
+
+    def _end_standby(self, row: ChildState[P]) -> None:
+        """The child has got its name, or no longer tries. Start the children that have waited for it."""
+        standby, row.standby = row.standby, None
+        if standby in (Standby.NAME, Standby.TRIAL) and self.strategy != "one_for_one":
+            waiting = [one for one in self._after(row) if one.standby is Standby.TURN]
+            for one in waiting:
+                one.standby = None
+            self._start(Purpose.RESTART, [one.rule.key for one in waiting])
+
+    def _after(self, row: ChildState[P]) -> list[ChildState[P]]:
+        rows = list(self.rows.values())
+        return rows[rows.index(row) + 1 :]
+
     def _left(self, row: ChildState[P], now: float) -> RestartDecision:
         """A child has exited and is not restarted."""
+        self._end_standby(row)
         self._forget_unless_kept(row)
         ends = row.rule.significant and (
             self._auto_shutdown == "any_significant"
             or (self._auto_shutdown == "all_significant" and not self._significant_left())
         )
         if ends:
-            self._plan.append(End())
+            self._plan.appendleft(End())
         return RestartDecision(row.rule, Action.AUTO_SHUTDOWN if ends else Action.LEAVE, self.restarts(now))
 
     def _significant_left(self) -> bool:
@@ -411,12 +466,12 @@ class SupervisorMachine(Generic[P]):
         self._purpose = purpose
         self._plan.extend(Start(key) for key in keys)
 
-    def _stop_all(self, rows: list[ChildState[P]]) -> None:
+    def _stop_all(self, rows: list[ChildState[P]], *, in_conflict: bool = False) -> None:
         """Stop these children one after the other, the last first, and cancel their retries."""
         for row in reversed(rows):
-            row.restarting = False
+            row.restarting, row.standby = False, None
             if row.pid is not None:
-                self._plan.append(Stop(((row.rule.key, row.pid),)))
+                self._plan.append(Stop(((row.rule.key, row.pid),), in_conflict))
 
 
 def is_lost_conflict(reason: object) -> bool:

@@ -157,9 +157,12 @@ async def test_losers_wait_also_when_a_sibling_crashes_later(
     children = [boxed("first"), *devices(sim, restart=restart), boxed("last")]
     supervisor = await supervise(sim, children, strategy=strategy, intensity=1)
     await heal(sim)
-    assert list(await running(sim, supervisor)) == ["first", "last"]
+    last_waits = strategy != "one_for_one" and restart == "permanent"
+    assert list(await running(sim, supervisor)) == (["first"] if last_waits else ["first", "last"])
     await kill(sim, supervisor, "first")
-    assert list(await running(sim, supervisor)) == ["first", "last"]
+    assert list(await running(sim, supervisor)) == (
+        ["first", "last"] if strategy == "one_for_one" else ["first"]
+    )
 
 
 @pytest.mark.parametrize("loses_above", [False, True])
@@ -180,8 +183,9 @@ async def test_an_application_outlives_conflicts_and_the_restart_of_a_subtree(
     await heal(sim)
     await kill(sim, shop.root, "first")
     children = await running(sim, shop.root)
-    assert list(children) == ["first", "below"]
-    assert await running(sim, Ref(sim.node("n2").kernel, children["below"])) == {}
+    assert list(children) == (["first"] if loses_above else ["first", "below"])
+    if not loses_above:
+        assert await running(sim, Ref(sim.node("n2").kernel, children["below"])) == {}
 
 
 @simulated()
@@ -193,14 +197,80 @@ async def test_a_loser_is_restarted_alone_with_growing_delays_until_it_is_termin
 
     starts: list[float] = []
     await winners(sim)
-    supervisor = await supervise(sim, [devices(sim, Counted)[0], boxed("last")], strategy="one_for_all")
+    supervisor = await supervise(
+        sim, [boxed("first"), devices(sim, Counted)[0], boxed("last")], strategy="one_for_all"
+    )
     await heal(sim)
     siblings = await running(sim, supervisor)
     await sim.run_for(4)
     await sim.start("n2", supervisor.call(Supervisor.terminate_child, "a"))
     await sim.run_for(10)
     assert [round(later - earlier, 1) for earlier, later in pairwise(starts[1:])] == [0.5, 1, 2, 4]
-    assert await running(sim, supervisor) == siblings
+    children = await running(sim, supervisor)
+    assert list(children) == ["first", "last"] and siblings == {"first": children["first"]}
+
+
+@pytest.mark.parametrize("strategy", ["one_for_all", "rest_for_one"])
+@pytest.mark.parametrize(("start_s", "exit_turns"), [(0, 0), (2, 0), (0, 2), (0, 3), (0, 50)])
+@simulated()
+async def test_the_children_after_a_loser_wait_until_it_has_the_name(
+    sim: Simulation, strategy: str, start_s: float, exit_turns: int
+) -> None:
+    class Database(Device):
+        async def register(self) -> None:
+            await asyncio.sleep(start_s)
+            await super().register()
+
+        def ping(self) -> None:
+            pass
+
+        async def terminate(self, reason: object) -> None:
+            for _ in range(exit_turns):
+                await asyncio.sleep(0)
+
+    class User(GenServer):
+        def __init__(self) -> None:
+            starts.append(self.pid)
+            self.continue_with("connect")
+
+        async def handle_continue(self, info: object) -> None:
+            await sim.node("n2").kernel.call("database", "ping", (), {}, 5)
+
+    starts: list[object] = []
+    first, *_ = await winners(sim)
+    children = [devices(sim, Database, name="database")[0], child(User)]
+    supervisor = await supervise(sim, children, strategy=strategy, intensity=0 if start_s == 0 else 3)
+    await sim.run_for(start_s)
+    await heal(sim)
+    await sim.run_for(6)
+    assert len(starts) == 2 and "User" not in await running(sim, supervisor)
+    await on(sim, "n1", lambda node: node.exit(first.pid, "kill"))
+    await sim.run_for(12)
+    assert len(starts) == 3 and len(await running(sim, supervisor)) == 2
+
+
+@pytest.mark.parametrize("nested", [False, True])
+@pytest.mark.parametrize("strategy", ["one_for_all", "rest_for_one"])
+@simulated()
+async def test_the_siblings_of_a_loser_finish_their_merges(
+    sim: Simulation, strategy: str, nested: bool
+) -> None:
+    class Merging(Device):
+        async def register(self) -> None:
+            async def merge(loser: Ref[Merging], winner: Ref[Box]) -> None:
+                await asyncio.sleep(0.2 * NAMES.index(self.device))
+                await winner.call(Box.add, await loser.call(Merging.read))
+
+            await self.node.registry.register(self.device, self.pid, scope="available", merge=merge)
+
+        def read(self) -> str:
+            return self.device
+
+    boxes = await winners(sim)
+    first, *others = devices(sim, Merging)
+    await supervise(sim, [first, *([child(Supervisor, others)] if nested else others)], strategy=strategy)
+    await heal(sim)
+    assert [await sim.start("n1", box.call(Box.read)) for box in boxes] == [[name] for name in NAMES]
 
 
 @simulated()
