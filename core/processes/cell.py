@@ -39,9 +39,6 @@ log = SafeLogger("quorate.process")
 NOT_INLINE = object()  # returned if a call has to go through the mailbox
 NOTHING = object()  # no message is in progress
 
-Screen = Callable[[object], bool]
-"""Sees each message for a process before its mailbox does, except priority messages. Returns True if it takes the message."""
-
 
 @dataclass(frozen=True, slots=True)
 class ParentInfo:
@@ -245,12 +242,6 @@ class Cell:
 
     def hold_messages(self, held: bool) -> None:
         """Begin no further message while the process waits for room, or do so again."""
-
-    def set_screen(self, screen: Screen) -> None:
-        """Pass the messages that arrive from now on through `screen`, in place of any earlier one. For servers and bodies."""
-
-    def remove_screen(self, screen: Screen) -> None:
-        """Undo `set_screen`, unless another screen has replaced this one."""
 
     def waiting(self) -> int:
         """The number of waiting messages."""

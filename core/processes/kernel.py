@@ -22,7 +22,7 @@ from quorate.core.runtime.ports import Clock
 from quorate.core.runtime.safe_logger import LimitedLogger, SafeLogger, Summaries
 from quorate.core.runtime.slices import Overtime
 from quorate.core.runtime.timers import MessageTimer
-from quorate.core.scheduling.call_context import CURRENT_PID, check_cycle, current_call_chain
+from quorate.core.scheduling.call_context import check_cycle, current_call_chain
 from quorate.core.scheduling.output_gate import when_due
 from quorate.core.scheduling.scheduler import Scheduler
 from quorate.core.scheduling.task_driver import TaskCache
@@ -620,9 +620,7 @@ class Kernel:
             self._timers.setdefault(group.pid.serial, {})
         if type(to) is not Pid or to.node != self.name:
             return MessageTimer(self.clock, delay_s, act)
-        if (cell := self.find(to)) is not None:
-            if to == CURRENT_PID.get():
-                act = partial(cell.as_sender, act)  # a `Screen` can tell that the process has sent it
+        if self.find(to) is not None:
             return MessageTimer(self.clock, delay_s, act, self._timers.setdefault(to.serial, {}))
         timer = MessageTimer(self.clock, delay_s, act)
         timer.cancel()

@@ -31,6 +31,7 @@ import math
 from collections import deque
 from collections.abc import Callable
 from contextvars import Context
+from functools import partial
 from sys import getsizeof
 from typing import Any, ClassVar
 
@@ -55,6 +56,8 @@ from quorate.core.scheduling.call_context import CURRENT_PID
 from quorate.core.values.frames import WhenFull
 from quorate.core.values.pid import NOCONNECTION, NORMAL, Down, MonitorRef, Pid
 from quorate.core.values.text import safe_repr
+
+from .screens import Answer, ScreenedCaller
 
 WINDOW_ITEMS, WINDOW_BYTES = 1024, 1024 * 1024
 BATCH_ITEMS, BATCH_BYTES = 256, 64 * 1024
@@ -130,6 +133,7 @@ class Outlet(_End):
         "_batch_ends_s",
         "_bytes",
         "_copies",
+        "_ended",
         "_limit",
         "_limit_bytes",
         "_opened",
@@ -151,6 +155,7 @@ class Outlet(_End):
         self.opener, self.digests = opener, _digests(opening[9:])
         self.resumes: bool = resumes  # the consumer opens another channel if this one breaks
         self.over = self._opened = False
+        self._ended = False  # the last batch is in the outbox, or has left it
         self.on_over: Callable[[], object] | None = None
         self._other = Pid(node, creation, serial)
         self._copies = copies or node != kernel.name
@@ -254,7 +259,7 @@ class Outlet(_End):
         else:
             self.opener.reply(None)
         self._set_over()
-        if not self._outbox:
+        if not self._opened or (self._ended and not self._outbox):
             self.begin_exit(NORMAL)
 
     def _plain(self, error: Exception) -> object:
@@ -273,7 +278,25 @@ class Outlet(_End):
         if end is None:
             self._watch()  # before the batch, so that it cannot be lost with a link that this end has not monitored
         batch, self._batch = self._batch, []
-        self._outbox.append([self.position - len(batch), self._bytes, batch, end, self.life, self.digests])
+        message = [self.position - len(batch), self._bytes, batch, end, self.life, self.digests]
+        if type(self.opener) is ScreenedCaller:
+            self.opener.give(Answer(partial(self._post_withheld, message), self._break_off))
+        else:
+            self._post(message)
+
+    def _post_withheld(self, batch: Batch) -> None:
+        if self.state == ALIVE:
+            self._post(batch)
+            if self._ended and not self._outbox:
+                self.begin_exit(NORMAL)
+
+    def _break_off(self, error: Exception) -> None:
+        """A withheld batch is dropped. The inlet learns of that from its monitor."""
+        self.begin_exit(str(error))
+
+    def _post(self, batch: Batch) -> None:
+        self._outbox.append(batch)
+        self._ended = batch[3] is not None
         if self._retry is None and not self._send_batches():
             self._watch()
             self._retry = own_task(self._send_later(), loop=self.kernel.loop)
@@ -302,7 +325,7 @@ class Outlet(_End):
         while not self._send_batches():
             await self.kernel.remote.drained(self._other, self.pid)
         self._retry = None
-        if self.over:
+        if self._ended:
             self.begin_exit(NORMAL)
 
 

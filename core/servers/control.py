@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar, overload
 
 from quorate.core.errors import CalleeExited, CallError
 from quorate.core.processes.calls import Request
-from quorate.core.processes.cell import Gate, Screen, always
+from quorate.core.processes.cell import Gate, always
 from quorate.core.processes.kernel import Kernel
 from quorate.core.runtime.ports import Clock
 from quorate.core.runtime.timers import REPRIEVE_S, timeout
@@ -24,6 +24,7 @@ from quorate.core.scheduling.system_exit import as_error
 from quorate.core.values.pid import MonitorRef, Pid, RemoteName
 
 from .dependents import Dependents
+from .screens import Screen
 
 T = TypeVar("T")
 
@@ -32,6 +33,7 @@ class SystemTask:
     """A function that the library runs in the server, between two messages and before the waiting ones."""
 
     __slots__ = ("concurrent", "done", "function")
+    _quorate_internal = True  # if it is put into a mailbox, limits do not apply to it
 
     def __init__(
         self, function: Callable[[Any], Any], done: "asyncio.Future[Any]", *, concurrent: bool = False
@@ -160,7 +162,7 @@ class ProcessControl:
         The messages that were not begun stay in the mailbox. The owner takes its own, and then calls `cell.drop_mailbox`.
         """
         self.reprieve: Callable[[], bool] | None = None  # while true, `terminate` outlasts `exit_deadline_s`
-        self.screen: Screen | None = None
+        self.screen: Screen | None = None  # sees each call and cast that begins
         self.stand_in: Callable[[], Any] | None = None  # see `call_inline`
         self.terminated = False  # see `terminate`
         self.cell = cell
@@ -411,6 +413,8 @@ class ProcessControl:
             self.handled += 1
         if self.observer is not None:
             self.observer.begins(item)
+        if self.screen is not None and type(item) is Request:
+            self.screen.begins(item)
 
     def has_work(self) -> bool:
         """Whether the process still needs this control."""

@@ -158,8 +158,11 @@ class Held:
 
 def report_lost(
     node: ProcessNode, tasks: BackgroundTasks, asked: RegistrationRequest, reason: ClaimLost
-) -> None:
-    """Do what `on_lost` says. If a callback raises, the process exits, because it may still act as the owner."""
+) -> Awaitable[None] | None:
+    """Do what `on_lost` says. If a callback raises, the process exits, because it may still act as the owner.
+
+    Returns the task of an async callback.
+    """
 
     def failed(error: Exception) -> None:
         log_about(node, asked.term, pid=asked.pid).error(
@@ -186,4 +189,5 @@ def report_lost(
             failed(error)
         else:
             if isawaitable(result):
-                tasks.start(finish(result))
+                return tasks.start(finish(result))
+    return None

@@ -1,46 +1,54 @@
-"""Keeps other messages from the loser of an available name while `merge` runs.
+"""Withholds the answers of a process that has lost an available name, while `merge` runs.
 
-Messages by name go to the winner by then, but a kept `Ref` still leads to the loser. What the loser did for such a message after
-`merge` had read its state would be lost. So a screen holds those messages until `on_lost` has applied.
+Messages by that name go to the winner by then, but a kept `Ref` still leads to the loser. If the loser acknowledged such a call after
+`merge` had read its state, the change would be lost. So the loser handles every message as usual, and only its answers wait.
 
-The merge's own messages pass. These are known as such:
+Each run of a merge has a `Hold`. An answer waits for the holds that were in force when it was given. Later runs see its effect anyway.
+If the process has exited by then, the call fails with an unknown outcome. Two kinds of calls are answered immediately:
 
-- what the code of a `merge` or one of its tasks sends, and each call that is made while a `merge` waits for it, on any node.
-  That includes the merges of other processes, because a loser may be their winner;
-- each call on this node through the `Ref` that `merge` was given;
-- each call from a handler of the winner, and what the loser sends to itself, also with a timer.
+- Those of a merge of this process: calls with its mark in their chain, and local calls through the `Ref` that `merge` was given.
+- Those by an available name that the process still owns. If it loses that name too, the merge for that name comes after them.
 
-A merge may also depend on a message that is not known as its own, because casts and plain messages do not name their sender.
-Or it may need a process that waits for a held call. So the screen *gives way* after a while, and delivers all messages. It
-refuses none. A run of `merge` during which the loser got such a message, or finished an earlier one, is *disturbed*.
+A merge may need an answer that is not known as its own, such as that to a helper's read. So a hold *gives way* when an answer has
+waited too long. `merge_runs.py` then repeats the merge.
 """
 
+import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
 from contextvars import Context
-from enum import Enum
-from typing import Any
+from dataclasses import dataclass, field
+from math import inf
+from typing import Any, TypeVar
 
-from quorate.core import Busy, Cell, Down, ExitSignal, Pid, Ref, Request, sleep
-from quorate.core.processes.calls import PendingCall
+from quorate.core import CalleeExited, Cell, Pid, Ref, Request, sleep
+from quorate.core.processes.calls import Caller, PendingCall
 from quorate.core.processes.status import ALIVE
 from quorate.core.runtime.ports import Timer
-from quorate.core.runtime.safe_logger import LOSS
-from quorate.core.scheduling.call_context import CALL_CONTEXT, CURRENT_PID, CallContext, current_call_chain
+from quorate.core.scheduling.call_context import CALL_CONTEXT, CallContext
+from quorate.core.servers.channel import Outlet
+from quorate.core.servers.control import SystemTask
+from quorate.core.servers.generators import messages_in_progress
+from quorate.core.servers.screens import Answer, ScreenedCaller
+from quorate.core.servers.server_cell import ServerCell
 
-Merge = Callable[[Ref[Any]], Awaitable[object]]  # gets the loser
+T = TypeVar("T")
 
-POLL_S = 0.01  # while the loser finishes its earlier messages
+POLL_S = 0.01  # while the loser finishes its reentrant calls and deferred replies
 _MARKS = 2**62  # no process has a serial from here on
 
 
-class Run(Enum):
-    """What the loser did during one run of `merge`."""
+@dataclass(slots=True, eq=False)
+class Hold:
+    """Keeps answers back for one run of a merge. Answers are numbered in the order in which they are withheld."""
 
-    UNDISTURBED = 1
-    ONE_MESSAGE = 2  # it got a single message, of an unknown sender. If `merge` reads its state by a message, that was it
-    DISTURBED = 3
+    key: bytes  # of the name
+    patience_s: float  # for which an answer may wait
+    first: int  # the number of the first answer that waits for it
+    earlier: set[ScreenedCaller] = field(default_factory=set)  # of the calls in progress when it began
+    owes_earlier: bool = False  # it has kept back an answer to one of them
+    gave_way: bool = False  # the process may have acknowledged a change that the run has missed
+    timer: Timer | None = None
 
 
 class _Merging(CallContext):
@@ -54,160 +62,161 @@ class _Merging(CallContext):
 
 
 class MergeScreen:
-    """The screen of one process. All merges of that process share it."""
+    """The screen of one process. All merges of that process share it. A process that is no server has no answers."""
 
     def __init__(self, cell: Cell) -> None:
         pid = cell.pid
+        self.merges = 0  # that use it
+        self.withheld = 0  # answers so far
+        self.own_calls = 0  # those of its merges, so far
         self._cell = cell
+        self._server = cell if isinstance(cell, ServerCell) else None
         self._kernel = cell.kernel
         self._mark = Pid(pid.node, pid.creation, _MARKS + pid.serial)
-        self._address = Pid(pid.node, pid.creation, pid.serial)  # a local call to this very object passes
-        self._winners: set[Pid] = set()
-        self._held: deque[object] = deque()
-        self._has_casts = False  # whether `_held` has anything but calls
-        self._patience_s = 0.0  # for which a message is held
-        self._timer: Timer | None = None
-        self._gives_way = False
-        self._lifted = False
-        self._passing = False  # whatever arrives now passes
-        self._passed = 0  # messages that were not held, except those from the loser itself
-        self._intrusions = 0  # delivered messages that may not have been the merge's own
-        cell.set_screen(self._keeps)
+        self._address = Pid(pid.node, pid.creation, pid.serial)  # this very object is the target of own calls
+        self._by_name: dict[Request, bytes] = {}  # calls in the mailbox, and the keys of their names
+        self._holds: dict[Hold, None] = {}  # oldest first
+        self._answers: deque[tuple[int, Answer]] = deque()
+        self._exited = False  # the process has exited during a hold
+        if self._server is not None:
+            self._server.need_control().screen = self
+
+    def remove(self) -> None:
+        """Call this when no hold is left."""
+        if self._server is not None:
+            self._server.need_control().screen = None
+            self._server.drop_control()
 
     # For the merge
 
-    async def close(self, patience_s: float) -> None:
-        """Hold messages for up to `patience_s` from now on, and wait a part of that time for the loser to finish its earlier ones."""
-        self._patience_s = max(self._patience_s, patience_s)  # another merge may need more
-        self._gives_way = False
-        clock, cell = self._kernel.clock, self._cell
-        until = clock.monotonic() + patience_s / 3
-        while cell.state == ALIVE and clock.monotonic() < until and _is_busy(cell):
-            await sleep(clock, POLL_S)
+    def is_alive(self) -> bool:
+        return self._cell.state == ALIVE
 
-    async def run(self, merge: Merge, winner: Pid) -> Run:
-        """Run `merge` once. Raises what `merge` raises."""
-        self._winners.add(winner)
-        passed, intrusions, unfinished = self._passed, self._intrusions, _unfinished(self._cell)
+    def own_ref(self) -> Ref[Any]:
+        return Ref(self._kernel, self._address)
+
+    async def as_own(self, work: Callable[[], Awaitable[T]]) -> T:
+        """Run code whose calls belong to the merge."""
         context = _Merging((self._mark,))
         token = CALL_CONTEXT.set(context)
         try:
-            await merge(Ref(self._kernel, self._address))
+            return await work()
         finally:
             context.done = True
             CALL_CONTEXT.reset(token)
-        if _unfinished(self._cell) < unfinished:
-            return Run.DISTURBED
-        if self._intrusions == intrusions:
-            return Run.UNDISTURBED
-        is_single = self._intrusions == intrusions + 1 and self._passed == passed
-        return Run.ONE_MESSAGE if is_single else Run.DISTURBED
 
-    @contextmanager
-    def passing(self) -> Iterator[None]:
-        """What the block sends to the loser overtakes the held messages."""
-        before, self._passing = self._passing, True
-        try:
-            yield
-        finally:
-            self._passing = before
-
-    def lift(self) -> None:
-        """Deliver the held messages in order, and then remove the screen. If the process has exited, held calls raise `NoProcess`."""
-        if self._has_casts and self._cell.state != ALIVE:
-            self._kernel.limited_log.warning(
-                "casts or plain messages to %s were dropped, because it had lost its available name. Send them by name, with "
-                "node.named, so that they reach the winner",
-                self._cell.pid,
-                extra=LOSS,
-            )
-        self._lifted = True
-        self._give_way()
-
-    # For the loser's messages
-
-    def _keeps(self, message: object) -> bool:
-        """Whether the screen takes a message that has just arrived."""
-        if self._passing or CURRENT_PID.get() == self._cell.pid:
-            return False
-        is_own = self._is_own_call(message)
-        if (
-            getattr(message, "_quorate_internal", False)
-            or _has_mark(current_call_chain())
-            or (not self._has_casts and (is_own or type(message) in (Down, ExitSignal)))
-        ):
-            self._passed += 1
-            return False
-        if self._gives_way and not self._held:
-            self._deliver(message)
-            return True
-        self._hold(message)
-        if is_own and not self._gives_way:  # it must not overtake the casts, which may have the same sender
-            self._give_way()
-        return True
-
-    def _is_own_call(self, message: object) -> bool:
-        if type(message) is not Request or message.caller is None:
-            return False
-        if type(message.caller) is PendingCall and message.caller.target is self._address:
-            return True
-        return _has_mark(message.chain) or (bool(message.chain) and message.chain[-1] in self._winners)
-
-    def _hold(self, message: object) -> None:
-        limit, count = self._cell.limit, len(self._held)
-        if (
-            limit is not None
-            and count >= limit.messages
-            and not self._kernel.mailboxes.admits(self._cell, limit, message, count)
-        ):
+    async def pass_mailbox(self) -> None:
+        """Wait until the process has handled the messages that it has now, or has exited. The limit is that of a call."""
+        kernel, server = self._kernel, self._server
+        if server is None or server.state != ALIVE or not server.scheduled:
             return
-        self._held.append(message)
-        self._has_casts = self._has_casts or not _is_call(message)
-        if self._timer is None and not self._gives_way:
-            self._timer = Context().run(self._kernel.clock.call_later, self._patience_s, self._give_way)
+        barrier = SystemTask(lambda _: None, kernel.loop.create_future())
+        watch = kernel.watch(server.pid, barrier.reply)
+        timer = kernel.clock.call_later(kernel.config.call_timeout_s, barrier.reply, None)
+        try:
+            server.accept(barrier)  # through the mailbox, unlike other system tasks
+            await asyncio.wait([barrier.done])
+        finally:
+            timer.cancel()
+            kernel.unwatch(watch)
 
-    def _give_way(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
-        self._gives_way = True
-        self._kernel.in_slices(self._deliver_held())
+    async def finish_calls(self, limit_s: float) -> None:
+        """Wait for the reentrant calls and deferred replies of the process. They may never end."""
+        clock, cell = self._kernel.clock, self._cell
+        until = clock.monotonic() + limit_s
+        while self.is_alive() and cell.reentrant_calls() + cell.owed_answers() and clock.monotonic() < until:
+            await sleep(clock, POLL_S)
 
-    def _deliver_held(self) -> Iterator[None]:
-        while self._held:
-            with suppress(Busy):  # the mailbox has logged it
-                self._deliver(self._held.popleft())
-            yield
-        self._has_casts = False
-        self._kernel.mailboxes.eased(self._cell, self._cell.waiting())
-        if self._lifted:
-            self._cell.remove_screen(self._keeps)
+    def hold(self, key: bytes, patience_s: float) -> Hold:
+        """Withhold answers from now on, also those to the calls in progress."""
+        hold = Hold(key, patience_s, self.withheld)
+        self._holds[hold] = None
+        for request in self._in_progress():
+            if not self._is_own(request) and (caller := self._screen(request)) is not None:
+                hold.earlier.add(caller)
+        return hold
 
-    def _deliver(self, message: object) -> None:
-        if type(message) is Request and message.caller is not None and not message.is_open():
-            return  # its caller has given up, so nothing was acknowledged
-        if self._is_own_call(message):
-            self._passed += 1
+    def end(self, hold: Hold) -> None:
+        """Release the answers that wait only for this hold. If the process has exited, their calls fail."""
+        if hold in self._holds:
+            del self._holds[hold]
+            if hold.timer is not None:
+                hold.timer.cancel()
+            self._exited = not self.is_alive()
+            self._kernel.in_slices(self._release())
+
+    # For the calls of the process. See `Screen`
+
+    def arrives_by_name(self, request: Request, key: bytes) -> None:
+        """The call is for an available name that the process owns."""
+        self._by_name[request] = key
+
+    def begins(self, request: Request) -> None:
+        key = self._by_name.pop(request, None)
+        if request.caller is not None and self._is_own(request):
+            self.own_calls += 1
+        elif self._holds and (key is None or any(hold.key == key for hold in self._holds)):
+            self._screen(request)
+
+    def give(self, caller: ScreenedCaller, answer: Answer) -> None:
+        for hold in list(self._holds):
+            hold.owes_earlier = hold.owes_earlier or caller in hold.earlier
+            if hold.patience_s == 0:
+                self._give_way(hold)
+            elif hold.timer is None and hold.patience_s != inf:
+                call_later = self._kernel.clock.call_later
+                hold.timer = Context().run(call_later, hold.patience_s, self._give_way, hold)
+        if self._holds or self._answers:
+            self._answers.append((self.withheld, answer))
+            self.withheld += 1
         else:
-            self._intrusions += 1
-        with self.passing():
-            self._cell.accept(message)
+            self._send(answer)
 
+    def _in_progress(self) -> list[Request]:
+        server = self._server
+        if server is None:
+            return []
+        deferred = () if server.optional is None else server.optional.pending_replies
+        return [one for one in (*messages_in_progress(server), *deferred) if type(one) is Request]
 
-def _has_mark(chain: tuple[Pid, ...]) -> bool:
-    """Whether a merge waits for the last process of the chain."""
-    return any(pid.serial >= _MARKS for pid in chain)
+    def _is_own(self, request: Request) -> bool:
+        caller = request.caller.opener if type(request.caller) is Outlet else request.caller
+        return self._mark in request.chain or (type(caller) is PendingCall and caller.target is self._address)
 
+    def _screen(self, request: Request) -> ScreenedCaller | None:
+        """Have the answers to a call come to `give`. Returns None for a cast."""
+        caller = request.caller
+        if caller is None:
+            return None
+        if type(caller) is Outlet:
+            caller.opener = screened = self._screened(caller.opener)
+        else:
+            request.caller = screened = self._screened(caller)
+        return screened
 
-def _is_call(message: object) -> bool:
-    return type(message) is Request and message.caller is not None
+    def _screened(self, caller: Caller) -> ScreenedCaller:
+        if type(caller) is not ScreenedCaller:
+            return ScreenedCaller(self._kernel, caller, self)
+        caller.screen = self  # it may date from an earlier conflict
+        return caller
 
+    def _give_way(self, hold: Hold) -> None:
+        hold.gave_way = self.is_alive()
+        self.end(hold)
 
-def _is_busy(cell: Cell) -> bool:
-    return cell.status() in ("running", "scheduled") or cell.reentrant_calls() + cell.owed_answers() > 0
+    def _release(self) -> Iterator[None]:
+        answers = self._answers
+        while answers and not (self._holds and next(iter(self._holds)).first <= answers[0][0]):
+            self._send(answers.popleft()[1])
+            yield
 
-
-def _unfinished(cell: Cell) -> int:
-    """The number of messages that a process has got, and has not finished."""
-    in_progress = (cell.last_message() is not None) + cell.reentrant_calls()
-    return cell.waiting() + in_progress + cell.owed_answers()
+    def _send(self, answer: Answer) -> None:
+        cell = self._cell
+        if self._exited:
+            text = (
+                f"{cell.pid} has lost its available name, and exited before it replied, so the outcome is unknown. "
+                "Call by name, with node.named, to reach the winner"
+            )
+            cell.as_sender(answer.fail, CalleeExited(text, cell.reason))
+        else:
+            cell.as_sender(answer.send)

@@ -45,6 +45,7 @@ from quorate.core import (
     timeout,
 )
 from quorate.core.processes.overload import Passage
+from quorate.core.scheduling.call_context import current_call_chain
 from quorate.core.scheduling.output_gate import OUTPUT_GATE
 from quorate.core.scheduling.tracing import CALL, CAST
 from quorate.core.servers.late_calls import call_until
@@ -54,6 +55,7 @@ from quorate.registry.groups.changes import Watchers
 from quorate.registry.records.keys import NAMES, decode_name
 
 from .available import AvailableNames
+from .merge_screen import MergeScreen
 from .registration import Entry, Scope
 from .singleton_names import SingletonEntry, SingletonNames
 from .strong import StrongNames
@@ -78,7 +80,7 @@ _NO_SERIAL = 2**63 - 1
 class NameRef(Ref[S_co]):
     """A reference to whichever process owns a name. It can be sent to other nodes. See `Registry.named`."""
 
-    __slots__ = ("_kind", "_router", "address")
+    __slots__ = ("_cast_chain", "_kind", "_router", "address")
 
     def __init__(
         self, router: "NameRouter", address: Address, timeout_s: float | None, kind: type | None = None
@@ -87,6 +89,7 @@ class NameRef(Ref[S_co]):
         self._router = router
         self.address = address
         self._kind = kind  # of the `Name`; it is not sent to other nodes
+        self._cast_chain: tuple[Pid, ...] = ()
 
     if not TYPE_CHECKING:  # the signatures are those of `Ref`
 
@@ -129,7 +132,7 @@ class NameRef(Ref[S_co]):
             if self._kernel.listener is not None:
                 self._kernel.listener.sends(CAST, self, method_name(method), args, kwargs)
             trace = self._kernel.tracer and self._kernel.tracer.cast()
-            request = Request(method_name(method), args, kwargs, None, (), trace)
+            request = Request(method_name(method), args, kwargs, None, self._cast_chain, trace)
             self._router.cast(self.address, request, self._kind)
 
     def send(self, message: object) -> None:
@@ -150,6 +153,12 @@ class NameRef(Ref[S_co]):
     def within(self, timeout_s: float | None) -> "NameRef[S_co]":
         """See `Ref.within`."""
         return NameRef(self._router, self.address, super().within(timeout_s)._timeout_s, self._kind)
+
+    def _for_merge(self) -> "NameRef[S_co]":
+        """The ref that the running `merge` gets. Its casts carry the merge's mark, so the winner's calls back to the loser do too."""
+        ref: NameRef[S_co] = NameRef(self._router, self.address, self._timeout_s, self._kind)
+        ref._cast_chain = current_call_chain()
+        return ref
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, NameRef) and self.address == other.address
@@ -186,6 +195,7 @@ class NameRouter:
         scopes: Mapping[Scope, Names],
         singletons: SingletonNames,
         tasks: BackgroundTasks,
+        screens: Mapping[Pid, MergeScreen],
     ) -> None:
         self.kernel = node.kernel
         self.scopes = scopes
@@ -196,6 +206,7 @@ class NameRouter:
         self._singletons = singletons
         self._clock = node.runtime.clock
         self._tasks = tasks
+        self._screens = screens  # of the processes with a merge in progress
         self._held: dict[Address, Held] = {}
         self._held_count = self._held_bytes = 0
         self._none_held = asyncio.Event()
@@ -315,13 +326,14 @@ class NameRouter:
         self, address: Address, owner: Pid, request: Request, timeout_s: float | None, passage: Passage | None
     ) -> Awaitable[Any]:
         method, args, kwargs = request.method, request.args, request.kwargs
-        if owner.node == self.kernel.name:
+        is_local = owner.node == self.kernel.name
+        if is_local and not (self._screens and owner in self._screens):  # `_serve_delivery` tells a screen
             pid = self._owner_here(address)
             if request.trace:
                 return self.kernel.ask(pid, method, args, kwargs, timeout_s, request.trace, passage)
             return self.kernel.call(pid, method, args, kwargs, timeout_s, passage)
         # If the call waited for the link, a timeout could not tell whether it has been sent.
-        if not self._node.is_linked(owner.node):
+        if not is_local and not self._node.is_linked(owner.node):
             self._node.lowlevel.reaches(owner.node, owner.creation)
             why = self._node.lowlevel.link_forbidden(owner.node) or f"there is no link to {owner.node}"
             raise NotConnected(f"{why}, so nothing was sent")
@@ -372,7 +384,10 @@ class NameRouter:
             case _:
                 raise DecodeError("invalid message to a name")
         if request.caller is not None:
-            self.kernel.request(self._owner_here((scope, key)), inner)
+            pid = self._owner_here((scope, key))
+            if self._screens and scope == "available" and pid in self._screens:
+                self._screens[pid].arrives_by_name(inner, key)
+            self.kernel.request(pid, inner)
         else:
             self._pass_on((scope, key), inner, hops + 1)
 
@@ -398,7 +413,7 @@ class NameRouter:
         """Returns False if the owner is on this node, but has no valid claim."""
         if owner.node != self.kernel.name:
             fields = (*address, request.method, hops, *request.args)
-            outer = Request(DELIVER, fields, request.kwargs, None, (), request.trace)
+            outer = Request(DELIVER, fields, request.kwargs, None, request.chain, request.trace)
             self.kernel.request(node_itself(owner.node), outer)
             return True
         try:

@@ -108,6 +108,7 @@ class Options(TypedDict, total=False):
     scope: Scope | None
     resolve_conflict: Resolver | None
     merge: Merge | None
+    strict_merge: bool
     timeout_s: float | None
 
 
@@ -156,7 +157,7 @@ class Registry:
         self._available = AvailableNames(node, self._replicator, tasks)
         self._scopes: Mapping[Scope, Names] = {"strong": self._strong, "available": self._available}
         self._singletons = SingletonNames(store, node.kernel.codec, self._strong, singletons)
-        self._router = NameRouter(node, self._scopes, self._singletons, tasks)
+        self._router = NameRouter(node, self._scopes, self._singletons, tasks, self._available.screens)
         self.groups = Groups(node, self._replicator, tasks)
         self._starting: dict[Address, asyncio.Event] = {}  # by `whereis_or_start`
         self._undoing = Backlog(node.runtime.clock, SLICE)  # what cancelled calls have won
@@ -182,6 +183,7 @@ class Registry:
         scope: Scope | None = None,
         resolve_conflict: Resolver | None = None,
         merge: Merge | None = None,
+        strict_merge: bool = False,
         timeout_s: float | None = None,
     ) -> Claim:
         """Register a process of this node under `name`. If the owner calls this again, the options are replaced.
@@ -224,15 +226,16 @@ class Registry:
 
         For an available name, `resolve_conflict(name, a, b)` returns the `Entry` that keeps the name; by default, the earlier
         owner does. Before `on_lost`, the loser's node awaits `merge(loser, winner)`. If the winner cannot be reached, that is
-        repeated, so it must be safe to run twice. Give all owners of a name the same functions. While `merge` runs, other messages
-        to the loser wait: see `docs/names.md`. A loser that has other available names does not exit, but is notified.
+        repeated, so it must be safe to run twice. Give all owners of a name the same functions. While `merge` runs, the loser's
+        answers to others wait for a limited time, or with `strict_merge` until its end: see `docs/names.md`.
+        A loser that has other available names does not exit, but is notified.
 
         Raises `NameTaken` (with the owner), `SingletonConflict` (a singleton has the name), `NotLocal` (not a
         live process of this node), `NoQuorum` (nothing was registered), `OutcomeUnknown` (the process may own
         the name now; call again to find out), `ClaimLost` (won and lost immediately, so `on_lost` does not apply;
         never with `wait`), `EncodeError`, `TooLarge`, `ConfigError`.
         """
-        _check_options(on_lost, resolve_conflict, merge)
+        _check_options(on_lost, resolve_conflict, merge, strict_merge)
         if wait_s is not None:
             if isinstance(wait_s, bool) or not (isinstance(wait_s, int | float) and wait_s >= 0):
                 raise ConfigError(f"wait_s must be a number of seconds, 0 or more, not {wait_s!r:.100}")
@@ -246,7 +249,7 @@ class Registry:
             await self._undone()
         call = RegistrationCall(self._undoing)
         (scope, key), asked = self._request(
-            call, name, scope, process, metadata, on_lost, resolve_conflict, merge
+            call, name, scope, process, metadata, on_lost, resolve_conflict, merge, strict_merge
         )
         names = self._scopes[scope]
         if replace and wait_s:
@@ -331,6 +334,7 @@ class Registry:
         on_lost: OnLost,
         resolve_conflict: Resolver | None,
         merge: Merge | None,
+        strict_merge: bool,
     ) -> tuple[Address, RegistrationRequest]:
         address, pid = self._address(name, scope), local_cell(self._kernel, process).pid
         if address[0] == "strong" and (resolve_conflict is not None or merge is not None):
@@ -339,7 +343,7 @@ class Registry:
             )
         bound = None if merge is None else partial(_merge_into, self._router.ref(address), merge)
         return address, RegistrationRequest(
-            term_of(name), pid, metadata, on_lost, resolve_conflict, bound, call=call
+            term_of(name), pid, metadata, on_lost, resolve_conflict, bound, strict_merge, call=call
         )
 
     async def register_or_get(
@@ -440,6 +444,7 @@ class Registry:
         scope: Scope | None = None,
         resolve_conflict: Resolver | None = None,
         merge: Merge | None = None,
+        strict_merge: bool = False,
         timeout_s: float | None = None,
     ) -> list[Claim | QuorateError]:
         """Register many names, each given as `(name, process)` or `(name, process, metadata)`. This is not atomic.
@@ -447,13 +452,15 @@ class Registry:
         Returns, for each of them, the claim or the error that `register` would raise. Once there is no majority, the remaining
         strong names get `NoQuorum` without being tried. If the call is cancelled, the names that it has won are given up.
         """
-        _check_options(on_lost, resolve_conflict, merge)
+        _check_options(on_lost, resolve_conflict, merge, strict_merge)
         await self._undone()
         call = RegistrationCall(self._undoing)
 
         def prepare(name: object, process: Ref[Any] | Pid, metadata: object = None) -> "Prepared":
             try:
-                return self._request(call, name, scope, process, metadata, on_lost, resolve_conflict, merge)
+                return self._request(
+                    call, name, scope, process, metadata, on_lost, resolve_conflict, merge, strict_merge
+                )
             except ConfigError:
                 raise
             except QuorateError as error:
@@ -792,12 +799,16 @@ def _kind_of(name: object) -> type | None:
     return name.kind if isinstance(name, Name) else None
 
 
-def _merge_into(winner: Ref[Any], merge: Merge, loser: Ref[Any]) -> Awaitable[object]:
-    return merge(loser, winner)
+def _merge_into(winner: NameRef[Any], merge: Merge, loser: Ref[Any]) -> Awaitable[object]:
+    return merge(loser, winner._for_merge())
 
 
-def _check_options(on_lost: OnLost, resolve_conflict: Resolver | None, merge: Merge | None) -> None:
+def _check_options(
+    on_lost: OnLost, resolve_conflict: Resolver | None, merge: Merge | None, strict_merge: bool
+) -> None:
     """Raise `ConfigError` for wrong ones now, because they are first used when a claim is lost, or a partition heals."""
+    if strict_merge and merge is None:
+        raise ConfigError("strict_merge=True applies to a merge, so pass merge too")
     if on_lost not in ("exit", "notify", "regain") and not callable(on_lost):
         raise ConfigError(f"on_lost must be 'exit', 'notify', 'regain' or a function, not {on_lost!r:.100}")
     if resolve_conflict is not None:

@@ -26,7 +26,7 @@ from quorate.registry.due.reminder import Reminder
 from quorate.registry.durable.runtime import DurableRuntime
 from quorate.registry.groups.copies import Copies
 from quorate.registry.groups.group_machine import Page
-from quorate.registry.names.available import AvailableNames
+from quorate.registry.names.merge_runs import MergeRuns
 from quorate.registry.names.registration import RegistrationRequest
 from quorate.registry.names.strong import StrongNames
 from quorate.registry.objects.runtime import Runtime
@@ -105,10 +105,10 @@ def members_outlive_their_exit() -> Planted:
 def conflict_without_merge() -> Planted:
     """The loser of a conflict takes its merge for done."""
 
-    async def done(self: AvailableNames, *_: object) -> bool:
+    async def done(self: MergeRuns, *_: object) -> bool:
         return True
 
-    return patch.object(AvailableNames, "_try_to_merge", done)
+    return patch.object(MergeRuns, "run", done)
 
 
 def acts_after_its_lease() -> Planted:

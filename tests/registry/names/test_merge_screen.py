@@ -1,21 +1,22 @@
 """While `merge` runs, the loser of an available name acknowledges nothing that would be lost."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import suppress
+from itertools import count
 from typing import Any
 
 import pytest
 
 from quorate import (
+    CalleeExited,
     CallTimeout,
+    ConfigError,
     ConflictLost,
     Exit,
-    MailboxFull,
-    MailboxLimit,
+    From,
     Name,
     NoProcess,
-    Process,
-    QuorateError,
     Ref,
     reentrant,
 )
@@ -29,19 +30,47 @@ class Cart(Box):
         await asyncio.sleep(seconds)
         self.items.append(item)
 
+    async def add_slowly(self, item: object, seconds: float) -> None:
+        await self.add_later(item, seconds)
+
+    def add_deferred(self, item: object, seconds: float) -> None:
+        def add() -> None:
+            self.items.append(item)
+            caller.reply(None)
+
+        caller: From[None] = self.caller()
+        asyncio.get_running_loop().call_later(seconds, add)
+        return caller.later()
+
+    @reentrant
+    async def add_each(self, length: int) -> AsyncIterator[int]:
+        for number in range(length):
+            self.items.append(number)
+            yield number
+            await asyncio.sleep(0.1)
+
+    async def add_to(self, other: "Ref[Cart]", item: object) -> None:
+        await other.call(Cart.add, item)
+
+    def write_to_itself(self, written: "asyncio.Future[str]") -> None:
+        async def write(me: Ref[Cart]) -> None:
+            try:
+                await me.call(Cart.add, "late")
+                written.set_result("acknowledged")
+            except CalleeExited:
+                written.set_result("failed")
+
+        self.task = asyncio.ensure_future(write(Ref.of(self)))
+
+    def own_list(self) -> list[object]:
+        return self.items
+
     async def fetch(self, loser: "Ref[Cart]") -> None:
         self.add_new(await loser.call(Cart.read))
 
     @reentrant
     async def fetch_freely(self, loser: "Ref[Cart]") -> None:
         await self.fetch(loser)
-
-    async def mark_and_fetch(self, loser: "Ref[Cart]") -> None:
-        loser.cast(Cart.add_new, ["mark"])
-        await self.fetch(loser)
-
-    def fetch_in_a_task(self, loser: "Ref[Cart]") -> None:
-        self.task = asyncio.ensure_future(self.fetch(loser))
 
     def ask_by_cast(self, loser: "Ref[Cart]") -> None:
         loser.cast(Cart.give, Ref.of(self))
@@ -58,6 +87,7 @@ class Cart(Box):
 
 
 CART = Name(Cart, "cart", "available")
+OTHER = Name(Cart, "other", "available")
 Merge = Callable[[Ref[Cart], Ref[Cart]], Awaitable[object]]
 with_carts = simulated(exports=[Cart])
 
@@ -92,6 +122,7 @@ class Conflict:
     def __init__(self, sim: Simulation) -> None:
         self.sim = sim
         self.runs = 0
+        self.decided = asyncio.Event()
         self.merging = asyncio.Event()
 
     async def prepare(self, merge: Merge, loser: Ref[Any] | None = None, **options: Any) -> "Conflict":
@@ -113,6 +144,24 @@ class Conflict:
         self.sim.heal()
         await self.merging.wait()
 
+    async def begin_during(
+        self, work: Callable[[], Coroutine[Any, Any, Any]], short: str = "n2"
+    ) -> Awaitable[Any]:
+        """Start `work` just before the conflict is decided, and return its task when the merge has begun."""
+        task = self.sim.start(short, self._when_decided(work))
+        registry = self.sim.node("n1").registry
+        await self.sim.start("n1", registry.register(CART, self.winner, resolve_conflict=self._resolve))
+        await self.begin()
+        return task
+
+    def _resolve(self, name: object, a: Any, b: Any) -> Any:
+        self.decided.set()
+        return a
+
+    async def _when_decided(self, work: Callable[[], Awaitable[Any]]) -> Any:
+        await self.decided.wait()
+        return await work()
+
     async def result(self) -> list[object]:
         await self.sim.run_for(10)
         return await self.sim.start("n1", self.winner.call(Cart.read))
@@ -121,164 +170,203 @@ class Conflict:
         return Ref(self.sim.node(short).kernel, self.loser.pid)
 
     def write(self, short: str) -> Awaitable[list[int]]:
-        """Add numbers through a kept ref until that fails. Returns those that were acknowledged."""
+        """Add numbers through a kept ref until the loser is gone. Returns those that were acknowledged."""
 
         async def write() -> list[int]:
             acknowledged: list[int] = []
-            try:
-                while True:
-                    await self.kept(short).call(Cart.add, len(acknowledged))
-                    acknowledged.append(len(acknowledged))
-                    await asyncio.sleep(0.05)
-            except NoProcess:
-                return acknowledged
+            for number in count():
+                try:
+                    await self.kept(short).call(Cart.add, number)
+                    acknowledged.append(number)
+                except NoProcess:
+                    break
+                except (CalleeExited, CallTimeout):
+                    pass
+                await asyncio.sleep(0.05)
+            return acknowledged
 
         return self.sim.start(short, write())
 
 
 @pytest.mark.parametrize("short", ["n1", "n2", "n3"])
 @pytest.mark.parametrize(
-    ("merge", "runs"), [(taking(0.3), 1), (closing(1.5), 1), (taking(4), 2)], ids=["fast", "closing", "slow"]
+    ("merge", "runs"),
+    [(taking(0.3), 1), (closing(1.5), 1), (taking(4), 2), (taking(12), 2)],
+    ids=["fast", "closing", "slow", "slower than a call"],
 )
 @with_carts
-async def test_the_winner_gets_exactly_what_was_acknowledged_through_a_kept_ref(
+async def test_the_winner_gets_all_that_was_acknowledged_through_a_kept_ref(
     sim: Simulation, short: str, merge: Merge, runs: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     conflict = await Conflict(sim).prepare(merge)
     await conflict.begin()
     acknowledged = await conflict.write(short)
-    assert await conflict.result() == ["old", *acknowledged]
+    assert {"old", *acknowledged} <= set(await conflict.result())
     assert conflict.runs == runs and not alive(sim, conflict.loser) and not losses(caplog)
 
 
+@pytest.mark.parametrize("strict", [False, True])
 @pytest.mark.parametrize("closes", [False, True])
 @with_carts
-async def test_a_disturbed_last_run_is_logged_as_a_loss(
-    sim: Simulation, closes: bool, caplog: pytest.LogCaptureFixture
+async def test_a_last_run_that_releases_answers_is_logged_and_a_strict_merge_releases_none(
+    sim: Simulation, closes: bool, strict: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def slower_each_time(loser: Ref[Cart], winner: Ref[Cart]) -> None:
         await taking(3.5 * conflict.runs)(loser, winner)
 
-    conflict = await Conflict(sim).prepare(closing(3.5) if closes else slower_each_time)
+    conflict = await Conflict(sim).prepare(closing(3.5) if closes else slower_each_time, strict_merge=strict)
     await conflict.begin()
-    await conflict.write("n1")
+    acknowledged = await conflict.write("n1")
     await sim.run_for(1)
-    assert conflict.runs == (1 if closes else 2)
-    assert ["their changes may be lost" in loss for loss in losses(caplog)] == [True]
+    assert bool(acknowledged) is not strict
+    assert ["strict_merge=True" in loss for loss in losses(caplog)] == ([] if strict else [True])
 
 
 @with_carts
-async def test_a_single_message_that_the_merge_did_not_wait_for_is_logged_as_a_loss(
-    sim: Simulation, caplog: pytest.LogCaptureFixture
-) -> None:
-    async def merge(loser: Ref[Cart], winner: Ref[Cart]) -> None:
-        await on(sim, "n3", lambda _: conflict.kept("n3").cast(Cart.add, "late"))
-        await asyncio.sleep(5)
+async def test_strict_merge_needs_a_merge(sim: Simulation) -> None:
+    with pytest.raises(ConfigError, match="pass merge too"):
+        await sim.start("n1", sim.node("n1").registry.whereis_or_start(CART, strict_merge=True))
 
+
+@with_carts
+async def test_the_merges_read_comes_after_earlier_casts(sim: Simulation) -> None:
+    async def merge(loser: Ref[Cart], winner: Ref[Cart]) -> None:
+        await Ref[Cart](sim.node("n2").kernel, buffer.pid).call(Cart.give, loser)
+        await taking(0)(loser, winner)
+
+    buffer = await sim.start("n3", sim.node("n3").start(Cart))
+    await sim.start("n3", buffer.call(Cart.add, "buffered"))
     conflict = await Conflict(sim).prepare(merge)
     await conflict.begin()
-    await sim.run_for(12)
-    assert conflict.runs == 2 and "their changes may be lost" in losses(caplog)[0]
+    assert await conflict.result() == ["old", "buffered"] and conflict.runs == 1
 
 
+@pytest.mark.parametrize(
+    ("method", "seconds", "runs"),
+    [
+        (Cart.add_slowly, 3, 1),
+        (Cart.add_later, 0.5, 1),
+        (Cart.add_later, 1.2, 2),
+        (Cart.add_deferred, 1.2, 2),
+    ],
+)
 @with_carts
-async def test_a_held_call_that_has_timed_out_is_not_handled(sim: Simulation) -> None:
-    conflict = await Conflict(sim).prepare(taking(1), on_lost="notify")
-    await conflict.begin()
-    with pytest.raises(CallTimeout):
-        await sim.start("n2", conflict.loser.within(0.5).call(Cart.add, "late"))
-    await sim.run_for(1)
-    assert await sim.start("n2", conflict.loser.call(Cart.read)) == ["old", ConflictLost("cart", 0)]
-
-
-@with_carts
-async def test_the_losers_own_timer_is_no_loss(sim: Simulation, caplog: pytest.LogCaptureFixture) -> None:
-    class Ticking(Cart):
-        def __init__(self) -> None:
-            super().__init__()
-            self.process.send_after(0.1, self.pid, "tick")
-
-        def handle_info(self, message: object) -> None:
-            self.process.send_after(0.1, self.pid, "tick")
-
-    loser = await sim.start("n2", sim.node("n2").start(Ticking))
-    conflict = await Conflict(sim).prepare(closing(0.3), loser)
-    await conflict.begin()
-    await conflict.result()
-    assert conflict.runs == 1 and not alive(sim, loser) and not losses(caplog)
-
-
-@with_carts
-async def test_a_loser_that_lives_on_hears_of_its_loss_and_then_gets_the_held_messages_in_order(
-    sim: Simulation,
+async def test_a_call_that_began_before_the_merge_is_answered_and_merged(
+    sim: Simulation, method: Any, seconds: float, runs: int
 ) -> None:
-    conflict = await Conflict(sim).prepare(taking(0.3), on_lost="notify")
-    await conflict.begin()
-
-    async def send() -> int:
-        for number in range(0, 600, 2):
-            conflict.kept("n3").cast(Cart.add, number)
-            conflict.kept("n3").send(number + 1)
-        return await conflict.kept("n3").call(Cart.add, 600)
-
-    await sim.start("n3", send())
-    items = await sim.start("n2", conflict.loser.call(Cart.read))
-    assert items == ["old", ConflictLost("cart", 0), *range(601)] and await conflict.result() == ["old"]
-
-
-@with_carts
-async def test_the_limit_of_the_mailbox_applies_to_held_messages(sim: Simulation) -> None:
-    class Small(Cart):
-        def __init__(self) -> None:
-            super().__init__()
-            self.process.limit_mailbox(MailboxLimit(3, "refuse"))
-
-    loser = await sim.start("n2", sim.node("n2").start(Small))
-    await (await Conflict(sim).prepare(taking(0.3), loser, on_lost="notify")).begin()
-    await on(sim, "n2", lambda _: [loser.send(number) for number in range(3)])
-    with pytest.raises(MailboxFull):
-        await sim.start("n2", loser.call(Cart.add, 3))
-
-
-@with_carts
-async def test_casts_that_a_loser_never_gets_are_logged(
-    sim: Simulation, caplog: pytest.LogCaptureFixture
-) -> None:
-    conflict = await Conflict(sim).prepare(taking(0.3))
-    await conflict.begin()
-    await on(sim, "n2", lambda _: conflict.loser.cast(Cart.add, "late"))
-    assert await conflict.result() == ["old"] and "were dropped, because it had lost" in losses(caplog)[0]
-
-
-@pytest.mark.parametrize(("call_s", "runs"), [(0.5, 1), (1.2, 2)])
-@with_carts
-async def test_a_reentrant_call_that_began_before_the_merge_is_merged(
-    sim: Simulation, call_s: float, runs: int
-) -> None:
-    def resolve(name: object, a: Any, b: Any) -> Any:
-        calls.append(sim.start("n2", conflict.loser.call(Cart.add_later, "slow", call_s)))
-        return a
-
-    calls: list[Awaitable[None]] = []
     conflict = await Conflict(sim).prepare(taking(0.6))
-    await sim.start("n1", sim.node("n1").registry.register(CART, conflict.winner, resolve_conflict=resolve))
-    await conflict.begin()
-    await calls[0]
+    call = await conflict.begin_during(lambda: conflict.loser.call(method, "slow", seconds))
+    await call
     assert await conflict.result() == ["old", "slow"] and conflict.runs == runs
 
 
 @with_carts
 async def test_a_reentrant_call_that_never_ends_does_not_stop_the_merge(sim: Simulation) -> None:
     conflict = await Conflict(sim).prepare(taking(0))
-    call = sim.start("n2", conflict.loser.within(None).call(Cart.add_later, "never", 1000))
-    await conflict.begin()
-    with pytest.raises(QuorateError, match="was stopped"):
+    call = await conflict.begin_during(
+        lambda: conflict.loser.within(None).call(Cart.add_later, "never", 1000)
+    )
+    with pytest.raises(CalleeExited):
         await call
     assert await conflict.result() == ["old"] and conflict.runs == 1
 
 
+@pytest.mark.parametrize("method", [Cart.add_later, Cart.add_deferred])
+@with_carts
+async def test_no_kind_of_reply_acknowledges_a_late_write(sim: Simulation, method: Any) -> None:
+    conflict = await Conflict(sim).prepare(taking(1))
+    await conflict.begin()
+    with pytest.raises(CalleeExited, match="outcome is unknown"):
+        await sim.start("n3", conflict.kept("n3").call(method, "late", 0.1))
+
+
+@with_carts
+async def test_a_write_from_the_losers_own_task_is_not_acknowledged(sim: Simulation) -> None:
+    conflict = await Conflict(sim).prepare(taking(1))
+    await conflict.begin()
+    written = asyncio.get_running_loop().create_future()
+    await on(sim, "n2", lambda _: conflict.loser.cast(Cart.write_to_itself, written))
+    assert await written == "failed"
+
+
+@with_carts
+async def test_a_write_from_the_merge_of_another_process_is_not_acknowledged(sim: Simulation) -> None:
+    async def other_merge(loser: Ref[Cart], winner: Ref[Cart]) -> None:
+        await asyncio.sleep(0.1)
+        with suppress(CalleeExited):
+            acknowledged.append(await conflict.loser.call(Cart.add, "late"))
+
+    acknowledged: list[int] = []
+    conflict = await Conflict(sim).prepare(taking(1))
+    for short in ("n1", "n2"):
+        await sim.start(short, sim.node(short).registry.whereis_or_start(OTHER, merge=other_merge))
+    await conflict.begin()
+    assert await conflict.result() == ["old"] and not acknowledged
+
+
+@with_carts
+async def test_a_write_from_the_winner_is_merged(sim: Simulation, caplog: pytest.LogCaptureFixture) -> None:
+    conflict = await Conflict(sim).prepare(taking(0.5))
+    await conflict.begin()
+    await sim.start("n1", conflict.winner.call(Cart.add_to, conflict.kept("n1"), "gift"))
+    assert await conflict.result() == ["old", "gift"] and not losses(caplog)
+
+
+@pytest.mark.parametrize("notifies", [False, True])
+@with_carts
+async def test_answers_wait_until_on_lost_has_had_its_effect(sim: Simulation, notifies: bool) -> None:
+    class Leaving(Cart):
+        async def handle_info(self, message: object) -> None:  # type: ignore[override]
+            if isinstance(message, ConflictLost):
+                await asyncio.sleep(0.1)
+                raise Exit("shutdown")
+
+    async def on_lost(reason: object) -> None:
+        await asyncio.sleep(0.1)
+        await conflict.loser.call(Cart.close)
+
+    loser = await sim.start("n2", sim.node("n2").start(Leaving))
+    conflict = await Conflict(sim).prepare(taking(0.3), loser, on_lost="notify" if notifies else on_lost)
+    await conflict.begin()
+    assert await conflict.write("n3") == [] and not alive(sim, loser)
+
+
+@with_carts
+async def test_a_loser_that_lives_on_sends_each_reply_as_it_was_given(sim: Simulation) -> None:
+    conflict = await Conflict(sim).prepare(taking(0.3), on_lost="notify")
+    await conflict.begin()
+    assert await sim.start("n3", conflict.kept("n3").call(Cart.own_list)) == ["old"]
+    assert await sim.start("n2", conflict.loser.call(Cart.read)) == ["old", ConflictLost("cart", 0)]
+
+
+@pytest.mark.parametrize("short", ["n2", "n3"])
+@pytest.mark.parametrize("is_earlier", [False, True])
+@pytest.mark.parametrize("on_lost", ["exit", "notify"])
+@with_carts
+async def test_the_items_of_a_stream_wait_too(
+    sim: Simulation, on_lost: str, is_earlier: bool, short: str
+) -> None:
+    async def read() -> list[int]:
+        numbers: list[int] = []
+        with suppress(CalleeExited):
+            async for number in conflict.kept(short).stream(Cart.add_each, 40):
+                numbers.append(number)  # noqa: PERF401 -- the stream may break
+        return numbers
+
+    conflict = await Conflict(sim).prepare(taking(1), on_lost=on_lost)
+    if is_earlier:
+        reading = await conflict.begin_during(read, short)
+    else:
+        await conflict.begin()
+        reading = sim.start(short, read())
+    numbers = await reading
+    if on_lost == "notify":
+        assert numbers == list(range(40))
+    else:
+        assert set(numbers) <= set(await conflict.result()) and bool(numbers) is is_earlier
+
+
 async def from_tasks(loser: Ref[Cart], winner: Ref[Cart]) -> None:
-    loser.cast(Cart.add_new, ["old"])
     for items in await asyncio.gather(loser.call(Cart.read), loser.within(0.1).call(Cart.read)):
         await winner.call(Cart.add_new, items)
 
@@ -302,71 +390,39 @@ def started_by(method: Any) -> Merge:
 
 @pytest.mark.parametrize(
     "merge",
-    [from_tasks, called_back, called_back_freely, started_by(Cart.fetch)],
-    ids=["tasks", "call", "reentrant", "cast"],
+    [from_tasks, called_back, called_back_freely, started_by(Cart.fetch), started_by(Cart.ask_by_cast)],
+    ids=["tasks", "call", "reentrant", "cast", "casts both ways"],
 )
 @with_carts
-async def test_the_merges_own_calls_pass_while_others_are_held(sim: Simulation, merge: Merge) -> None:
+async def test_the_merges_own_calls_are_answered_while_others_wait(
+    sim: Simulation, merge: Merge, caplog: pytest.LogCaptureFixture
+) -> None:
     async def delayed(loser: Ref[Cart], winner: Ref[Cart]) -> None:
         await asyncio.sleep(0.2)
         await merge(loser, winner)
-        await asyncio.sleep(0.2)
 
     conflict = await Conflict(sim).prepare(delayed)
     await conflict.begin()
     assert await conflict.write("n2") == []
-    assert await conflict.result() == ["old"] and conflict.runs == 1
+    assert "old" in await conflict.result() and conflict.runs == 1 and not losses(caplog)
 
 
-@pytest.mark.parametrize("method", [Cart.fetch_in_a_task, Cart.ask_by_cast])
+@pytest.mark.parametrize(("short", "limit_s", "runs"), [("n2", 2, 1), ("n3", None, 2), ("n3", 2, 4)])
 @with_carts
-async def test_a_merge_that_needs_a_message_without_a_known_sender_ends(
-    sim: Simulation, method: Any, caplog: pytest.LogCaptureFixture
-) -> None:
-    async def merge(loser: Ref[Cart], winner: Ref[Cart]) -> None:
-        winner.cast(method, loser)
-        while "old" not in await winner.call(Cart.read):  # noqa: ASYNC110 -- simulated time
-            await asyncio.sleep(0.05)
-        await asyncio.sleep(4.2 if conflict.runs == 2 else 0)  # until the second read has been delivered
-
-    conflict = await Conflict(sim).prepare(merge)
-    await conflict.begin()
-    assert await conflict.result() == ["old"] and not alive(sim, conflict.loser) and not losses(caplog)
-
-
-@with_carts
-async def test_a_merge_can_wait_for_a_process_on_a_third_node(
-    sim: Simulation, caplog: pytest.LogCaptureFixture
+async def test_a_merge_can_leave_its_work_to_a_helper(
+    sim: Simulation, short: str, limit_s: float | None, runs: int
 ) -> None:
     async def merge(loser: Ref[Cart], winner: Ref[Cart]) -> None:
         helper = Ref[Cart](sim.node("n2").kernel, mover.pid)
         helper.cast(Cart.move, loser, winner)
-        await helper.call(Cart.place)
+        async with asyncio.timeout(limit_s):
+            await helper.call(Cart.place)
 
-    mover = await sim.start("n3", sim.node("n3").start(Cart))
+    mover = await sim.start(short, sim.node(short).start(Cart))
     conflict = await Conflict(sim).prepare(merge)
     await conflict.begin()
-    assert await conflict.result() == ["old"] and alive(sim, mover) and not losses(caplog)
-
-
-@with_carts
-async def test_a_call_of_the_winner_does_not_overtake_its_cast(sim: Simulation) -> None:
-    conflict = await Conflict(sim).prepare(started_by(Cart.mark_and_fetch))
-    await conflict.begin()
-    assert await conflict.result() == ["old", "mark"]
-
-
-@with_carts
-async def test_a_merge_can_leave_its_work_to_another_process(sim: Simulation) -> None:
-    async def merge(loser: Ref[Cart], winner: Ref[Cart]) -> None:
-        mover.cast(Cart.move, loser, winner)
-        await mover.call(Cart.place)
-        await (await sim.node("n2").tasks.run(winner.call, Cart.add, "by a task"))
-
-    mover = await sim.start("n2", sim.node("n2").start(Cart))
-    conflict = await Conflict(sim).prepare(merge)
-    await conflict.begin()
-    assert await conflict.result() == ["old", "by a task"] and conflict.runs == 1
+    assert await conflict.result() == ["old"] and conflict.runs == runs
+    assert alive(sim, mover) and not alive(sim, conflict.loser)
 
 
 @with_carts
@@ -379,22 +435,28 @@ async def test_a_merge_that_raises_is_logged_as_a_loss(
 
     conflict = await Conflict(sim).prepare(merge)
     await conflict.begin()
-    assert await conflict.write("n3") == [] and "has raised" in losses(caplog)[0]
+    await conflict.write("n3")
+    assert conflict.runs == 2 and ["has raised" in loss for loss in losses(caplog)] == [True]
 
 
 @with_carts
-async def test_a_loser_with_another_name_hears_of_its_loss_before_it_acknowledges_more(
-    sim: Simulation,
+async def test_a_loser_that_is_stopped_before_the_read_is_logged_as_a_loss(
+    sim: Simulation, caplog: pytest.LogCaptureFixture
 ) -> None:
-    conflict = await Conflict(sim).prepare(taking(2))
-    await sim.start("n2", sim.node("n2").registry.register(Name(Cart, "other", "available"), conflict.loser))
+    async def merge(loser: Ref[Cart], winner: Ref[Cart]) -> None:
+        await asyncio.sleep(0.3)
+        await taking(0)(loser, winner)
+
+    conflict = await Conflict(sim).prepare(merge)
     await conflict.begin()
-    await sim.start("n3", conflict.kept("n3").call(Cart.add, "new"))
-    assert await sim.start("n2", conflict.loser.call(Cart.read)) == ["old", ConflictLost("cart", 0), "new"]
+    await on(sim, "n2", lambda node: node.exit(conflict.loser.pid, "kill"))
+    assert await conflict.result() == [] and ["has exited before" in loss for loss in losses(caplog)] == [
+        True
+    ]
 
 
 @with_carts
-async def test_a_loser_that_gets_its_name_back_handles_the_held_call(sim: Simulation) -> None:
+async def test_a_loser_that_gets_its_name_back_answers_the_waiting_call(sim: Simulation) -> None:
     async def merge(loser: Ref[Cart], winner: Ref[Cart]) -> None:
         await asyncio.sleep(0.1)
         await winner.call(Cart.quit)
@@ -405,34 +467,32 @@ async def test_a_loser_that_gets_its_name_back_handles_the_held_call(sim: Simula
     assert await sim.start("n2", sim.node("n2").named(CART).call(Cart.read)) == ["old", "held"]
 
 
+@pytest.mark.parametrize("short", ["n2", "n3"])
 @with_carts
-async def test_a_loser_serves_its_other_name_if_the_merge_hangs(sim: Simulation) -> None:
-    conflict = await Conflict(sim).prepare(taking(1000))
-    other = Name(Cart, "other", "available")
-    await sim.start("n2", sim.node("n2").registry.register(other, conflict.loser))
+async def test_a_loser_answers_calls_by_its_other_name(sim: Simulation, short: str) -> None:
+    conflict = await Conflict(sim).prepare(taking(1000), strict_merge=True)
+    await sim.start("n2", sim.node("n2").registry.register(OTHER, conflict.loser))
     await conflict.begin()
-    assert await sim.start("n3", sim.node("n3").named(other).call(Cart.add, "new")) == 2
+    assert await sim.start(short, sim.node(short).named(OTHER).call(Cart.add, "new")) == 2
 
 
+@pytest.mark.long
 @with_carts
-async def test_a_plain_process_handles_only_the_merges_messages(sim: Simulation) -> None:
-    async def keep(process: Process) -> None:
-        while True:
-            message = await process.receive()
-            if isinstance(message, asyncio.Future):
-                message.set_result(list(handled))
-            else:
-                handled.append(message)
-
-    async def merge(loser: Ref[Any], winner: Ref[Cart]) -> None:
-        loser.send(answer := asyncio.get_running_loop().create_future())
-        items = await answer
-        await asyncio.sleep(0.3)
-        await winner.call(Cart.add_new, items)
-
-    handled: list[object] = []
-    loser = await on(sim, "n2", lambda node: Ref[Any](node.kernel, node.spawn(keep)))
-    conflict = await Conflict(sim).prepare(merge, loser)
+async def test_the_merges_of_one_process_do_not_disturb_each_other(
+    sim: Simulation, caplog: pytest.LogCaptureFixture
+) -> None:
+    conflict = await Conflict(sim).prepare(taking(1))
+    for short, ref in (("n1", conflict.winner), ("n2", conflict.loser)):
+        names = [(f"name {number}", ref) for number in range(350)]
+        await sim.start(
+            short, sim.node(short).registry.register_many(names, scope="available", merge=merge_numbers)
+        )
     await conflict.begin()
-    await on(sim, "n3", lambda node: node.send(loser.pid, "late"))
-    assert await conflict.result() == handled == ["old"]
+    acknowledged = await conflict.write("n2")
+    assert set(acknowledged) <= set(await conflict.result()) and not losses(caplog)
+
+
+async def merge_numbers(loser: Ref[Cart], winner: Ref[Cart]) -> None:
+    items = await loser.call(Cart.read)
+    await asyncio.sleep(1)
+    await winner.call(Cart.add_new, [item for item in items if type(item) is int])

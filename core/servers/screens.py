@@ -1,0 +1,58 @@
+"""The hook by which the library withholds the answers of a server. A server without a screen pays nothing for it."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple, Protocol
+
+from quorate.core.errors import CallError, DecodeError, EncodeError, RemoteError, TooLarge
+from quorate.core.processes.calls import Caller, Request, Ticket, ticket_of
+from quorate.core.processes.kernel import Kernel
+from quorate.core.values.pid import Pid
+
+
+class Answer(NamedTuple):
+    """A reply, or some items of a stream. A screen calls one of the two functions, now or later."""
+
+    send: Callable[[], object]
+    fail: Callable[[Exception], object]
+
+
+class Screen(Protocol):
+    """Decides when the answers of one server leave. See `ProcessControl.screen`."""
+
+    def begins(self, request: Request) -> None:
+        """The server begins a call or a cast. The screen may put a `ScreenedCaller` in place of its caller."""
+
+    def give(self, caller: "ScreenedCaller", answer: Answer) -> None:
+        """Take over an answer. The answers to one caller have to keep their order."""
+
+
+class ScreenedCaller:
+    """Stands in for a caller, and passes its answers to a screen."""
+
+    __slots__ = ("_caller", "_kernel", "screen")
+
+    def __init__(self, kernel: Kernel, caller: Caller, screen: Screen) -> None:
+        self.screen = screen
+        self._kernel = kernel
+        self._caller = caller
+
+    def reply(self, value: object) -> None:
+        if self._kernel.remote.origin(self._caller) is not None:
+            codec = self._kernel.codec
+            with suppress(EncodeError, DecodeError, TooLarge):
+                value = codec.decode(codec.encode(value))  # the server may change it before it is sent
+        self.give(Answer(partial(self._caller.reply, value), self._caller.fail))
+
+    def fail(self, error: Exception) -> None:
+        if isinstance(error, CallError) and not isinstance(error, RemoteError):
+            self._caller.fail(error)  # it acknowledges nothing
+        else:
+            self.give(Answer(partial(self._caller.fail, error), self._caller.fail))
+
+    def give(self, answer: Answer) -> None:
+        self.screen.give(self, answer)
+
+    def ticket(self, here: Pid) -> Ticket | None:
+        return ticket_of(self._caller, here)
