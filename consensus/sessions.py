@@ -2,7 +2,10 @@
 
 Both are pure: time is an argument, always in seconds of the monotonic clock of the node on which the object lives. The
 state machine owns the set of sessions. `LeaderSessions` decides when to *propose* the expiry of one; `HolderSession`
-decides until when its node may act under one.
+decides until when its node may act under one. That time is the *lease*.
+
+When the lease ends, the holder gives the session up. With a *grace*, it first waits for that long: the session is *in jeopardy*.
+It keeps its id, but `valid` is false. If the store confirms it, it *resumes*, and a new *stretch* of the lease begins.
 
 Why no node acts under an expired session
 -----------------------------------------
@@ -33,16 +36,22 @@ Let `ttl` be the session's lifetime, and let the rate of every clock be between 
    refused, or it can never be applied.
 5. *Opening.* The holder counts from when it FIRST sent the open with that nonce. The leader counts from when it applied
    the entry, which is later. If the reply to an open names a session that an earlier copy opened, nothing is extended.
-6. *Never again.* Once a holder has seen its session past its time, or was notified that it is gone, it never relies on
-   that id again, whatever late confirmation arrives. A session that was reported lost stays lost.
+6. *Resumption.* Points 1 to 4 hold for each keepalive, whether or not it was sent during the lease. So in jeopardy, any confirmed
+   keepalive gives a lease, counted from its sending. None is confirmed after a proposal that will be applied, and the earlier ones
+   have run out by then. An ended session never returns, so one that resumes has kept all its keys, and nobody else has had them.
+   Once the grace is over, or the holder was notified that the session is gone, it never relies on that id again.
 7. *A longer lifetime* is an entry of the log. The holder counts it for keepalives that it sends after it has applied that
    entry. The leader decides which sessions have run out as of a past moment, after it has applied everything that was
-   committed by then. So if it does not know the longer lifetime, the entry was committed after that moment. Until then,
-   the holder had counted the shorter one, and by 1 it had given the session up.
+   committed by then. So if it does not know the longer lifetime, the entry was committed after that moment. A keepalive that counts
+   it was sent later still. If the leader has confirmed one, its deadline lies after that moment, and the session does not expire.
 8. *Closing without expiry* happens in three cases only: the holder asks for it, and has stopped relying on the session
    first (`closing`); a later start with the same data directory finds the session recorded there (its lock on the
    directory proves that the holder is dead); or the operating system of the holder reports that its process has exited,
    by a lock file (`lock_files.py`) or to its watchdog (`quorate/watchdog/`). A lost link or a refused connection proves nothing.
+   A node in jeopardy keeps its locks. A forked child has only a copy of the lease, which nothing renews or resumes.
+
+An expiry may always come later than these points allow. `downtime.py` uses that for sessions with a grace.
+`engines/sql/beats.py` and `engines/etcd/sessions.py` have the arguments for the stores without a leader.
 
 The argument depends on the rates of clocks, never on their values, and on clocks that keep counting while the machine
 sleeps (`Clock.monotonic`). A holder that was paused notices on waking that its time is over, because the clock is read

@@ -11,9 +11,12 @@ changed for the session's lifetime, by the clock of the node that watches it, th
 2. It revokes the lease.
 
 The holder counts the lifetime from when it sent its last successful renewal, and the other node from when it saw the result,
-which is later. So the holder has given the session up before the mark is written. `quorate.consensus.sessions` has the
-argument, with the drift of clocks. How long a request takes does not matter, nor do the clocks of etcd, unless its leader was
-paused for almost a day.
+which is later. So the lease has ended before the mark is written, and no renewal succeeds afterwards. These are points 1 and 2 of
+`quorate.consensus.sessions`, so any successful renewal may resume a session in jeopardy. How long a request takes does not matter, nor
+do the clocks of etcd, unless its leader was paused for almost a day.
+
+A restore brings ended sessions back, and may lack keys that their holders rely on. So a renewal also requires that the sign is no older
+than the holder's last confirmed one.
 """
 
 import logging

@@ -1,9 +1,19 @@
 """Which sessions have expired, as any node can tell from their beats. Pure.
 
-A holder numbers its keepalives, and counts one once the database has that beat. Suppose that a read which *ended* at `t` has
-shown a session's beat, and one that *began* a lifetime after `t` shows the same. Then each keepalive that was confirmed before
-the second read was sent before `t`. So the holder has given the session up, and no late confirmation brings it back (points 1
-and 6 of `sessions.py`). No lock and no clock of the database is needed.
+A holder numbers its keepalives, and counts one once the database has that beat. A beat does not show that no expiry is under way,
+so point 2 of `sessions.py` is missing here. Therefore a beat only extends a lease that has not ended. In jeopardy, the holder appends
+a *resumption* to the log instead, with a new and higher number. If the session is alive at that entry, it records the number, and the
+holder counts a lease from when it first sent that number. An expiry names the number that was read, and does nothing if that has changed.
+
+Suppose that a read which *ended* at `t` has shown a session's beat and number, that one which *began* a lifetime after `t` shows the
+same, and that the resulting expiry is applied.
+
+1. Each resumption before the expiry in the log was sent before `t`, because the first read has shown its number or a higher one.
+2. So was each keepalive that was confirmed before the second read. By point 1 of `sessions.py`, the lease had ended by that read.
+3. A later confirmation of a keepalive finds no lease to extend. A later resumption follows the expiry in the log, and fails.
+
+No lock and no clock of the database is needed. Release 0.6.0 knows no resumption. Its expiries name the number 0, so they cannot end a
+session that has resumed. It stops at the first resumption, so a session has no grace while the log has a session of that release.
 
 Only the holders of the oldest sessions, the *watchers*, read all beats. The others read those of the watchers, and all only while
 none of these is renewed. So the work of the database grows with the number of nodes, and not with its square.

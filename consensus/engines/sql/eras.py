@@ -12,6 +12,16 @@ because the only one that knew them may be cut off. So every change of server co
 
 A node that finds rows missing without such a change, as after a restore in place, begins an era too.
 
+If a living session has the user's promise that no commit is lost, the first row *keeps* the sessions in step 4, unless the node that adds
+it knows of a loss. All else stays, so an era still has one server, and no fence is repeated. A broken promise makes no second owner:
+
+5. By 3, each holder is in jeopardy, and by `beats.py` only an entry of the new era gives it a lease again.
+6. A node appends to the era of its copy. It reaches the new era only by a read that continues its copy, or by replacing that copy.
+   In the second case it gives its session up. So a holder that resumes knows of no row that the log lacks. Its keys are still its own,
+   and whoever had them in the lost rows cannot resume.
+
+Saves of states add no row. So a holder also gives its session up if its last beat is missing, which shows all but the shortest losses.
+
 This needs the old server to stop confirming before the new one begins, and all nodes to have the same preset.
 """
 

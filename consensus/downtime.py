@@ -1,0 +1,40 @@
+"""Keeps the store's own downtime from counting against sessions that have a grace. Pure.
+
+It only postpones expiries, so the argument of `sessions.py` does not depend on it. A node that can end sessions takes its own renewals
+for the proof that the store works. While they fail, it ends no session with a grace. Afterwards, the holders get as long again to return.
+Each session states its grace, so this holds for nodes without a grace too.
+"""
+
+from math import inf
+
+RETURN_S = 10.0  # the longest time that holders get to return
+STALL = 2 / 3  # of a lifetime. A shorter gap between renewals, such as an election, costs no holder its session
+
+
+class Downtime:
+    """The outages that one node has seen since `now`. With `is_restart`, the store may have been down before that."""
+
+    def __init__(self, ttl_s: float, now: float, *, is_restart: bool = False) -> None:
+        self._ttl_s = ttl_s
+        self._renewed_at = now - RETURN_S if is_restart else now
+        self._back_at = -inf  # when the holders have had their time after the last outage
+        self.began_at = now
+        """The start of the latest outage, or of earlier ones that left no time to find a dead holder."""
+
+    def renewed(self, now: float) -> None:
+        """The store has opened or renewed this node's session."""
+        if self._is_down(now):
+            if self._renewed_at > self._back_at + self._ttl_s:
+                self.began_at = self._renewed_at
+            self._back_at = max(self._back_at, now + min(now - self._renewed_at, RETURN_S))
+        self._renewed_at = now
+
+    def counts_from(self, renewed_at: float, grace_s: float, now: float) -> float:
+        """From when the silence of a session counts. It is not excused beyond its grace, so outages in a row keep no dead one alive."""
+        if not grace_s:
+            return renewed_at
+        back_at = inf if self._is_down(now) else self._back_at
+        return max(renewed_at, min(back_at, renewed_at + grace_s + RETURN_S))
+
+    def _is_down(self, now: float) -> bool:
+        return now - self._renewed_at > STALL * self._ttl_s
