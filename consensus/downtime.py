@@ -8,7 +8,9 @@ Each session states its grace, so this holds for nodes without a grace too.
 from math import inf
 
 RETURN_S = 10.0  # the longest time that holders get to return
-STALL = 2 / 3  # of a lifetime. A shorter gap between renewals, such as an election, costs no holder its session
+STALL = (
+    2 / 3
+)  # of a lifetime. A shorter gap between renewals, such as an election, costs no holder its session
 
 
 class Downtime:
@@ -18,16 +20,19 @@ class Downtime:
         self._ttl_s = ttl_s
         self._renewed_at = now - RETURN_S if is_restart else now
         self._back_at = -inf  # when the holders have had their time after the last outage
-        self.began_at = now
-        """The start of the latest outage, or of earlier ones that left no time to find a dead holder."""
+        self._began_at = now
 
-    def renewed(self, now: float) -> None:
-        """The store has opened or renewed this node's session."""
+    def renewed(self, now: float, ttl_s: float) -> None:
+        """The store has opened or renewed this node's session, which has this lifetime."""
+        self._ttl_s = ttl_s
         if self._is_down(now):
-            if self._renewed_at > self._back_at + self._ttl_s:
-                self.began_at = self._renewed_at
+            self._began_at = self.since()
             self._back_at = max(self._back_at, now + min(now - self._renewed_at, RETURN_S))
         self._renewed_at = now
+
+    def since(self) -> float:
+        """When the present outage began, or the first of several that have left no time in between to find a dead holder."""
+        return self._renewed_at if self._renewed_at > self._back_at + self._ttl_s else self._began_at
 
     def counts_from(self, renewed_at: float, grace_s: float, now: float) -> float:
         """From when the silence of a session counts. It is not excused beyond its grace, so outages in a row keep no dead one alive."""

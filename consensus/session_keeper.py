@@ -5,8 +5,8 @@ that was reported lost is never relied on again.
 
 A lost session costs a node all its names and singletons, and moving those is work for all nodes. If the processors are
 already busy, that work delays the keepalives of others, and they lose their sessions, too. So a node whose keepalives are
-slow gets more time for its session, if the normal lifetime is short (`Timing.busy_ttl_s`). A session that follows a lost
-one has it from the beginning.
+slow gets more time for its session, if the normal lifetime is short (`Timing.busy_ttl_s`). So does one that has resumed.
+A session that follows a lost one has it from the beginning.
 """
 
 import asyncio
@@ -21,13 +21,15 @@ from quorate.core import Clock, Entropy, Timer, sleep
 from quorate.core.goals import reachable
 from quorate.core.runtime.hurry import Hurry
 
+from .downtime import Downtime
 from .errors import StoreError
 from .node_session import NodeSession
 from .sessions import HolderSession
 from .state import commands
-from .state.commands import CloseSession, OpenSession, ProlongSession
+from .state.commands import CloseSession, OpenSession, ProlongSession, ResumeSession
 from .state.machine import Outcome, StoreMachine
-from .store import NO_SESSION, Timing
+from .state.terms import pack_terms
+from .store import NO_SESSION, Terms, Timing
 
 log = logging.getLogger("quorate.consensus")
 
@@ -68,8 +70,8 @@ class SessionKeeper:
 
     The engine calls `tick` regularly, or at least whenever something is `due`. `write(command, deadline)`
     replicates a command, and returns its outcome, and when it was first sent, or raises a `StoreError`. `keep_alive(session)`
-    sends a keepalive, and returns a number for `confirmed`. `exists(session)` says whether the store has this session.
-    `life()` returns what `lives_in` shows for the next session.
+    sends a keepalive, and returns a number for `confirmed`, or 0 if there is no way to the store. `exists(session)` says whether the store has this session.
+    `life()` returns what `lives_in` shows for the next session. With `resumes_in_log`, no keepalive ends a jeopardy (`beats.py`).
     Raises `EncodeError` or `TooLarge` if the holder or the lifetime is invalid.
     """
 
@@ -85,7 +87,9 @@ class SessionKeeper:
         keep_alive: Callable[[int], int],
         exists: Callable[[int], bool],
         life: Callable[[], Awaitable[bytes]] | None = None,
+        resumes_in_log: bool = False,
     ) -> None:
+        self._resumes_in_log = resumes_in_log
         self.leaves_proofs = True  # of the holder's death: its life and its record
         self._life = life
         self._identity = holder
@@ -97,16 +101,24 @@ class SessionKeeper:
         self._keep_alive = keep_alive
         self._exists = exists
         self._loop = asyncio.get_running_loop()
-        self._holder = HolderSession(drift=timing.drift, keepalive_s=timing.keepalive_s)
+        self._holder = HolderSession(
+            drift=timing.drift, keepalive_s=timing.keepalive_s, grace_s=timing.grace_s
+        )
         self.session = NodeSession(clock, self._holder, self._settle_soon)
         self._tokens: dict[int, tuple[int, float]] = {}  # by number: the holder's token, and when it was sent
         self._last_number = 0
+        self._attempt: int | None = None  # the number of the last keepalive, if it has left in jeopardy
         self._opening: asyncio.Task[None] | None = None
         self._open_after = clock.monotonic()
         self._prolonging: asyncio.Task[None] | None = None
+        self._resuming: asyncio.Task[None] | None = None
+        self._resumption = 0  # the number of the last one that was sent
+        self._waits = True  # see `end_grace`
         self._is_new = True  # no session was opened since the node was started
         self._last_session = holder.record.read() if holder.record is not None else NO_SESSION
         self._lifetime_s = timing.session_ttl_s  # of that one
+        is_restart = self._last_session != NO_SESSION
+        self.downtime = Downtime(timing.session_ttl_s, clock.monotonic(), is_restart=is_restart)
         self._timer: Timer | None = None
         self._timer_due: float | None = None
         self._settles_soon = False
@@ -119,13 +131,17 @@ class SessionKeeper:
         if self._closing or (not self._holder.id and _runs(self._opening)):
             return None
         keepalive_at = self._holder.next_keepalive()
-        return self._open_after if keepalive_at is None else keepalive_at
+        if keepalive_at is None:
+            return self._open_after
+        # A node in jeopardy that hears no replies must not keep its session alive, because that would hold the takeover up.
+        is_unanswered = self._attempt in self._tokens and not self.session.peek()
+        return keepalive_at + self._lifetime_s if is_unanswered else keepalive_at
 
     def awaits_reply(self) -> bool:
-        """Whether the last keepalive is not confirmed, or a session is being opened on a loop that stays busy."""
+        """Whether the last keepalive is not confirmed, or a session is being opened or resumed on a loop that stays busy."""
         if self.session.peek():
             return self._last_number in self._tokens
-        return _runs(self._opening) and self._hurry.turns > 1
+        return (bool(self._holder.id) or _runs(self._opening)) and self._hurry.turns > 1
 
     def tick(self, now: float, *, disk_hangs: bool = False) -> None:
         """Open a session if there is none. Send a keepalive if one is due.
@@ -139,14 +155,14 @@ class SessionKeeper:
         if due is None or now < due - (EARLY * self._timing.keepalive_s if early else 0.0):
             return
         if self._holder.id:
-            self._send_keepalive(now)
+            self._renew(now)
         else:
             self._opening = self._hurry.start(self._open())
 
     def leader_changed(self) -> None:
         """Send a keepalive immediately, because the new leader may not have received the last one."""
-        if self.session.valid() and not self._disk_hangs:
-            self._send_keepalive(self._clock.monotonic())
+        if self.session.id and not self._disk_hangs:
+            self._renew(self._clock.monotonic())
 
     def confirmed(self, number: int) -> float | None:
         """The leader confirmed the keepalive with this number. Returns when it was sent, or None if there is none."""
@@ -154,11 +170,18 @@ class SessionKeeper:
             return None
         token, sent_at = self._tokens.pop(number)
         now = self._clock.monotonic()
-        self._holder.confirmed(token, now)
+        if self._holder.confirmed(token, now, resumes=not self._resumes_in_log):
+            self.downtime.renewed(now, self._lifetime_s)
         self._settle()
-        if self._lifetime_s < self._timing.busy_ttl_s and now - sent_at > SLOW * self._lifetime_s:
+        is_slow = now - sent_at > SLOW * self._lifetime_s or self._holder.resumptions > 0
+        if self._lifetime_s < self._timing.busy_ttl_s and is_slow:
             self._prolong_soon()
         return sent_at
+
+    def unanswered(self, number: int) -> None:
+        """The keepalive with this number, if it is one, has certainly not renewed the session."""
+        if number == self._attempt:
+            self._attempt = None
 
     def sessions_closed(self, sessions: Iterable[int]) -> None:
         """The store has ended these sessions, or is about to. A loss is reported immediately, before what follows from it.
@@ -174,6 +197,20 @@ class SessionKeeper:
         self._holder.gone(session)
         self._settle_soon()
 
+    def allow_grace(self, is_allowed: bool) -> None:
+        """Without it, a session in jeopardy is given up. The loss is reported in a later turn of the loop."""
+        grace_s = self._timing.grace_s if is_allowed and self._waits else 0.0
+        if grace_s != self._holder.grace_s:
+            self.session.valid()  # a lease that has ended without a grace gets none now
+            self._holder.grace_s = grace_s
+            self.session.valid()
+            self._settle_soon()
+
+    def end_grace(self) -> None:
+        """The node stops, so it does not wait for the store from now on."""
+        self._waits = False
+        self.allow_grace(False)
+
     def lifetime_s(self) -> float:
         """The lifetime of the latest session."""
         return self._lifetime_s
@@ -184,14 +221,14 @@ class SessionKeeper:
         self._hurry.stop()
         self._holder.closing()
         self._settle()
-        for task in (self._opening, self._prolonging):
+        for task in (self._opening, self._prolonging, self._resuming):
             if task is not None:
                 task.cancel()
 
     async def close(self) -> None:
         """Give the session up, and close it in the store if that takes no more than a few heartbeats."""
         self._closing = True
-        for task in (self._opening, self._prolonging):
+        for task in (self._opening, self._prolonging, self._resuming):
             if task is not None:
                 task.cancel()
                 await asyncio.gather(task, return_exceptions=True)
@@ -204,6 +241,33 @@ class SessionKeeper:
                 await self._write(commands.encode(CloseSession(session)), deadline)
             except StoreError as error:
                 log.info("session %d could not be closed and will expire: %s", session, error)
+
+    def _renew(self, now: float) -> None:
+        if self._holder.valid(now) or not self._resumes_in_log:
+            self._send_keepalive(now)
+        elif self._holder.id and not _runs(self._resuming):
+            self._resuming = self._hurry.start(self._resume(self._holder.id))
+
+    async def _resume(self, session: int) -> None:
+        """Try once to end the jeopardy. `tick` starts this again."""
+        if session != self._holder.id:
+            return
+        now = self._clock.monotonic()
+        token = self._holder.sending(now)
+        self._resumption += 1
+        command = commands.encode(ResumeSession(session, self._resumption))
+        try:
+            outcome, _ = await self._write(command, now + self._lifetime_s)
+        except StoreError as error:
+            log.debug("session %d has not resumed yet: %s", session, error)
+            return
+        now = self._clock.monotonic()
+        if outcome.session != session or not self._exists(session):
+            self._holder.gone(session)
+        elif self._holder.confirmed(token, now, resumes=True):
+            self.downtime.renewed(now, self._lifetime_s)
+            self._send_keepalive(now)  # much of the lease may have passed
+        self._settle()
 
     def _prolong_soon(self) -> None:
         if self._holder.id and not (self._closing or self._disk_hangs or _runs(self._prolonging)):
@@ -260,6 +324,7 @@ class SessionKeeper:
             return  # it has ended meanwhile
         self._is_new, self._last_session, self._lifetime_s = False, outcome.opened.id, lifetime_s
         if self._holder.opened(outcome.opened, first_sent_at, now):
+            self.downtime.renewed(now, self._lifetime_s)
             if now >= first_sent_at + self._timing.keepalive_s:  # much of its time has passed already
                 self._send_keepalive(now)
             self._settle()
@@ -268,12 +333,14 @@ class SessionKeeper:
 
     def _open_command(self, lifetime_s: float, life: bytes = b"") -> bytes:
         holder, nonce = self._identity, self._entropy.token(NONCE_BYTES) + life
-        return commands.encode(OpenSession(nonce, holder.name, holder.creation, b"", lifetime_s))
+        terms = pack_terms(Terms(self._timing.grace_s, self._timing.lossless), nonce)
+        return commands.encode(OpenSession(nonce, holder.name, holder.creation, terms, lifetime_s))
 
     def _send_keepalive(self, now: float) -> None:
         token = self._holder.sending(now)
         self._last_number = self._keep_alive(self._holder.id)
         self._tokens[self._last_number] = token, now
+        self._attempt = None if self.session.peek() else self._last_number or None
         while len(self._tokens) > TOKENS_LIMIT:
             del self._tokens[next(iter(self._tokens))]
 
@@ -283,10 +350,12 @@ class SessionKeeper:
             self._loop.call_soon(self._settle, context=Context())
 
     def _settle(self) -> None:
-        """Report a loss or an opening. Wake up again when the session may have ended, unless something extends it."""
+        """Report what has changed. Wake up again when the lease or the grace ends, unless something extends it."""
         self._settles_soon = False
         self.session.settle()
         due = self._holder.valid_until if self._holder.id else None
+        if due is not None and self.session.is_paused:
+            due += self._holder.grace_s
         if due == self._timer_due:
             return
         if self._timer is not None:

@@ -61,22 +61,29 @@ again for every call of `valid`. `quorate/development.py` extends the argument t
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from .downtime import Downtime
 from .store import NO_SESSION, SessionInfo
 
 
 @dataclass(slots=True)
 class _Lease:
-    """The lifetime of one session, as the leader counts it. `used`: its holder may rely on it."""
+    """The lifetime of one session, as the leader counts it. `used`: its holder may rely on it.
+
+    `renewed_at` is the time from which its holder may have been waiting for the store.
+    """
 
     ttl_s: float
     deadline: float
+    grace_s: float = 0.0
+    renewed_at: float = 0.0
     used: bool = True
 
 
 class LeaderSessions:
     """The lifetimes of all sessions, on the clock of the leader. Empty on every other node."""
 
-    def __init__(self) -> None:
+    def __init__(self, downtime: Downtime | None = None) -> None:
+        self._downtime = downtime
         self._leases: dict[int, _Lease] = {}
         # Refused for good. Their expiry is in the log or still has to be proposed.
         self._expiring: set[int] = set()
@@ -90,7 +97,8 @@ class LeaderSessions:
         """
         self.deposed()
         for info in sessions:
-            self._leases[info.id] = _Lease(info.ttl_s, now + info.ttl_s)
+            since = self._downtime.since() if self._downtime and info.grace_s else now
+            self._leases[info.id] = _Lease(info.ttl_s, now + info.ttl_s, info.grace_s, since)
 
     def deposed(self) -> None:
         """Forget everything: this node no longer leads."""
@@ -103,7 +111,7 @@ class LeaderSessions:
         lease = self._leases.get(info.id)
         if lease is None or lease.ttl_s < info.ttl_s:
             self._leases[info.id] = _Lease(
-                info.ttl_s, now + info.ttl_s, used=lease is not None and lease.used
+                info.ttl_s, now + info.ttl_s, info.grace_s, now, used=lease is not None and lease.used
             )
 
     def closed(self, sessions: Iterable[int]) -> None:
@@ -126,6 +134,7 @@ class LeaderSessions:
         if lease is None or session in self._expiring:
             return False
         lease.deadline, lease.used = max(lease.deadline, received_at + lease.ttl_s), True
+        lease.renewed_at = max(lease.renewed_at, received_at)
         return True
 
     def expired(self, now: float) -> tuple[int, ...]:
@@ -136,12 +145,17 @@ class LeaderSessions:
         late = [
             session
             for session, lease in self._leases.items()
-            if lease.deadline <= now and session not in self._expiring
+            if lease.deadline <= now and session not in self._expiring and not self._is_excused(lease, now)
         ]
         self._expiring.update(late)
         late.extend(self._unproposed)
         self._unproposed.clear()
         return tuple(sorted(late))
+
+    def _is_excused(self, lease: _Lease, now: float) -> bool:
+        if self._downtime is None or not lease.grace_s:
+            return False
+        return now < self._downtime.counts_from(lease.renewed_at, lease.grace_s, now) + lease.ttl_s
 
     def not_proposed(self, sessions: Iterable[int]) -> None:
         """The expiry of these did not get into the log, so `expired` returns them again. They stay refused."""
@@ -174,16 +188,19 @@ class LeaderSessions:
 class HolderSession:
     """The session of a node, as far as the node itself may rely on it.
 
-    `drift` and `keepalive_s` are those of `Timing`. One object serves for all sessions that a node holds, one after
+    `drift`, `keepalive_s` and `grace_s` are those of `Timing`. One object serves for all sessions that a node holds, one after
     another; `id` is 0 while it holds none.
     """
 
-    def __init__(self, *, drift: float, keepalive_s: float) -> None:
+    def __init__(self, *, drift: float, keepalive_s: float, grace_s: float = 0.0) -> None:
         assert 0.0 <= drift < 1.0 and keepalive_s > 0.0
         self._drift = drift
         self._keepalive_s = keepalive_s
+        self.grace_s = grace_s
+        """It may change at any time. A session that was given up stays so."""
         self.id = NO_SESSION
-        """The session that this node relies on; 0 if there is none. Check `valid` before acting under it."""
+        """The session of this node, which may be in jeopardy; 0 if there is none. Check `valid` before acting under it."""
+        self.resumptions = 0
         self._lifetime_s = 0.0
         self._cleanup_s = 0.0  # from `valid_until` to the first moment at which the store can have ended it
         self._lapsed = NO_SESSION  # the last session that ran out, and when the store can have ended it
@@ -233,22 +250,25 @@ class HolderSession:
             del self._in_flight[token]  # too old to extend anything
         return self._tokens
 
-    def confirmed(self, token: int, now: float) -> bool:
+    def confirmed(self, token: int, now: float, *, resumes: bool = False) -> bool:
         """The leader confirmed a keepalive. Returns True if the session is certainly alive at `now`.
 
-        A confirmation that arrives out of order shortens nothing; one that arrives too late has no effect.
+        A confirmation that arrives out of order shortens nothing. In jeopardy, it has an effect only if it `resumes`: if it shows
+        that no expiry will be applied which was proposed before (point 6).
         """
         sent_at, lifetime_s = self._in_flight.pop(token, (float("-inf"), 0.0))
         if not self.valid(now):
-            return False
+            if not resumes or self.id == NO_SESSION or now >= sent_at + lifetime_s:
+                return False
+            self.resumptions += 1
         if sent_at + lifetime_s > self.valid_until:
             self.valid_until, self._confirmed_s = sent_at + lifetime_s, lifetime_s
         return True
 
     def valid(self, now: float) -> bool:
-        """Whether the session is certainly alive at `now`. Once it was not, its id is given up for good."""
-        if now < self.valid_until:
-            return True
+        """Whether the session is certainly alive at `now`. `grace_s` after the lease, its id is given up for good."""
+        if now < self.valid_until + self.grace_s:
+            return now < self.valid_until
         if self.id != NO_SESSION:
             self._lapsed, self._lapsed_until = self.id, self.valid_until + self._cleanup_s
         self._give_up()
@@ -267,7 +287,8 @@ class HolderSession:
 
         This is slightly longer than `valid_for_s`.
         """
-        if self.valid(now) and session == self.id:
+        self.valid(now)
+        if session == self.id != NO_SESSION:
             return self.valid_until + self._cleanup_s - now
         return self._lapsed_until - now if session == self._lapsed else 0.0
 

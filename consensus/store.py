@@ -139,14 +139,27 @@ class Cached(NamedTuple, Generic[T]):
     age_s: float
 
 
+class Terms(NamedTuple):
+    """What a holder has stated for its session. See `Timing`."""
+
+    grace_s: float = 0.0
+    lossless: bool = False
+
+
 @dataclass(frozen=True, slots=True)
 class SessionInfo:
-    """A session as the store knows it."""
+    """A session as the store knows it. One of release 0.6.0 has no `terms`. `resumption` is the number of its last one in the log."""
 
     id: int
     holder: str
     creation: int
     ttl_s: float
+    terms: Terms | None = field(default=None, compare=False, repr=False)
+    resumption: int = field(default=0, repr=False)
+
+    @property
+    def grace_s(self) -> float:
+        return 0.0 if self.terms is None else self.terms.grace_s
 
 
 BUSY_TTL_S = 2.5  # a session of this lifetime survives on busy processors
@@ -166,6 +179,9 @@ class Timing:
     keepalive_s: float = 0.5
     drift: float = 0.1
     request_s: float = 5.0  # default timeout of a store operation
+    # The next two are set from the arguments `grace_s` and `lossless_store` of `Node`.
+    grace_s: float = field(default=0.0, repr=False)
+    lossless: bool = field(default=False, repr=False)
 
     @property
     def busy_ttl_s(self) -> float:
@@ -204,6 +220,7 @@ class Session(Protocol):
     """The session that this node holds, as far as the node itself may rely on it.
 
     `id` is 0 while there is none. After a loss, a new session with a higher id is opened as soon as the store replies.
+    With a grace, a session keeps its `id` while the node waits for the store, although it is not `valid`.
     """
 
     @property
@@ -237,7 +254,7 @@ class Session(Protocol):
     def subscribe(self, callback: Callable[[int, bool], None]) -> Watch:
         """Call `callback(session_id, opened)`: with True when a session was opened, with False when it may have ended.
 
-        A loss is reported once per session, at the latest in the next turn of the loop after `valid()` turned false.
+        A loss is reported once per session, at the latest in the next turn of the loop after `id` has changed.
         """
         ...
 

@@ -27,6 +27,7 @@ from quorate.consensus.store import (
     Get,
     Op,
     Put,
+    SessionInfo,
 )
 from quorate.core import DecodeError, EncodeError, TooLarge, pack, record, unpack
 
@@ -37,7 +38,7 @@ TTL_LIMIT_S = 24 * 3600.0
 _INTEGER_START: Final = -(2**63)
 _INTEGER_END: Final = 2**63
 
-_OPEN, _CLOSE, _EXPIRE, _REQUEST, _PROLONG = range(1, 6)
+_OPEN, _CLOSE, _EXPIRE, _REQUEST, _PROLONG, _RESUME = range(1, 7)
 PUT, DELETE, GET = range(3)  # the kinds of operations
 CREATE, MOD, VERSION, VALUE, SESSION = range(5)  # the targets of compares
 EQUAL, UNEQUAL, LESS, GREATER = range(4)  # their relations
@@ -74,8 +75,8 @@ class OpenSession:
     """Open a session for `holder`. `nonce` makes a resent command harmless: a nonce has at most one living session.
 
     `creation` counts the starts of the node. If there is a `dir_id`, the open also closes the sessions with the same one
-    and a lower creation. Stores leave it empty, because a data directory can be copied: see `SessionRecord`. Only old
-    logs have it.
+    and a lower creation. Only old logs use that, because a data directory can be copied: see `SessionRecord`. Stores
+    put the session's terms there (`terms.py`).
 
     `limits` are part of the log, so that replicas of versions with other defaults refuse the same requests.
     """
@@ -104,10 +105,27 @@ class ProlongSession:
 
 
 @dataclass(frozen=True, slots=True)
+class ResumeSession:
+    """Raise the number of a living session's last resumption. Only a SQL log has this (`engines/sql/beats.py`)."""
+
+    session: int
+    number: int
+
+
+@dataclass(frozen=True, slots=True)
 class ExpireSessions:
-    """End sessions that have expired by the leader's clock."""
+    """End sessions that have expired by the leader's clock, unless they have resumed since.
+
+    `resumptions` has the number that was seen for each. It is empty if all are 0.
+    """
 
     sessions: tuple[int, ...]
+    resumptions: tuple[int, ...] = ()
+
+    @classmethod
+    def of(cls, seen: Sequence[SessionInfo]) -> "ExpireSessions":
+        numbers = tuple([one.resumption for one in seen])
+        return cls(tuple([one.id for one in seen]), numbers if any(numbers) else ())
 
 
 @record(frozen=True, slots=True)
@@ -124,7 +142,7 @@ class Request:
     txn: Txn
 
 
-Command = OpenSession | CloseSession | ProlongSession | ExpireSessions | Request
+Command = OpenSession | CloseSession | ProlongSession | ResumeSession | ExpireSessions | Request
 
 
 def encode(command: Command) -> bytes:
@@ -147,8 +165,11 @@ def encode(command: Command) -> bytes:
             packed = pack((_CLOSE, _integer(session, "session")))
         case ProlongSession(session, ttl_s):
             packed = pack((_PROLONG, _integer(session, "session"), _ttl(ttl_s)))
-        case ExpireSessions(sessions):
-            packed = pack((_EXPIRE, [_integer(session, "sessions") for session in sessions]))
+        case ResumeSession(session, number):
+            packed = pack((_RESUME, _integer(session, "session"), _integer(number, "number")))
+        case ExpireSessions(sessions, resumptions):
+            numbers = [_integer(number, "resumptions") for number in resumptions]
+            packed = pack((_EXPIRE, [_integer(session, "sessions") for session in sessions], *numbers))
         case _:
             raise EncodeError(f"{type(command).__name__} is not a command")
     if len(packed) > COMMAND_LIMIT_BYTES:
@@ -230,11 +251,14 @@ def decode(data: bytes) -> Command:
     if kind == _PROLONG:
         _, session, ttl_s = raw
         return ProlongSession(_checked_integer(session), _checked_ttl(ttl_s))
+    if kind == _RESUME:
+        _, session, number = raw
+        return ResumeSession(_checked_integer(session), _checked_integer(number))
     if kind == _EXPIRE:
-        _, sessions = raw
-        if type(sessions) is not tuple:
-            raise ValueError("sessions must be an array")
-        return ExpireSessions(tuple([_checked_integer(session) for session in sessions]))
+        _, sessions, *numbers = raw
+        if type(sessions) is not tuple or len(numbers) not in (0, len(sessions)):
+            raise ValueError("sessions must be an array, with a number for each or for none")
+        return ExpireSessions(tuple(map(_checked_integer, sessions)), tuple(map(_checked_integer, numbers)))
     raise ValueError(f"unknown kind of command {kind}")
 
 

@@ -31,7 +31,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from enum import IntEnum
 from heapq import merge
-from itertools import islice
+from itertools import islice, zip_longest
 
 from quorate.consensus.errors import OutcomeUnknown, Overloaded, SessionLost, StoreError
 from quorate.consensus.store import NO_SESSION, Event, KeyValue, SessionInfo, TxnResult
@@ -53,13 +53,16 @@ from .commands import (
     CloseSession,
     Command,
     Compares,
+    ExpireSessions,
     OpenSession,
     ProlongSession,
     Request,
+    ResumeSession,
 )
 from .keyspace import KeySpace, SortedKeys
 from .session_state import SessionState
 from .snapshot import StateSnapshot, read_snapshot
+from .terms import terms_in
 
 # An open beyond these is refused. All replicas must agree on them.
 HOLDER_SESSIONS_LIMIT = 1000
@@ -226,7 +229,9 @@ class StoreMachine:
             return self._prolong(decoded)
         if isinstance(decoded, CloseSession):
             return self._end((decoded.session,))
-        return self._end(decoded.sessions)
+        if isinstance(decoded, ResumeSession):
+            return self._resume(decoded)
+        return self._expire(decoded)
 
     def _request(self, request: Request) -> Outcome:
         """Apply a request, unless it was applied or may have been.
@@ -388,7 +393,9 @@ class StoreMachine:
         self.revision += 1
         events: list[Event] = []
         orphan_count = self._close(ended, events)
-        opened = SessionInfo(self.revision, command.holder, command.creation, command.ttl_s)
+        opened = SessionInfo(
+            self.revision, command.holder, command.creation, command.ttl_s, terms_in(command.dir_id)
+        )
         self._admit(SessionState(opened, command.nonce, command.dir_id, command.limits))
         return Outcome(
             Status.DONE,
@@ -409,6 +416,20 @@ class StoreMachine:
             self.revision += 1
             state.info = replace(state.info, ttl_s=command.ttl_s)
         return Outcome(Status.DONE, self.revision, session=state.info.id, opened=state.info)
+
+    def _resume(self, command: ResumeSession) -> Outcome:
+        state = self._sessions.get(command.session)
+        if state is None:
+            return Outcome(Status.DONE, self.revision)
+        if state.info.resumption < command.number:
+            self.revision += 1
+            state.info = replace(state.info, resumption=command.number)
+        return Outcome(Status.DONE, self.revision, session=state.info.id)
+
+    def _expire(self, command: ExpireSessions) -> Outcome:
+        seen = zip_longest(command.sessions, command.resumptions, fillvalue=0)
+        living = [(info, number) for session, number in seen if (info := self.session(session))]
+        return self._end(info.id for info, number in living if info.resumption == number)
 
     def _end(self, sessions: Iterable[int]) -> Outcome:
         ended = sorted({session for session in sessions if session in self._sessions})

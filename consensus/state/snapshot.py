@@ -18,9 +18,13 @@ from quorate.core import DecodeError, pack, unpack
 from .commands import pack_limits, unpack_limits
 from .keyspace import FrozenKeys
 from .session_state import Remembered, SessionState, weight_bytes
+from .terms import terms_in
 
 MAGIC = "quorate-store"
 FORMAT = 1
+WITH_RESUMPTIONS = (
+    2  # the format while a session has resumed. Its header ends with the number of each session
+)
 BLOCK_KEYS = 1000  # keys in one block at most: a few hundred microseconds of work
 BLOCK_BYTES = 1024 * 1024  # a block ends when its values reach this size
 
@@ -44,7 +48,12 @@ class StateSnapshot:
             replace(state, remembered=state.remembered.copy(), weights=state.weights.copy())
             for state in sessions
         ]
-        header = _record((MAGIC, FORMAT, applied_index, revision, len(frozen), len(keys)))
+        counts = applied_index, revision, len(frozen), len(keys)
+        numbers = [state.info.resumption for state in frozen]
+        if any(numbers):
+            header = _record((MAGIC, WITH_RESUMPTIONS, *counts, *numbers))
+        else:
+            header = _record((MAGIC, FORMAT, *counts))
         return cls(header, frozen, keys)
 
     def chunks(self) -> Iterator[bytes]:
@@ -81,14 +90,21 @@ def read_snapshot(data: bytes) -> Content:
     """Decode what `StateSnapshot.chunks` has encoded. Raises `ValueError` for anything else."""
     with _refusing():
         records = _records(data)
-        magic, version, applied_index, revision, session_count, key_count = next(records)
+        magic, version, applied_index, revision, session_count, key_count, *numbers = next(records)
         if magic != MAGIC:
             raise ValueError("its first record is not the expected header")
-        if version != FORMAT:
-            raise ValueError(f"it has format {version}, but this version of quorate reads {FORMAT}")
+        if version not in (FORMAT, WITH_RESUMPTIONS):
+            raise ValueError(
+                f"it has format {version}, but this version of quorate reads up to {WITH_RESUMPTIONS}"
+            )
+        if any(numbers) != (version == WITH_RESUMPTIONS) or (numbers and version == FORMAT):
+            raise ValueError("its header does not fit its format")
         for number in (applied_index, revision, session_count, key_count):
             _integer(number)
         sessions = [_unpack_session(next(records)) for _ in range(session_count)]
+        if numbers:
+            for state, number in zip(sessions, numbers, strict=True):
+                state.info = replace(state.info, resumption=_integer(number))
         living = _check_sessions(sessions, revision)
         return Content(applied_index, revision, sessions, _blocks(records, key_count, revision, living))
 
@@ -185,7 +201,7 @@ def _unpack_session(raw: Any) -> SessionState:
         or type(dir_id) is not bytes
     ):
         raise ValueError("a session's fields have the wrong types")
-    info = SessionInfo(_integer(session), holder, _integer(creation), ttl_s)
+    info = SessionInfo(_integer(session), holder, _integer(creation), ttl_s, terms_in(dir_id))
     state = SessionState(info, nonce, dir_id, unpack_limits(limits), _integer(floor))
     previous = state.floor - 1
     for sequence, packed in remembered:

@@ -279,7 +279,7 @@ class SimLog:
 
     def tables_for_states(self) -> SimTables:
         self.state_tables.make_with("simulated")
-        return SimTables(self._ask, self._clock, self._server.entropy)
+        return SimTables(self._ask, self._clock, self._server.entropy, self.state_tables)
 
     async def attend(self, holder: str, creation: int, changed: Callable[[], None]) -> None:
         self._changed = changed

@@ -6,6 +6,7 @@ from itertools import compress
 from typing import Protocol, TypeVar
 
 from quorate.consensus.engines.sql.patience import repeat
+from quorate.consensus.engines.sql.state_tables import StateTables
 from quorate.core import Clock, Entropy
 from quorate.registry.states.checked import LOWEST, CheckedStore, must_exist, why_left_out
 from quorate.registry.states.port import Changes, Fence, StateWrite
@@ -74,12 +75,13 @@ class SimStates(CheckedStore):
 class SimTables(SimStates):
     """The states beside a log. A write that is left out is repeated by the code that does so for `PostgresTables`."""
 
-    def __init__(self, ask: Ask, clock: Clock, entropy: Entropy) -> None:
+    def __init__(self, ask: Ask, clock: Clock, entropy: Entropy, of_log: StateTables) -> None:
         super().__init__(ask)
+        self._of_log = of_log
         self._clock, self._entropy = clock, entropy
 
     def _admits(self, tables: Tables, fence: Fence) -> bool:
-        return tables.admits(fence)
+        return tables.admits(fence, self._of_log.resumed)
 
     async def _store_alone(self, write: StateWrite, work: Callable[[Tables], bool], *, adds: bool) -> None:
         await repeat(self._clock, self._entropy.random, partial(super()._store_alone, write, work, adds=adds))

@@ -153,10 +153,11 @@ class Tables:
     def keys_of(self, owner: bytes) -> list[bytes]:
         return [key for key, parts in self.states.get(owner, {}).items() if parts]
 
-    def admits(self, fence: Fence) -> bool:
+    def admits(self, fence: Fence, resumed: tuple[int, int] = (0, 0)) -> bool:
         """The condition of `PostgresTables` for a change of states."""
         era = self.log[self._founded().last].era
-        return self.is_current(era) and not 0 < fence.ownership < era
+        lowest = resumed[1] if resumed[0] == era else era
+        return self.is_current(era) and not 0 < fence.ownership < lowest
 
     def store(self, writes: Sequence[StateWrite], *, adds: bool = False) -> list[bool]:
         """Returns which writes were stored. With `adds`, they have no changes, and their owners may be new."""

@@ -22,6 +22,7 @@ from memory. Unless the history has changed, a claim that has lost nothing can a
 
 Tables beside a PostgreSQL log need no touches. A loss begins an era of the log (`eras.py`), and each write requires that its
 ownership is of the present era. So no earlier claim writes again, and a later one begins only when all earlier leases have ended.
+Only the user's promise that nothing is lost lets a session resume in a new era, and its claims with it.
 Tables beside an SQLite log get no touches either. They have no failover, and a restore that replaces the file stops all nodes.
 
 The voters and the coordination store lose nothing under running nodes. A restore of those founds a new cluster.

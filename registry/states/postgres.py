@@ -53,9 +53,12 @@ class PostgresStates(CheckedStore):
     """
 
     name = "postgres"
-    # SQL with `{schema}` and `{ownership}`. Unless it holds, a change of states is left out.
-    condition = "true"
     has_history = True
+
+    @property
+    def condition(self) -> str:
+        """SQL with `{schema}` and `{ownership}`. Unless it holds, a change of states is left out."""
+        return "true"
 
     def __init__(self, url: str, password: Password | None = None, beside: LogDatabase | None = None) -> None:
         self._url = read_url(url)

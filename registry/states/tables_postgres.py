@@ -16,9 +16,6 @@ from .postgres_schema import CREATION
 class PostgresTables(PostgresStates):
     """If the cluster was founded without the tables, the first write makes them."""
 
-    # After a failover or a restore, an earlier owner may act on writes that were lost, such as a debit whose credit it still sends.
-    # Its statement may arrive at any later time. The fences of an era are above its number. A move without an owner has the fence 0.
-    condition = f"{ERA_IS_OPEN} AND NOT {{ownership}} <@ int8range(1, {ERA})"
     has_history = False  # the eras do its work
 
     def __init__(self, log: PostgresLog, where: str) -> None:
@@ -26,6 +23,16 @@ class PostgresTables(PostgresStates):
         self.where = where
         self._log = log
         log.state_tables.make_with(CREATION)
+
+    @property
+    def condition(self) -> str:
+        """After a failover or a restore, an earlier owner may act on writes that were lost, such as a debit whose credit it still sends.
+
+        Its statement may arrive at any later time. The fences of an era are above its number. A move without an owner has the fence 0.
+        """
+        era, session = self._log.state_tables.resumed
+        lowest = f"CASE {ERA} WHEN {era} THEN {session} ELSE {ERA} END" if session else ERA
+        return f"{ERA_IS_OPEN} AND NOT {{ownership}} <@ int8range(1, {lowest})"
 
     async def _lacks_expected_tables(self) -> bool:
         if not self._log.state_tables.founded:

@@ -13,7 +13,7 @@ import asyncio
 import logging
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from functools import cached_property, partial
+from functools import cached_property
 
 from quorate.consensus.capabilities import Capabilities
 from quorate.consensus.errors import OutcomeUnknown, Overloaded, StoreError, StoreStopped, cause_of
@@ -67,6 +67,7 @@ class StoreClient(ABC):
         transport: Transport | None,
         timing: Timing,
         machine: StoreMachine,
+        resumes_in_log: bool = False,
     ) -> None:
         self._name = holder.name
         self._records_session = holder.record is not None
@@ -129,10 +130,12 @@ class StoreClient(ABC):
             keep_alive=self._keep_alive,
             exists=lambda session: self._machine.session(session) is not None,
             life=self._life,
+            resumes_in_log=resumes_in_log,
         )
         self.session: Session = self._keeper.session
-        self._admission = Admission(clock, timing, partial(getattr, self.session, "id"), self._no_answer)
+        self._admission = Admission(clock, timing, self._keeper.session.peek, self._no_answer)
         self.session.subscribe(lambda _, opened: self._admission.admit() if opened else None)
+        self._keeper.session.subscribe_pauses(lambda _, paused: None if paused else self._admission.admit())
 
     # What subclasses provide
 
@@ -298,6 +301,10 @@ class StoreClient(ABC):
         """Let nobody prove this node's death, so that its session has to expire. Call it in the turn that has made the store."""
         self._keeper.leaves_proofs = False
 
+    def end_grace(self) -> None:
+        """See `SessionKeeper`."""
+        self._keeper.end_grace()
+
     def _forked(self) -> None:
         if self._witness is not None:
             self._keeper.session.forked(self._witness.locks.has_parent_ended)
@@ -424,6 +431,7 @@ class StoreClient(ABC):
         if isinstance(answer, Refused):
             self._writes.refused(peer, answer)
             self._barriers.refused(answer)
+            self._keeper.unanswered(answer.id)
         elif isinstance(answer, Confirmed):
             self._awaited_index = max(self._awaited_index, answer.index)
             self._tell_readers()
@@ -436,8 +444,7 @@ class StoreClient(ABC):
 
     def _keep_alive(self, session: int) -> int:
         number = self._leader_client.new_id()
-        self._leader_client.ask(Keepalive(number, session))
-        return number
+        return 0 if self._leader_client.ask(Keepalive(number, session)) is None else number
 
     async def write(self, command: bytes, deadline: float) -> tuple[Outcome, float]:
         """Have a command applied. Returns the outcome and when it was first sent. Raises as `txn`, and `ClientGone`."""

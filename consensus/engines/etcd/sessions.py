@@ -16,7 +16,7 @@ which is later. So the lease has ended before the mark is written, and no renewa
 do the clocks of etcd, unless its leader was paused for almost a day.
 
 A restore brings ended sessions back, and may lack keys that their holders rely on. So a renewal also requires that the sign is no older
-than the holder's last confirmed one.
+than the holder's last confirmed one. A session resumes only when the node's copy has reached that renewal, and so any seal.
 """
 
 import logging
@@ -28,17 +28,19 @@ from typing import Final
 import grpc
 from aetcd import rpc
 
+from quorate.consensus.downtime import Downtime
 from quorate.consensus.errors import OutcomeUnknown, SessionLost, StoreError
 from quorate.consensus.state import commands
 from quorate.consensus.state.commands import CloseSession, OpenSession
 from quorate.consensus.state.machine import Outcome, Status
+from quorate.consensus.state.terms import terms_in
 from quorate.consensus.store import KeyValue, SessionInfo
 from quorate.core import Clock, DecodeError, pack, timeout, unpack
 
 from .address import RECORDS
 from .connection import Connection
 from .mirror import Mirror
-from .transactions import SESSIONS, put, session_key, unchanged
+from .transactions import SESSIONS, changed_after, put, session_key, unchanged
 
 log = logging.getLogger("quorate.consensus")
 
@@ -62,6 +64,7 @@ class Sessions:
         self._prefix = prefix + RECORDS
         self._node = node
         self._opened = 0  # the last session that was opened here
+        self._signed = 0  # etcd's revision of its last confirmed sign
         self._mark = f"ended by {node}".encode()
         self._lease_renewed_at = 0.0
         self._signs: dict[int, tuple[int, float]] = {}  # by session: a revision, and when this node saw it
@@ -90,12 +93,16 @@ class Sessions:
     async def renew(self, session: int, deadline: float) -> int | None:
         """Write this node's sign of life. Returns its revision, or None if the session is over. Raises `StoreError`s."""
         sign = self._prefix + sign_key(session)
+        is_alive = rpc.Compare(result=rpc.Compare.EQUAL, target=rpc.Compare.VALUE, key=sign, value=ALIVE)
         request = rpc.TxnRequest(
-            compare=[rpc.Compare(result=rpc.Compare.EQUAL, target=rpc.Compare.VALUE, key=sign, value=ALIVE)],
-            success=[put(sign, ALIVE, session)],
+            compare=[is_alive, changed_after(sign, self._signed - 1)], success=[put(sign, ALIVE, session)]
         )
         done = await self._connection.write(lambda channel: rpc.KVStub(channel).Txn, request, deadline)
-        return done.header.revision + self._connection.origin if done.succeeded else None
+        if not done.succeeded:
+            return None
+        if session == self._opened:
+            self._signed = max(self._signed, done.header.revision)
+        return int(done.header.revision + self._connection.origin)
 
     async def renew_lease(self, session: int) -> None:
         """Renew the lease if an hour has passed. If that fails, the next call does it."""
@@ -112,7 +119,7 @@ class Sessions:
         except (grpc.aio.AioRpcError, StoreError, TimeoutError) as error:
             log.debug("the lease of session %d was not renewed yet: %s", session, error)
 
-    def silent(self, now: float) -> list[tuple[int, int]]:
+    def silent(self, now: float, downtime: Downtime) -> list[tuple[int, int]]:
         """The sessions whose sign of life has been the same for their whole lifetime, with its revision, for `end`.
 
         Each is returned once in a lifetime. Call this regularly.
@@ -125,7 +132,7 @@ class Sessions:
             revision, seen_at = self._signs.get(info.id, (0, now))
             if revision != item.mod_revision:
                 seen_at = now
-            elif now - seen_at >= info.ttl_s:
+            elif now - downtime.counts_from(seen_at, info.grace_s, now) >= info.ttl_s:
                 late.append((info.id, revision))
                 seen_at = now
             signs[info.id] = item.mod_revision, seen_at
@@ -160,13 +167,13 @@ class Sessions:
         lease = rpc.LeaseGrantRequest(TTL=LEASE_S, ID=session)
         with suppress(OutcomeUnknown):  # without the lease, the next request is refused
             await self._connection.write(lambda channel: rpc.LeaseStub(channel).LeaseGrant, lease, deadline)
-        info = SessionInfo(session, wanted.holder, wanted.creation, wanted.ttl_s)
+        info = SessionInfo(session, wanted.holder, wanted.creation, wanted.ttl_s, terms_in(wanted.dir_id))
         key, sign = self._prefix + session_key(session), self._prefix + sign_key(session)
         request = rpc.TxnRequest(
             compare=[unchanged(ticket, taken.header.revision)],
             success=[
                 rpc.RequestOp(request_delete_range=rpc.DeleteRangeRequest(key=ticket)),
-                put(key, _record(info), session),
+                put(key, _record(wanted), session),
                 put(sign, ALIVE, session),
             ],
             failure=[rpc.RequestOp(request_range=rpc.RangeRequest(key=key))],
@@ -184,7 +191,7 @@ class Sessions:
             revision = opened[0].mod_revision
         revision += self._connection.origin
         await self._mirror.reached(revision, deadline)
-        self._opened = session
+        self._opened, self._signed = session, 0
         return Outcome(Status.DONE, revision, session=session, opened=info), sent_at
 
     async def _is_own(self, session: int, deadline: float) -> bool:
@@ -208,8 +215,8 @@ def sign_key(session: int) -> bytes:
     return SIGNS + b"%x" % session
 
 
-def _record(info: SessionInfo) -> bytes:
-    return pack([info.holder, info.creation, info.ttl_s])
+def _record(opened: OpenSession) -> bytes:
+    return pack([opened.holder, opened.creation, opened.ttl_s, opened.dir_id])
 
 
 def session_of(key: bytes) -> int | None:
@@ -225,6 +232,8 @@ def infos_of(records: Iterable[KeyValue]) -> list[SessionInfo]:
         with suppress(DecodeError):
             if (session := session_of(item.key)) is not None:
                 match unpack(item.value):
+                    case [str(holder), int(creation), float(ttl_s), bytes(terms), *_]:
+                        infos.append(SessionInfo(session, holder, creation, ttl_s, terms_in(terms)))
                     case [str(holder), int(creation), float(ttl_s), *_]:
                         infos.append(SessionInfo(session, holder, creation, ttl_s))
     return infos

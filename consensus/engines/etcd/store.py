@@ -301,6 +301,10 @@ class EtcdStore:
         """Let nobody prove this node's death, so that its session has to expire. Call it in the turn that has made the store."""
         self._keeper.leaves_proofs = False
 
+    def end_grace(self) -> None:
+        """See `SessionKeeper`."""
+        self._keeper.end_grace()
+
     async def close(self) -> None:
         if self._stopped:
             return
@@ -350,6 +354,7 @@ class EtcdStore:
             return
         opened = asyncio.Event()
         watch = self.session.subscribe(lambda _, now: opened.set() if now else None)
+        pauses = self._keeper.session.subscribe_pauses(lambda _, paused: None if paused else opened.set())
         try:
             async with timeout(self._clock, max(0.0, deadline - self._clock.monotonic())):
                 await opened.wait()
@@ -358,6 +363,7 @@ class EtcdStore:
             raise NoQuorum(f"nothing happened, because this node has no session in etcd: {problem}") from None
         finally:
             watch.cancel()
+            pauses.cancel()
 
     # The copy
 
@@ -386,7 +392,7 @@ class EtcdStore:
 
     def _look_for_leader(self) -> None:
         """A node without a session may be cut off, so it knows no leader."""
-        item = self._mirror.records.get(LEADER) if self.session.valid() else None
+        item = self._mirror.records.get(LEADER) if self.session.id else None
         leader = item.value.decode(errors="replace") if item is not None else None
         if leader != self._leader:
             self._leader = leader
@@ -416,7 +422,7 @@ class EtcdStore:
         ):
             self._electing = True
             self._tasks.start(self._elect())
-        for session, revision in self._sessions.silent(now):
+        for session, revision in self._sessions.silent(now, self._keeper.downtime):
             self._tasks.start(self._end(session, revision))
 
     async def _elect(self) -> None:
@@ -453,10 +459,16 @@ class EtcdStore:
         return self._keepalives
 
     async def _renew(self, number: int, session: int, sent_at: float) -> None:
+        deadline = sent_at + self._timing.session_ttl_s
         try:
-            revision = await self._sessions.renew(session, sent_at + self._timing.session_ttl_s)
+            revision = await self._sessions.renew(session, deadline)
+            if revision is not None and session == self.session.id and not self.session.valid():
+                await self._mirror.reached(revision, deadline)
+                self._connection.check()
         except StoreError as error:
             log.debug("session %d was not renewed: %s", session, error)
+            if isinstance(error, NoQuorum):
+                self._keeper.unanswered(number)
             return
         if revision is None:
             self._keeper.refused(session)

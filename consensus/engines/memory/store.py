@@ -125,6 +125,7 @@ class MemoryStore:
             exists=lambda session: self._backend.machine.session(session) is not None,
         )
         self.session.subscribe(lambda *_: self.wake())
+        self._keeper.session.subscribe_pauses(lambda *_: self.wake())
         self._backend.join(self)
         self.wake()
 
@@ -372,6 +373,10 @@ class MemoryStore:
                 changed.set_result(None)
 
     # The session
+
+    def end_grace(self) -> None:
+        """See `SessionKeeper`."""
+        self._keeper.end_grace()
 
     def _keep_session(self) -> None:
         """Open a session or keep it alive, if that is due, and wake up when it is due again."""

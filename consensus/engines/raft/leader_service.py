@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from math import inf
 
+from quorate.consensus.downtime import Downtime
 from quorate.consensus.engines.client.applier import Applied
 from quorate.consensus.engines.client.leader_client import Reply
 from quorate.consensus.engines.client.protocol import (
@@ -45,10 +46,10 @@ NAMED = 10  # nodes that one line of the log names
 class LeaderService:
     """Answers requests for one replica. `tick` must be called regularly while the store runs."""
 
-    def __init__(self, replica: Replica, clock: Clock) -> None:
+    def __init__(self, replica: Replica, clock: Clock, downtime: Downtime | None = None) -> None:
         self._replica = replica
         self._clock = clock
-        self._sessions = LeaderSessions()
+        self._sessions = LeaderSessions(downtime)
         self._term = 0  # the term for which `_sessions` is valid; 0 while it is not
         # The time and the commit index at each `tick`, until everything up to that index is applied.
         self._ticks: deque[tuple[float, int]] = deque()

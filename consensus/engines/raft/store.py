@@ -46,7 +46,7 @@ from quorate.consensus.engines.client.store_client import StoreClient
 from quorate.consensus.errors import DiskFailed, NotLeader, OutcomeUnknown, StoreError
 from quorate.consensus.raft import Change, Configuration, NodeId, ProposalRefused, Snapshot, Stall
 from quorate.consensus.session_keeper import Holder
-from quorate.consensus.state.commands import Command, ExpireSessions, OpenSession, admit
+from quorate.consensus.state.commands import Command, ExpireSessions, OpenSession, ResumeSession, admit
 from quorate.consensus.storage import DataDir
 from quorate.consensus.storage.session_file import SessionFile
 from quorate.consensus.storage.stats import LogStats
@@ -133,7 +133,7 @@ class RaftStore(StoreClient):
             snapshot_after_bytes=config.snapshot_after_bytes,
             random=entropy.random,
         )
-        self._leader_service = LeaderService(self._replica, clock)
+        self._leader_service = LeaderService(self._replica, clock, self._keeper.downtime)
         self._member_service = MemberService(
             self._replica, self._leader_client, self._send_message, clock, timing.heartbeat_s / 2
         )
@@ -500,6 +500,8 @@ class RaftStore(StoreClient):
 
         Replicas pass on the commands of their members, and have checked them in the same way.
         """
+        if isinstance(command, ResumeSession):  # voters of 0.6.0 would reject it, so the states would differ
+            return False
         if isinstance(command, OpenSession):
             holder: str | None = command.holder
         elif isinstance(command, ExpireSessions):  # a leader proposes it itself

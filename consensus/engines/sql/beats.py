@@ -22,6 +22,7 @@ none of these is renewed. So the work of the database grows with the number of n
 from collections.abc import Iterable, Mapping, Sequence
 from math import inf
 
+from quorate.consensus.downtime import Downtime
 from quorate.consensus.store import SessionInfo
 
 WATCHERS = 5
@@ -34,7 +35,8 @@ class Beats:
     """
 
     def __init__(self) -> None:
-        self._seen: dict[int, tuple[int, float]] = {}  # by session: its beat, and since when
+        self.downtime: Downtime | None = None
+        self._seen: dict[int, tuple[object, float]] = {}  # by session: its beat and number, and since when
         self._renewed: set[int] = set()  # those whose beat has changed while they were read
         self._is_new = True
         self.due = inf
@@ -57,13 +59,15 @@ class Beats:
     def expired(
         self, sessions: Iterable[SessionInfo], beats: Mapping[int, int], began_at: float, ended_at: float
     ) -> list[int]:
-        """Take the result of a read of these sessions. Their lifetimes must be as of the last row that it found."""
+        """Take the result of a read of these sessions. Their lifetimes and numbers must be as of the last row that it found."""
         before, self._seen, self.due = self._seen, {}, inf
         late = []
         for session in sessions:
-            beat, seen = beats.get(session.id, 0), before.get(session.id)
+            beat, seen = (beats.get(session.id, 0), session.resumption), before.get(session.id)
             since = seen[1] if seen is not None and seen[0] == beat else ended_at
             self._seen[session.id] = beat, since
+            if self.downtime is not None:
+                since = self.downtime.counts_from(since, session.grace_s, began_at)
             if began_at >= since + session.ttl_s:
                 late.append(session.id)
             else:

@@ -5,8 +5,8 @@ because the only one that knew them may be cut off. So every change of server co
 
 1. The new server refuses the rows and signs of the old era, because that is not current there. No session is extended.
 2. A node gives the head a new era. Its number is the server's clock in microseconds, and above all that the node has seen.
-3. A node adds the first row of an era only after it has seen that era for the longest lifetime of a session. Each sign of an
-   earlier era was sent before that, so by point 1 of `sessions.py`, all their holders have stopped.
+3. A node adds the first row of an era only after it has seen that era for the longest lifetime of a session. Each sign and
+   resumption of an earlier era was sent before that, so by point 1 of `sessions.py`, all their holders have stopped.
 4. That row ends all sessions, and raises the revision to the era's number. Revisions grow more slowly than the clock, so later
    fences are above the lost ones.
 
@@ -21,11 +21,16 @@ it knows of a loss. All else stays, so an era still has one server, and no fence
    and whoever had them in the lost rows cannot resume.
 
 Saves of states add no row. So a holder also gives its session up if its last beat is missing, which shows all but the shortest losses.
+A node that finds a loss only after the sessions were kept begins another era. If no node knows of it, a holder may resume with a lower
+fence than a dead owner had in the lost rows.
 
 This needs the old server to stop confirming before the new one begins, and all nodes to have the same preset.
 """
 
+from collections.abc import Sequence
 from enum import Enum, auto
+
+from quorate.consensus.store import SessionInfo
 
 from .port import View
 
@@ -47,7 +52,8 @@ class Eras:
     def step(self, view: View, last_row_era: int, lost_revision: int, lifetime_s: float, now: float) -> Step:
         """Decide after a read that has reached the end of the log.
 
-        `lost_revision` is the highest that this node has seen in rows that may be lost, or 0.
+        `lost_revision` is the highest that this node has seen in rows that may be lost, or 0. An era that has kept the sessions despite
+        a loss counts as lost itself.
         """
         if not view.current or view.era <= lost_revision:
             return Step.BEGIN
@@ -61,3 +67,13 @@ class Eras:
 def next_era(view: View, revision: int) -> int:
     """`revision` is the highest that this node has seen."""
     return max(view.clock_us, max(view.era, revision) + UNSEEN_REVISIONS)
+
+
+def all_can_resume(sessions: Sequence[SessionInfo]) -> bool:
+    """Whether none is of release 0.6.0, whose nodes would stop at a resumption, or at a row that keeps the sessions."""
+    return all(one.terms is not None for one in sessions)
+
+
+def is_promised(sessions: Sequence[SessionInfo]) -> bool:
+    """Whether the first row of an era may keep these sessions."""
+    return all_can_resume(sessions) and any(one.terms and one.terms.lossless for one in sessions)

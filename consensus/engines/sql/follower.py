@@ -9,17 +9,17 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import TypeVar
 
 from quorate.consensus.errors import StoreStopped
-from quorate.consensus.store import Timing
+from quorate.consensus.store import SessionInfo, Timing
 from quorate.core import Clock
 from quorate.core.goals import reachable
 
 from . import snapshots
 from .beats import Beats
-from .eras import Eras, Step, next_era
+from .eras import Eras, Step, is_promised, next_era
 from .limits import within
 from .log_copy import LogCopy
 from .port import COPY_MARK, NO_SNAPSHOT, DatabaseProblem, LogDatabase, Row, View
-from .rows import batch_of, damaged
+from .rows import KEEP, batch_of, damaged
 
 log = logging.getLogger("quorate.consensus")
 
@@ -31,7 +31,8 @@ NEW_ERA = "it was restarted or replaced, so all nodes wait until the earlier ses
 class Follower:
     """Its methods raise `DatabaseProblem` and `StoreStopped`, and must not run concurrently.
 
-    `replaced(copy)` is awaited when `copy` has become another object.
+    `replaced(copy)` is awaited when `copy` has become another object. `doubt()` is called when the database may lack something that
+    this node knows. Its session must not resume then.
     """
 
     def __init__(
@@ -40,7 +41,9 @@ class Follower:
         clock: Clock,
         timing: Timing,
         replaced: Callable[[LogCopy], Awaitable[None]],
+        doubt: Callable[[], None] = lambda: None,
     ) -> None:
+        self._doubt = doubt
         self._database = database
         self._clock = clock
         self._timing = timing
@@ -49,6 +52,7 @@ class Follower:
         self._aside: LogCopy | None = LogCopy(clock)
         self._in_doubt = False  # an append may be visible, and not durable
         self._lost = False  # the database lacks rows of `copy`
+        self._lacks_beat = False  # likewise for a beat of this node, until an era is open
         self.copy = LogCopy(clock)
         self.beats = Beats()
         self.snapshot = NO_SNAPSHOT
@@ -66,8 +70,11 @@ class Follower:
         await copy.apply([Row(n, copy.era, mark, batch)])
         return True
 
-    async def read(self, cluster: bytes, own: int = 0) -> list[int]:
-        """Apply the log to its end. Returns sessions that have expired, or whose holders are dead. `own` is that of this node."""
+    async def read(self, cluster: bytes, own: int = 0, beat: int = 0) -> list[SessionInfo]:
+        """Apply the log to its end. Returns sessions that have expired, or whose holders are dead. `own` is that of this node.
+
+        In jeopardy, pass the last `beat` of that session which the database has confirmed.
+        """
         if self._in_doubt:  # reading its row would acknowledge it; a later commit makes it durable
             reachable("sql: a write in doubt is made durable before it is read")
             await self._add(*batch_of(()))
@@ -76,6 +83,8 @@ class Follower:
             copy = self._aside or self.copy
             began_at = self._clock.monotonic()
             asked = self.beats.to_read(copy.machine.sessions(), own, began_at)
+            if beat and (waiting := copy.machine.session(own)) is not None and waiting not in asked:
+                asked = [*asked, waiting]
             view = await self._ask(self._database.read(copy.n, asked))
             ended_at = self._clock.monotonic()
             self._require_cluster(cluster, view)
@@ -91,13 +100,17 @@ class Follower:
             if not view.rows and (view.last > copy.n or not copy.n):
                 raise damaged(f"row {copy.n + 1} of the log is missing")
             await copy.apply(view.rows)
-            if copy.n < view.last or not await self._is_open(copy, view):
+            if copy.n < view.last:
+                continue
+            if beat and copy.machine.session(own) and any(one.id == own for one in asked):
+                self._lacks_beat |= view.beats.get(own, 0) < beat
+            if not await self._is_open(copy, view):
                 continue
             if copy is self.copy:
-                self.snapshot, self.clock_us = view.snapshot, view.clock_us
+                self.snapshot, self.clock_us, self._lacks_beat = view.snapshot, view.clock_us, False
                 living = [found for one in asked if (found := copy.machine.session(one.id)) is not None]
                 late = self.beats.expired(living, view.beats, began_at, ended_at)
-                return [one.id for one in living if one.id in late or one.id in view.dead]
+                return [one for one in living if one.id in late or one.id in view.dead]
             self.copy, self._aside, self._lost = copy, None, False
             await self._replaced(copy)
 
@@ -137,8 +150,13 @@ class Follower:
         """Whether the era can be used. If not, take the next step towards that."""
         shown, found = self.copy.machine.revision, copy.machine.revision
         doubted = self._lost or copy.era != self.copy.era or found < shown
+        if doubted or self._lacks_beat:
+            self._doubt()
+        knows_loss = self._lost or self._lacks_beat or found < shown
+        lost_revision = copy.era if knows_loss and copy.kept_sessions else 0
+        lost_revision = max(lost_revision, shown * doubted)
         lifetime_s = max(self._timing.busy_ttl_s, copy.longest_ttl_s, self.copy.longest_ttl_s)
-        match self._eras.step(view, copy.era, shown * doubted, lifetime_s, self._clock.monotonic()):
+        match self._eras.step(view, copy.era, lost_revision, lifetime_s, self._clock.monotonic()):
             case Step.USE:
                 return True
             case Step.WAIT:
@@ -147,8 +165,12 @@ class Follower:
                 reachable("sql: a node begins an era after a change of the server")
                 await self._ask(self._database.begin_era(view.era, next_era(view, max(shown, found))))
             case Step.OPEN:
-                reachable("sql: a node opens an era after the wait")
-                await self._ask(self._database.append(view.era, *batch_of(())))
+                if is_promised(copy.machine.sessions()) and not knows_loss:
+                    reachable("sql: a node opens an era that keeps the sessions")
+                    await self._ask(self._database.append(view.era, *batch_of([KEEP])))
+                else:
+                    reachable("sql: a node opens an era after the wait")
+                    await self._ask(self._database.append(view.era, *batch_of(())))
         return False
 
     def _ask(self, statement: Awaitable[T]) -> Awaitable[T]:

@@ -13,7 +13,7 @@ from quorate.consensus.store import Event
 from quorate.core import Clock
 
 from .port import Row, View
-from .rows import SEAL, content_of, damaged
+from .rows import KEEP, SEAL, content_of, damaged
 
 COMMAND_BYTES = 500  # a command or a row takes as long to apply as this much of a snapshot takes to load
 
@@ -30,6 +30,7 @@ class LogCopy:
         self.machine = StoreMachine() if machine is None else machine
         self.n, self.era, self.mark = n, era, mark
         self.weight = 0
+        self.kept_sessions = False  # at the first row of `era`, as far as this copy has seen
         self.longest_ttl_s = max((one.ttl_s for one in self.machine.sessions()), default=0.0)
         self._on_applied: Callable[[Sequence[Applied]], None] = lambda applied: None
         self._on_swept: Callable[[Sequence[Event]], None] = lambda events: None
@@ -67,8 +68,11 @@ class LogCopy:
                 self.machine.skip_revisions(max(floor, row.era, self.machine.revision))
                 waiting = []
             if row.era != self.era:
-                waiting.append(encode(ExpireSessions(tuple(one.id for one in self.machine.sessions()))))
-            waiting += commands
+                self.kept_sessions = commands == [KEEP]
+            if commands != [KEEP]:
+                if row.era != self.era:
+                    waiting.append(encode(ExpireSessions.of(self.machine.sessions())))
+                waiting += commands
             self.n, self.era, self.mark = row.n, row.era, row.mark
             self.weight += len(row.batch) + COMMAND_BYTES * (len(commands) or 1)
         await self._run(waiting)

@@ -16,6 +16,13 @@ No later row is applied, so none is acknowledged. A snapshot after the last row 
 """
 
 
+KEEP = b"keep the sessions"
+"""The only command of a row that opens an era without ending the sessions (`eras.py`). In a later row of the era, it does nothing.
+
+It is no valid command either, so versions that would end the sessions stop at it.
+"""
+
+
 def batch_of(commands: Sequence[bytes], floor: int = 0) -> tuple[int, bytes]:
     """The mark and the batch of a row."""
     batch = pack((floor, *commands)) if commands or floor else b""

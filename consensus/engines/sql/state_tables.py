@@ -18,10 +18,15 @@ NAMES = "('quorate_fences', 'quorate_parts')"
 
 @dataclass(slots=True)
 class StateTables:
-    """A founding runs `script`, unless such tables exist. After `open`, `founded` says whether the cluster's founding has."""
+    """A founding runs `script`, unless such tables exist. After `open`, `founded` says whether the cluster's founding has.
+
+    The tables refuse the ownerships of earlier eras, except those of a session that has resumed. `resumed` is the last era in which
+    this node's session has, and that session's id. The fences of its ownerships are above that.
+    """
 
     script: str = ""
     founded: bool = False
+    resumed: tuple[int, int] = 0, 0
 
     def make_with(self, script: str) -> None:
         self.script = script

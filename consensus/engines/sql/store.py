@@ -7,13 +7,14 @@ The holder of the oldest session leads: it runs the controllers, and compacts th
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property
 from itertools import count
 from math import inf
 
 from quorate.consensus.capabilities import Capabilities
+from quorate.consensus.engines.client.applier import Applied
 from quorate.consensus.engines.client.leader_client import Reply
 from quorate.consensus.engines.client.protocol import (
     ID_BYTES,
@@ -28,7 +29,7 @@ from quorate.consensus.engines.client.store_client import StoreClient
 from quorate.consensus.errors import NoQuorum, OutcomeUnknown, StoreError
 from quorate.consensus.session_keeper import Holder
 from quorate.consensus.state.commands import ExpireSessions, encode
-from quorate.consensus.store import StoreStatus, Timing
+from quorate.consensus.store import SessionInfo, StoreStatus, Timing
 from quorate.core import Clock, Entropy, sleep
 from quorate.core.authentication.cookie import random_cookie
 from quorate.core.goals import reachable
@@ -36,10 +37,12 @@ from quorate.core.runtime.background import BackgroundTasks
 from quorate.core.runtime.backoff import Backoff
 
 from . import snapshots
+from .eras import all_can_resume
 from .follower import Follower
 from .limits import BULK_S, NoReply, within
 from .log_copy import LogCopy
 from .port import DatabaseProblem, Identity, KnowsReaders, LogDatabase, locks_of
+from .state_tables import StateTables
 
 log = logging.getLogger("quorate.consensus")
 
@@ -77,7 +80,7 @@ class SqlStore(StoreClient):
         founds: bool = True,
     ) -> None:
         self.database = database
-        self._follower = Follower(database, clock, timing, self._replaced)
+        self._follower = Follower(database, clock, timing, self._replaced, self._doubted)
         super().__init__(
             holder=holder,
             clock=clock,
@@ -85,7 +88,9 @@ class SqlStore(StoreClient):
             transport=None,
             timing=timing,
             machine=self._follower.copy.machine,
+            resumes_in_log=True,
         )
+        self._follower.beats.downtime = self._keeper.downtime
         self._creation = holder.creation
         self._entropy = entropy
         self._joined = joined
@@ -100,12 +105,14 @@ class SqlStore(StoreClient):
         self._readers: list[int] = []  # ids of barriers
         self._keepalive: Keepalive | None = None
         self._beats = count(1)  # each is taken after the time from which its sender counts
+        self._signed = 0, 0  # the last session and beat that the database has confirmed
         self._has_work, self._has_keepalive = asyncio.Event(), asyncio.Event()
         self._read_at = self._changed_at = clock.monotonic()
         self._read_due = -inf
         self._rests = False
         self._compacting: asyncio.Task[None] | None = None
         self.session.subscribe(lambda session, opened: self._find_leader())
+        self._keeper.session.subscribe_pauses(self._pause_changed)
         self._tasks = BackgroundTasks(self._loop, self._fail, start=self._hurry.start)
         self._attends = asyncio.Event()
         if (locks := locks_of(database)) is not None:
@@ -162,7 +169,7 @@ class SqlStore(StoreClient):
         )
 
     def leads(self) -> bool:
-        return self._leader == self._name and self.session.valid()
+        return self._leader == self._name and bool(self.session.id)
 
     def status(self) -> StoreStatus:
         copy = self._follower.copy
@@ -271,6 +278,8 @@ class SqlStore(StoreClient):
         """Append what waits, and apply all rows that were there when this began."""
         readers, self._readers = self._readers, []
         began_at, before = self._clock.monotonic(), self._follower.copy.n
+        if self.session.id and not self.session.valid():  # it may resume only in a log that lacks nothing
+            await self._read()
         # A deposed primary still replies to reads. A valid session shows that no new era is open, and so does a write.
         appends = bool(self._proposals or (readers and not self.session.valid()))
         appends |= self._in_step and began_at >= self._failed_at + PROBE_S and self.session.valid()
@@ -319,7 +328,9 @@ class SqlStore(StoreClient):
                 await self._join()
             is_calm = self.database.notifies and self.session.valid() and not self._follower.beats.silent
             self._read_due = self._clock.monotonic() + self._idle_s * (NOTIFIED_READS if is_calm else 1)
-            ended = await self._follower.read(self._cluster, self.session.id)
+            own, (signed, beat) = self.session.id, self._signed
+            in_jeopardy = own == signed and not self.session.valid()
+            ended = await self._follower.read(self._cluster, own, beat if in_jeopardy else 0)
         self._read_at = self._clock.monotonic()
         self._read_due = min(self._read_due, self._follower.beats.due)
         if ended:
@@ -341,14 +352,29 @@ class SqlStore(StoreClient):
             await self._attends.wait()
         return await super()._life()
 
-    def _expire(self, sessions: list[int]) -> None:
+    def _doubted(self) -> None:
+        if self.session.id and not self.session.valid():
+            reachable("sql: a session does not resume, because the database may have lost writes")
+            self._keeper.refused(self.session.id)
+
+    def _pause_changed(self, session: int, paused: bool) -> None:
+        tables = getattr(self.database, "state_tables", None)
+        if not paused and session < self.era and isinstance(tables, StateTables):
+            tables.resumed = self.era, session
+
+    def on_applied(self, applied: Sequence[Applied]) -> None:
+        if self._timing.grace_s and any(one.outcome.opened or one.outcome.closed for one in applied):
+            self._keeper.allow_grace(all_can_resume(self._machine.sessions()))
+        super().on_applied(applied)
+
+    def _expire(self, sessions: list[SessionInfo]) -> None:
         if "append" not in self._problems:
             log.warning(
                 "%s has died, or has not renewed its session. The names registered there are released, and the singletons "
                 "start on other nodes",
-                ", ".join(one.holder for one in self._machine.sessions() if one.id in sessions),
+                ", ".join(one.holder for one in sessions),
             )
-        self._proposals.appendleft(Propose(0, encode(ExpireSessions(tuple(sessions)))))
+        self._proposals.appendleft(Propose(0, encode(ExpireSessions.of(sessions))))
 
     def _fall_behind(self) -> None:
         """Give back what was not sent. All that still waits when the database works again is sent then."""
@@ -359,6 +385,7 @@ class SqlStore(StoreClient):
 
     async def _replaced(self, copy: LogCopy) -> None:
         copy.show(self.on_applied, self.on_swept)
+        self._keeper.allow_grace(all_can_resume(copy.machine.sessions()))
         await self.on_replaced(copy.machine)
 
     def _find_leader(self) -> None:
@@ -394,6 +421,7 @@ class SqlStore(StoreClient):
             assert keepalive is not None
             with suppress(DatabaseProblem), self._doing("sign"):
                 if await within(self._clock, limit_s, self.database.sign(self.era, keepalive.session, beat)):
+                    self._signed = keepalive.session, beat
                     self._keeper.confirmed(keepalive.id)
 
     async def sign_aside(self, database: LogDatabase) -> bool:
