@@ -49,6 +49,9 @@ UNNAMED = "node@127.0.0.1"  # until the node is open
 _DATABASES = "postgresql://db/app, or sqlite://quorate.db for the processes of one machine"
 
 
+GRACE_LIMIT_S = 3600
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeConfig:
     """The settings of a node, which never change. `Node` describes the arguments from which they follow."""
@@ -139,7 +142,7 @@ class NodeConfig:
             from quorate.watchdog.keeper import require_watchable
 
             require_watchable(setup, runtime, tls)
-        timing = given["timing"] or times.timing
+        timing = _with_grace(given["timing"] or times.timing, given["grace_s"], given["lossless_store"])
         development = None
         if is_wanted(given["dev"], asks_environment=listed and runtime is None):
             development = Development.checked(setup, timing, store, given["database_password"], runtime)
@@ -180,6 +183,20 @@ class NodeConfig:
             tune_gc=given["tune_gc"] and runtime is None,
             development=development,
         )
+
+
+def _with_grace(timing: Timing, grace_s: object, lossless: object) -> Timing:
+    if timing.grace_s or timing.lossless:
+        raise ConfigError("pass grace_s and lossless_store to the node itself, not in its timing")
+    if isinstance(grace_s, bool) or not isinstance(grace_s, int | float) or not 0 <= grace_s <= GRACE_LIMIT_S:
+        raise ConfigError(
+            f"grace_s must be a number of seconds from 0 to {GRACE_LIMIT_S}, not {grace_s!r:.100}"
+        )
+    if not isinstance(lossless, bool):
+        raise ConfigError(f"lossless_store must be True or False, not {lossless!r:.100}")
+    if lossless and not grace_s:
+        raise ConfigError("lossless_store has no effect without a grace: set grace_s too, for example to 120")
+    return replace(timing, grace_s=float(grace_s), lossless=lossless)
 
 
 def _setup(

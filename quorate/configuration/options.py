@@ -79,6 +79,8 @@ class Keywords(TypedDict, total=False):
     database_password: Annotated[Password | None, Option(None, runner=SAME, client=SAME)]
     dev: Annotated[bool | None, Option(None, runner=OWN, client=DROP)]
     quick_takeover: Annotated[bool, Option(True, runner=SAME, client=SAME)]
+    grace_s: Annotated[float, Option(0.0, runner=DROP, client=DROP)]
+    lossless_store: Annotated[bool, Option(False, runner=DROP, client=DROP)]
 
 
 class NodeOptions(Keywords, total=False):

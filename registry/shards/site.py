@@ -13,6 +13,7 @@ from quorate.consensus import Store
 from quorate.consensus.node_session import NodeSession
 from quorate.core import Backlog, ConfigError, EncodeError, Pid, ProcessNode, Ref, Subject, TooLarge
 from quorate.core.runtime.debugging import DebugClock
+from quorate.core.scheduling.pause import Pause
 from quorate.registry.due.stock import ReminderStock
 from quorate.registry.due.timetable import Budget
 from quorate.registry.due.waker import wakes_of_node
@@ -129,7 +130,7 @@ class Site:
         node.exports.export(Versioned, "quorate.Versioned")
         self.no_state = self.encode_state(None, "None")
         self._reports: dict[str, dict[bytes, int]] = {}  # fences by name, for the line that will list them
-        self._gate_of: tuple[int, Callable[[], bool]] = (0, lambda: False)
+        self._gate_of: tuple[int, Callable[[], bool | Pause]] = (0, lambda: False)
         self._kinds: set[type] = set()  # classes whose state types are exported
 
     def deadline(self) -> Deadline | None:
@@ -210,8 +211,11 @@ class Site:
         """Raises `DecodeError`."""
         return None if data is None else self.codec.decode(data, limited=False)
 
-    def gate(self, session: int) -> Callable[[], bool]:
-        """Return a function that says whether this session is alive. All shards under that session share it."""
+    def gate(self, session: int) -> Callable[[], bool | Pause]:
+        """Return a function that says whether this session is alive. In jeopardy, its answer is a `Pause`, which is true.
+
+        All shards under that session share it.
+        """
         if session != self._gate_of[0]:
             current = self.store.session
             self._gate_of = (

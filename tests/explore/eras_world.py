@@ -319,7 +319,7 @@ class Eras(World):
     def _expire(self, state: State, name: str, replies: bool) -> None:
         late, state[name].late = state[name].late, ()
         state.reach("a session expires")
-        self._append(state, name, ExpireSessions(late), replies)
+        self._append(state, name, ExpireSessions.of(late), replies)
 
     def _open(self, state: State, name: str, replies: bool) -> None:
         node: Node = state[name]

@@ -24,7 +24,7 @@ from quorate.consensus.state.commands import (
     pack_txn,
 )
 from quorate.consensus.state.machine import Outcome, Status, StoreMachine, error_of
-from quorate.consensus.state.snapshot import FORMAT, MAGIC
+from quorate.consensus.state.snapshot import FORMAT, MAGIC, WITH_RESUMPTIONS
 from quorate.consensus.store import (
     Compare,
     Delete,
@@ -699,8 +699,8 @@ def test_an_image_that_is_off_in_any_part_is_refused(data: bytes) -> None:
 
 
 def test_an_image_of_a_newer_format_is_refused_by_its_name() -> None:
-    with pytest.raises(ValueError, match=f"format {FORMAT + 1}"):
-        StoreMachine().restore(record([MAGIC, FORMAT + 1, 1, 1, 0, 0]))
+    with pytest.raises(ValueError, match=f"format {WITH_RESUMPTIONS + 1}"):
+        StoreMachine().restore(record([MAGIC, WITH_RESUMPTIONS + 1, 1, 1, 0, 0]))
 
 
 def test_sessions_are_limited_for_each_holder_and_in_all(monkeypatch: pytest.MonkeyPatch) -> None:
