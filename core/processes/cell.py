@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from quorate.core.runtime.ports import Timer
 from quorate.core.runtime.safe_logger import SafeLogger, Subject, SubjectLogger
 from quorate.core.scheduling.call_context import CURRENT_PID
+from quorate.core.scheduling.pause import Pause
 from quorate.core.scheduling.task_driver import TaskDriver
 from quorate.core.scheduling.withheld import Withheld
 from quorate.core.values.pid import KILL, KILLED, SHUTDOWN, Down, ExitSignal, MonitorRef, Pid
@@ -61,7 +62,7 @@ def always() -> float:
 
 
 class Gate:
-    """Decides whether the code of a process may run now.
+    """Decides whether the code of a process may run now, has to stop, or has to wait for the end of a `Pause`.
 
     `lasts_s()` returns for how many more seconds no other process can act in its place.
     """
@@ -69,21 +70,26 @@ class Gate:
     __slots__ = ("_check", "_kernel", "_pid", "lasts_s")
 
     def __init__(
-        self, check: Callable[[], bool], kernel: "Kernel", pid: Pid, lasts_s: Callable[[], float] = always
+        self,
+        check: Callable[[], bool | Pause],
+        kernel: "Kernel",
+        pid: Pid,
+        lasts_s: Callable[[], float] = always,
     ) -> None:
         self._check = check
         self._kernel = kernel
         self._pid = pid
         self.lasts_s = lasts_s
 
-    def is_open(self) -> bool:
+    def check(self) -> bool | Pause:
         """The code that runs next may create tasks. So this also restores the task factory, if the program has replaced it."""
         kernel = self._kernel
         factory = kernel.task_factory
         if factory is not None and kernel.loop.get_task_factory() is not factory.installed:
             factory.ensure(kernel)
         try:
-            return bool(self._check())
+            answer = self._check()
+            return answer if answer is True or type(answer) is Pause else bool(answer)
         except Exception:
             log.exception("the check whether %s may still run has failed, so it is not resumed", self._pid)
             return False
@@ -476,10 +482,19 @@ class Cell:
     def set_gate(self, gate: Gate | None) -> None:
         """Let the code of the process run only while `gate` is open. None removes the gate."""
         self.gate = gate
+        if isinstance(self.driver, TaskDriver):
+            self.driver.check_again()
+
+    def check_gate(self) -> bool | Pause:
+        """Whether the code may run now, or what it has to wait for."""
+        if self.gate is None:
+            return True
+        answer = self.gate.check()
+        return answer if self.state == ALIVE else answer is True
 
     def gate_open(self) -> bool:
-        """Whether the code may run now."""
-        return self.gate is None or self.gate.is_open()
+        """Whether the code may go on, now or after a pause."""
+        return self.check_gate() is not False
 
     def replaceable(self) -> bool:
         """Whether another process may already act in place of this one. Then its cleanup must not await anything."""

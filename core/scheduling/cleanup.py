@@ -31,6 +31,7 @@ from quorate.core.runtime.ports import Clock
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.values.text import safe_repr
 
+from .pause import Pause, Waiting
 from .system_exit import arguments
 
 log = SafeLogger("quorate.process")
@@ -302,17 +303,29 @@ class Cleanup:
 
 @coroutine
 def gated(
-    steps: Any, gate_open: Callable[[], bool], replaceable: Callable[[], bool]
+    steps: Any, check_gate: Callable[[], bool | Pause], replaceable: Callable[[], bool]
 ) -> Generator[Any, Any, Any]:
-    """Await the coroutine `steps` in a task that has no gate, and check `gate_open` before each resumption.
+    """Await the coroutine `steps` in a task that has no gate, and call `check_gate` before each resumption.
 
     Raises `CancelledError` once the gate is closed and `replaceable()` says that another process may act.
     """
     cleanup: Cleanup | None = None
+    waiting: Waiting | None = None
     error: BaseException | None = None
     try:
         while True:
-            closed = not gate_open()
+            answer = check_gate()
+            if type(answer) is Pause:
+                waiting = waiting or Waiting()
+                try:
+                    yield waiting.wait(answer, error)
+                    error = None
+                except asyncio.CancelledError as cancelled:
+                    error = cancelled
+                continue
+            if waiting is not None:
+                error, waiting = waiting.due(error), None
+            closed = not answer
             if closed:
                 cleanup = cleanup or Cleanup(steps)
                 if replaceable():

@@ -10,6 +10,7 @@ Invariants:
 - No exception of a process reaches the loop.
 - A process's *gate* says whether its code may run now: for a singleton, whether its node's session is valid. While it is
   closed, the code is only resumed to clean up. Once it is declared dead, its code is closed (see `cleanup.py`).
+  During a pause, it is not resumed at all (see `pause.py`).
 - A cancellation that was meant for one message does not affect the next.
 """
 
@@ -27,6 +28,7 @@ from quorate.core.scheduling.call_context import CALL_CONTEXT, CURRENT_PID, Call
 from quorate.core.values.pid import Pid
 
 from .cleanup import Cleanup, Waits, may_not_go_on
+from .pause import Pause, Waiting
 from .scheduler import Scheduler
 
 log = SafeLogger("quorate.process")
@@ -49,8 +51,8 @@ async def awaiting(awaitable: Awaitable[R]) -> R:
 class DrivenProcess(Protocol):
     """A process, as a `TaskDriver` sees it."""
 
-    def gate_open(self) -> bool:
-        """Whether its code may run now."""
+    def check_gate(self) -> bool | Pause:
+        """Whether its code may run now, or what it has to wait for."""
         ...
 
     def replaceable(self) -> bool:
@@ -119,7 +121,7 @@ class TaskDriver(Coroutine[Any, Any, None]):
     """The coroutine that asyncio runs as the body of a process's task. It resumes the process's own coroutines.
 
     - Before *each* resumption it checks the process's gate. If that is closed, it throws `CancelledError` into the
-      coroutine, or closes the coroutine if another process may already act in place of this one.
+      coroutine, or closes the coroutine if another process may already act in place of this one. During a pause, it waits.
     - It lets no exception out.
     - When one message is done, it goes on with the next in the same task. If there is none, the task ends, or waits for
       a future if it is kept.
@@ -137,6 +139,7 @@ class TaskDriver(Coroutine[Any, Any, None]):
         "_scheduler",
         "_stepped",
         "_steps",
+        "_waiting",
         "abandoned",
         "finished",
         "task",
@@ -163,6 +166,7 @@ class TaskDriver(Coroutine[Any, Any, None]):
         self._cancel_due = False
         self._cleanup: Cleanup | None = None  # of `_steps`, if its gate was closed at a resumption
         self._closing: Waits | None = None  # of code that was dropped, while a library releases what it holds
+        self._waiting: Waiting | None = None  # from a pause until the next step
         self._awaited: Any = _NOTHING  # awaited by the first step, until the task takes over
         self._parked: asyncio.Future[None] | None = None  # awaited by a kept task between messages
         self.task: asyncio.Task[None] = asyncio.Task(self, loop=scheduler.loop, name=name, context=context)
@@ -293,6 +297,11 @@ class TaskDriver(Coroutine[Any, Any, None]):
         if self._cancel_due:
             self.cancel()
 
+    def check_again(self) -> None:
+        """If the code waits for the end of a pause, ask the gate again, because that was replaced."""
+        if self._waiting is not None:
+            self._waiting.wake()
+
     def abandon(self) -> None:
         """Close the process's code instead of resuming it, because the process was declared dead."""
         self.abandoned = True
@@ -357,7 +366,13 @@ class TaskDriver(Coroutine[Any, Any, None]):
             if self.abandoned:
                 self._drop(steps)
                 return self
-            closed = not stepped.gate_open()
+            answer = stepped.check_gate()
+            if type(answer) is Pause:
+                self._waiting = self._waiting or Waiting()
+                return self._waiting.wait(answer, error)
+            if self._waiting is not None:
+                error, self._waiting = self._waiting.due(error), None
+            closed = not answer
             cleanup = self._cleanup
             try:
                 if closed and stepped.replaceable():
@@ -403,7 +418,7 @@ class TaskDriver(Coroutine[Any, Any, None]):
     def _drop(self, steps: Steps | Driver) -> None:
         """Close the code. If a library has something to release, the task stays for that, and takes no other message."""
         closing = (self._cleanup or Cleanup(steps)).close(self._stepped.describe())
-        self._steps = self._driver = self._cleanup = None
+        self._steps = self._driver = self._cleanup = self._waiting = None
         if next(closing, _NOTHING) is not _NOTHING:
             self._closing, self._kept = closing, False
             self.task.cancel()

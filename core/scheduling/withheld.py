@@ -95,7 +95,7 @@ class Withheld:
         if process is None or self.abandoned:
             return
         try:
-            if self._error is None or not process.gate_open():  # a closed gate decides the outcome
+            if self._error is None or not process.check_gate():  # a closed gate decides the outcome
                 process.context.run(process.returned, self.value)
             else:
                 process.context.run(process.raised, self._error)

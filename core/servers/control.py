@@ -17,8 +17,10 @@ from quorate.core.errors import CalleeExited, CallError
 from quorate.core.processes.calls import Request
 from quorate.core.processes.cell import Gate, always
 from quorate.core.processes.kernel import Kernel
+from quorate.core.processes.status import ALIVE
 from quorate.core.runtime.ports import Clock
 from quorate.core.runtime.timers import REPRIEVE_S, timeout
+from quorate.core.scheduling.pause import Pause
 from quorate.core.scheduling.scheduler import Runnable
 from quorate.core.scheduling.system_exit import as_error
 from quorate.core.values.pid import MonitorRef, Pid, RemoteName
@@ -84,6 +86,9 @@ class Controlled(Runnable, Protocol):
     context: Context
     server: Any
     scheduled: bool
+    state: int
+
+    def set_gate(self, gate: Gate | None) -> None: ...
 
     def current_request(self) -> Request | None: ...
 
@@ -131,6 +136,7 @@ class ProcessControl:
         "_lasts_s",
         "_redirect",
         "_suspended",
+        "_waits",
         "_without_room",
         "cell",
         "cut_off",
@@ -169,6 +175,7 @@ class ProcessControl:
         self._suspended = False
         self._held = False
         self._without_room = False
+        self._waits = False  # something has met a pause, and no inline call may overtake it
         self._lasts_s = always  # of the last gate
         self._redirect: Pid | RemoteName | None = None
         self.queued: deque[SystemTask] | None = None  # system tasks; even an empty deque is large
@@ -185,7 +192,7 @@ class ProcessControl:
 
     # -- the gate ------------------------------------------------------------------------------------------
 
-    def set_gate(self, gate: Callable[[], bool] | None) -> None:
+    def set_gate(self, gate: Callable[[], bool | Pause] | None) -> None:
         """Check `gate()` before each message and before each resumption of an `async def` handler.
 
         While it returns False, no message starts: messages wait in the mailbox, in order. A handler in
@@ -195,18 +202,25 @@ class ProcessControl:
         in place of this one (`start_held`), the handler is closed instead, as by `coroutine.close()`.
         A library may still release what the handler holds (`scheduling/cleanup.py`).
 
-        System tasks and `terminate` are not gated. A gate must be fast and must not raise; if it does, it
+        While it returns a `Pause`, messages, handlers and new system tasks wait (`scheduling/pause.py`).
+
+        A closed gate stops neither system tasks nor `terminate`. A gate must be fast and must not raise; if it does, it
         counts as closed. When a gate opens by itself, call `set_gate` or `release` to wake the process.
         """
         cell = self.cell
         if cell.gate is not None:
             self._lasts_s = cell.gate.lasts_s
-        cell.gate = None if gate is None else Gate(gate, cell.kernel, cell.pid, self._lasts_s)
-        self._wake()
+        cell.set_gate(None if gate is None else Gate(gate, cell.kernel, cell.pid, self._lasts_s))
+
+    def check_gate(self) -> bool | Pause:
+        """Whether gated code may run now, or what it has to wait for. Unlike the cell's, the answer is the same in a system task."""
+        cell = self.cell
+        answer = cell.gate is None or cell.gate.check()
+        return answer if cell.state == ALIVE else answer is True
 
     def gate_open(self) -> bool:
-        gate = self.cell.gate
-        return gate is None or gate.is_open()
+        """Whether gated code may go on, now or after a pause."""
+        return self.check_gate() is not False
 
     def replaceable(self) -> bool:
         """See `Cell.replaceable`."""
@@ -394,15 +408,35 @@ class ProcessControl:
 
     def may_handle(self) -> bool:
         """Whether the next message may start."""
+        if self._held or self._suspended or self._without_room:
+            return False
         gate = self.cell.gate
-        return not (self._held or self._suspended or self._without_room) and (gate is None or gate.is_open())
+        return gate is None or (answer := gate.check()) is True or self._stopped_by(answer)
+
+    def may_pass(self) -> bool:
+        """Whether the gate lets something start now, even if the process is held."""
+        return (answer := self.check_gate()) is True or self._stopped_by(answer)
+
+    def _stopped_by(self, answer: bool | Pause) -> bool:
+        """Have the process woken after a pause. Returns False."""
+        if isinstance(answer, Pause):
+            self._waits = True
+            answer.then(self.check_again)
+        return False
+
+    def check_again(self) -> None:
+        """Go on if the gate allows it now."""
+        self._waits = False
+        self.cell.go_on()
 
     def admits_inline(self) -> bool:
         """Whether a call may start now, in its caller's turn. If so, the process counts as `used`."""
         if self._held or self._suspended or self._without_room or self.queued or self.observer is not None:
             return False
         gate = self.cell.gate
-        if self._redirect is not None or self.screen is not None or (gate is not None and not gate.is_open()):
+        if self._redirect is not None or self.screen is not None or self._waits:
+            return False
+        if gate is not None and gate.check() is not True:
             return False
         self.handled += 1
         return True
@@ -431,11 +465,14 @@ class ProcessControl:
         )
 
     def system_tasks(self) -> deque[SystemTask] | None:
-        """The waiting system tasks, or None. Cancelled ones at the front are dropped."""
+        """The waiting system tasks, or None if none may start. Cancelled ones at the front are dropped."""
         system_tasks = self.queued
         while system_tasks and system_tasks[0].done.done():
             system_tasks.popleft()
         self.queued = system_tasks or None
+        if self.queued is not None and isinstance(answer := self.check_gate(), Pause):
+            self._stopped_by(answer)
+            return None
         return self.queued
 
     def redirected(self, message: object) -> bool:

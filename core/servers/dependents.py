@@ -20,6 +20,7 @@ what the code holds, in the same task or in one of its own (see `scheduling/clea
 `Dependents` owns the list of what belongs to one process. Invariants:
 
 * While the gate is closed, a dependent gets only `CancelledError` from what it awaits, unless that is a release.
+* During a pause, only releases resume. To a dependent that is being stopped, a pause is a closed gate.
 * Once another process may act in place of this one, only releases resume.
 * After `ended` has returned, only releases run until `allow` or `exempt` is called.
 * `sys.exit()` in a task ends that task with a `RuntimeError`, and does not reach the loop.
@@ -38,6 +39,7 @@ from quorate.core.runtime.patches import Patches
 from quorate.core.runtime.ports import Timer
 from quorate.core.runtime.safe_logger import SafeLogger, SubjectLogger
 from quorate.core.scheduling.cleanup import PROGRAM, RELEASE_S, Cleanup, Program, Purpose, Waits
+from quorate.core.scheduling.pause import Pause, Waiting
 from quorate.core.scheduling.system_exit import as_error
 from quorate.core.values.pid import KILLED, SHUTDOWN, MonitorRef
 
@@ -79,7 +81,7 @@ class Dependents:
         "used",
     )
 
-    def __init__(self, owner: Cell, gate: Callable[[], bool], lasts_s: Callable[[], float]) -> None:
+    def __init__(self, owner: Cell, gate: Callable[[], bool | Pause], lasts_s: Callable[[], float]) -> None:
         self._owner: Cell | None = owner
         self._kernel = owner.kernel
         self.loop = owner.kernel.loop
@@ -140,7 +142,9 @@ class Dependents:
         for task, steps in list(self._tasks.items()):
             if not (steps.cancelled or steps.releases):  # a cancellation would interrupt the cleanup
                 steps.cancelled = True
-                if not steps.owed:
+                if steps.owed:
+                    steps.check_again()
+                else:
                     task.cancel()
         for cell in list(self._processes):
             if self._owner is not None:
@@ -213,7 +217,7 @@ class Dependents:
         part.end(self._kernel, self._logger(), who, then)
 
     def _stop_commands(self, offshoots: Offshoots) -> None:
-        if not self._gate():
+        if not (answer := self._gate()) or isinstance(answer, Pause):
             offshoots.stop(self._kernel, self._logger(), self._who(), kill=True)
         elif not (self._tasks or self._processes):
             offshoots.stop(self._kernel, self._logger(), self._who(), everything=not self._hook_follows())
@@ -238,7 +242,7 @@ class Dependents:
     def _logger(self) -> SubjectLogger:
         return self._kernel.summaries.about("quorate.process", subject_of(self.pid, self), self._label)
 
-    def _gate_of_next(self) -> Callable[[], bool]:
+    def _gate_of_next(self) -> Callable[[], bool | Pause]:
         return _closed if self.program.closing else self._gate_now
 
     def _process_dead(self, cell: "Cell") -> None:
@@ -349,6 +353,7 @@ class DependentSteps(Coroutine[Any, Any, Any]):
         "_program",
         "_steps",
         "_until",
+        "_waiting",
         "abandoned",
         "cancelled",
         "owed",
@@ -370,6 +375,7 @@ class DependentSteps(Coroutine[Any, Any, Any]):
         self._cleanup: Cleanup | None = None  # if the gate was closed at an earlier step
         self._closing: Waits | None = None
         self._until: float | None = None  # the deadline of a release
+        self._waiting: Waiting | None = None  # from a pause until the next step
         purpose = program.purpose(steps)
         self.releases = purpose is Purpose.RELEASE
         # Cancelled before its first step, the rest of an `__aexit__` would never release anything. Without a task of
@@ -394,10 +400,25 @@ class DependentSteps(Coroutine[Any, Any, Any]):
             if isinstance(error, asyncio.CancelledError):
                 error.__traceback__ = None  # it leads to this frame, which has the error
 
+    def check_again(self) -> None:
+        if self._waiting is not None:
+            self._waiting.wake()
+
+    def _has_to_wait(self) -> bool:
+        """Whether a pause applies to this task."""
+        is_ending = self.cancelled or self.abandoned or self._closing is not None
+        return not (is_ending or (self.releases and self._may_release()))
+
     def _step(self, error: BaseException | None) -> Any:
+        answer = self._gate.check()
+        if type(answer) is Pause and self._has_to_wait():
+            self._waiting = self._waiting or Waiting()
+            return self._waiting.wait(answer, error)
+        if self._waiting is not None:
+            error, self._waiting = self._waiting.due(error), None
         after_step = None if self._program.before_step is None else self._program.before_step()
         try:
-            if not self._gate.is_open() or self._closing is not None or self.abandoned:
+            if answer is not True or self._closing is not None or self.abandoned:
                 return self._behind_gate(error)
             if self._cleanup is not None and self._cleanup.waiting:
                 return self._cleanup.interrupt(error)
@@ -552,7 +573,7 @@ class TaskFactory:
         return owner.start(steps, partial(constructor, **options), context is not None)
 
 
-def guard(cell: Cell, gate: Callable[[], bool], lasts_s: Callable[[], float]) -> Dependents:
+def guard(cell: Cell, gate: Callable[[], bool | Pause], lasts_s: Callable[[], float]) -> Dependents:
     """Gate a process that was just created, and everything that it starts (see `start_held`). Call it in the
     process's context, before any of its code runs.
     """

@@ -155,8 +155,13 @@ class Producer:
                 return
             finally:
                 own = None
-            if cell.gate is not None and not cell.gate_open():
-                raise may_not_go_on()
+            if cell.gate is not None and (answer := cell.check_gate()) is not True:
+                if not answer:
+                    raise may_not_go_on()
+                try:
+                    await asyncio.sleep(0)  # returns after the pause
+                except asyncio.CancelledError as error:
+                    own = self._of_the_method(error)
             if cell.state != ALIVE or self._cancelled:
                 return
             self._yielded = True
@@ -231,7 +236,7 @@ class Producer:
     def _is_aborted(self) -> bool:
         """Whether the call has to fail, whatever the method does."""
         cell = self._cell
-        return self._torn or cell.state != ALIVE or (cell.gate is not None and not cell.gate.is_open())
+        return self._torn or cell.state != ALIVE or (cell.gate is not None and not cell.gate.check())
 
     def _check_end(self, *, anew: bool) -> None:
         """Fail a resumed stream whose end may not be its true one. `anew`: the object has started again, with nothing stored."""

@@ -215,7 +215,7 @@ class InlineServerCell(ServerCell):
         finished = driver.finished
         if awaited is finished:
             result, finished.value = finished.value, None
-            if self.control is not None and not self.gate_open():
+            if self.control is not None and not self.check_gate():
                 closed = may_not_go_on()
                 return self._failed_inline(closed, name, args, kwargs)
             return self._answered_inline(result, name, args, kwargs)

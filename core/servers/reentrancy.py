@@ -8,8 +8,10 @@ from typing import Any, Protocol, TypeVar
 from quorate.core.processes.calls import Request
 from quorate.core.processes.cell import Gate
 from quorate.core.processes.kernel import Kernel
+from quorate.core.processes.status import ALIVE
 from quorate.core.scheduling.call_context import CallContext
 from quorate.core.scheduling.cleanup import may_not_go_on
+from quorate.core.scheduling.pause import Pause
 from quorate.core.scheduling.task_driver import Steps, TaskDriver
 from quorate.core.values.pid import Pid
 
@@ -40,6 +42,7 @@ class Concurrent(Protocol):
     label: str
     kernel: Kernel
     gate: Gate | None
+    state: int
 
     def replaceable(self) -> bool: ...
 
@@ -101,14 +104,16 @@ class ReentrantCall(CallContext):
             self.broken_off = True
             self.cancel()
 
-    def gate_open(self) -> bool:
-        return not self.broken_off and (self.cell.gate is None or self.cell.gate.is_open())
+    def check_gate(self) -> bool | Pause:
+        cell = self.cell
+        answer = not self.broken_off and (cell.gate is None or cell.gate.check())
+        return answer if cell.state == ALIVE else answer is True
 
     def replaceable(self) -> bool:
         return self.cell.replaceable()
 
     def returned(self, value: object) -> Steps | None:
-        if self.gate_open():
+        if self.check_gate():
             self.cell.reentrant_returned(self, value)
         else:
             self.cell.reentrant_raised(self, may_not_go_on())
@@ -142,6 +147,6 @@ class _Beginning(TaskDriver):
             return super()._advance(error)
         finally:
             call: Any = self._stepped
-            if not call.begun:
+            if not call.begun and self._waiting is None:
                 call.begun = True
                 call.cell.reentrant_began()

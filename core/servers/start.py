@@ -12,6 +12,7 @@ from quorate.core.errors import CalleeExited
 from quorate.core.processes.cell import always
 from quorate.core.processes.kernel import Kernel
 from quorate.core.scheduling.call_context import CALL_CONTEXT, CURRENT_PID
+from quorate.core.scheduling.pause import Pause
 from quorate.core.scheduling.system_exit import as_error
 from quorate.core.servers.dependents import guard
 from quorate.core.values.exports import Factory
@@ -32,7 +33,7 @@ def start(
     server_class: Callable[..., GenServer],
     args: tuple[Any, ...],
     kwargs: dict[str, Any],
-    gate: Callable[[], bool] | None = None,
+    gate: Callable[[], bool | Pause] | None = None,
     lasts_s: Callable[[], float] = always,
 ) -> ServerCell:
     """Start a server and run its `__init__` synchronously, in the new process's context.
@@ -84,11 +85,11 @@ def _discard_failed_start(cell: ServerCell, reason: object) -> None:
 def start_held(
     kernel: Kernel,
     server: Callable[..., S],
-    gate: Callable[[], bool],
+    gate: Callable[[], bool | Pause],
     lasts_s: Callable[[], float] = always,
     factory: Factory | None = None,
 ) -> tuple[S, ProcessControl]:
-    """Start a server that handles no message before `release`, and none while `gate()` is False.
+    """Start a server that handles no message before `release`, and none while `gate()` is False or a `Pause`.
 
     `lasts_s()` returns for how many more seconds no other process can act in place of this one. Once it is 0
     or less and the gate is closed, the server's handlers and everything that it has started are closed and

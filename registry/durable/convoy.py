@@ -118,7 +118,7 @@ class ConvoyCell(InlineServerCell):
         self._current = request
         if isinstance(outcome, BaseException) and (self.state == ALIVE or type(outcome) is CallRejected):
             self._failed(outcome)
-        elif self.state != ALIVE or not self.gate_open():
+        elif self.state != ALIVE or not self.check_gate():
             self._give_up(outcome)
             self._failed(CancelledError())
         else:

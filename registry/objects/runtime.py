@@ -307,4 +307,4 @@ async def _run(runtime: Runtime) -> None:
 
 def gated(steps: Any, control: ProcessControl) -> Awaitable[Any]:
     """Await the coroutine `steps`, checking the gate of its process before each resumption."""
-    return cleanup.gated(steps, control.gate_open, control.replaceable)
+    return cleanup.gated(steps, control.check_gate, control.replaceable)

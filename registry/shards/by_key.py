@@ -331,7 +331,7 @@ class StatesByKey:
         """It ends with the lease, because the states of all objects are parked together, and only when all have stopped."""
         lease, site = self._lease, self._lease.site
         until = site.now() + SAVE_PATIENCES * lease.patience_s()
-        return timeout(site.clock, REPRIEVE_S, lambda: lease.valid() and site.now() < until)
+        return timeout(site.clock, REPRIEVE_S, lambda: bool(lease.valid()) and site.now() < until)
 
     async def _save_left(self, activation: Activation, data: bytes | None) -> Exception | None:
         try:

@@ -741,7 +741,7 @@ class Shard:
         wake.waker.again(wake, wake.next_delay_s())
 
     def _moves(self) -> bool:
-        return not (self.is_open or self.over) and self.lease.valid()
+        return not (self.is_open or self.over) and bool(self.lease.valid())
 
     def answered(self, message: Message) -> None:
         self._chained.pop(message, None)
@@ -874,7 +874,7 @@ class Shard:
             self.site.transport.submit(self._on_idle)
 
     def may_start(self, key: bytes) -> bool:
-        return not self.over and self.lease.valid() and not self.states.blocks(key)
+        return not self.over and bool(self.lease.valid()) and not self.states.blocks(key)
 
     def settle(self, key: bytes) -> None:
         """Start or stop a key, if that is due and can be done now."""
@@ -950,7 +950,7 @@ class Shard:
         if not saves:
             one.write_off()
         began = self.site.now()
-        rest = Quiescence(self.lease, Alone(one), self.policy.patience, self.lease.valid)
+        rest = Quiescence(self.lease, Alone(one), self.policy.patience, lambda: bool(self.lease.valid()))
         if not await rest.wait(stops=True) and (left := await rest.unfinished()):
             one.log.warning(_CANCELLED, one, left, self.site.now() - began)
             if saves:
@@ -1053,7 +1053,7 @@ class Shard:
         if self._stored is None:
             lease = self.lease
             self._stored = Owned(
-                self.site.stores, lease, lambda: not self.over and lease.valid(), self._watcher
+                self.site.stores, lease, lambda: not self.over and bool(lease.valid()), self._watcher
             )
         return self._stored
 

@@ -133,7 +133,7 @@ INLINE_CALLS = (
     Mutant(
         "a step is taken though the gate is closed",
         "scheduling/task_driver.py",
-        "closed = not stepped.gate_open()",
+        "closed = not answer",
         "closed = False",
         first="servers/test_control.py::test_no_line_of_a_handler_runs_after_the_gate_closed_but_finally[simulation]",
     ),
