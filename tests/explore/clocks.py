@@ -13,6 +13,7 @@ from quorate.consensus import Timing
 TIMING = Timing(session_ttl_s=2.5, drift=0.5)
 SLOW, FAST = 1 - TIMING.drift / 2, 1 + TIMING.drift / 2
 MUCH_LATER = 100  # a tick by which every lifetime is over
+GRACE_S = 1e9  # longer than any story
 
 
 @dataclass(slots=True, eq=False)

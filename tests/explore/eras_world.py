@@ -8,6 +8,7 @@ Assumptions:
 - The clock of a new server is ahead of all revisions so far, unless `clock_stands`.
 - A node may do nothing for any time, so it may be paused, cut off or dead.
 - A confirmed sign is one step. If it took time, its holder would rely on the session for less time after it.
+- With `resumptions`, the sessions have a grace and the promise that nothing is lost, which the new server may break.
 - The log is not compacted. Clocks are as in `clocks.py`.
 
 Faults: the server changes; a read is slow; a write is in doubt, and happens at any later time or never. With `restores`,
@@ -26,10 +27,20 @@ from quorate.consensus.engines.sql.follower import Follower
 from quorate.consensus.engines.sql.log_copy import LogCopy
 from quorate.consensus.engines.sql.port import DatabaseProblem, Identity, View
 from quorate.consensus.sessions import HolderSession
-from quorate.consensus.state.commands import Command, ExpireSessions, OpenSession, Request, encode, pack_txn
+from quorate.consensus.state.commands import (
+    Command,
+    ExpireSessions,
+    OpenSession,
+    Request,
+    ResumeSession,
+    encode,
+    pack_txn,
+)
+from quorate.consensus.state.terms import pack_terms
+from quorate.consensus.store import Terms
 from quorate.jepsen_like.simulation.tables import Tables
 
-from .clocks import FAST, MUCH_LATER, SLOW, TIMING, TickClock
+from .clocks import FAST, GRACE_S, MUCH_LATER, SLOW, TIMING, TickClock
 from .world import State, Step, World
 
 T = TypeVar("T")
@@ -63,6 +74,7 @@ class Database:
     def __init__(self) -> None:
         self.wall_s = 1000.0
         self.changes = 0
+        self.has_lost = False
         self.tables = Tables(cast(Any, self))
         self.tables.open(Identity(CLUSTER, "cookie"))
 
@@ -75,6 +87,9 @@ class Database:
     def has_changed(self) -> bool:
         return self.changes > 0
 
+    def is_whole(self) -> bool:
+        return not self.has_lost
+
 
 class UntimedFollower(Follower):
     def _ask(self, statement: Awaitable[T]) -> Awaitable[T]:
@@ -86,16 +101,19 @@ class Node:
 
     where = "the database"
 
-    def __init__(self, name: str, rate: float) -> None:
+    def __init__(self, name: str, rate: float, grace_s: float = 0.0) -> None:
         self.name = name
         self.clock = TickClock(rate)
         self.follower = _finish(self._new_follower())
-        self.session = HolderSession(drift=TIMING.drift, keepalive_s=TIMING.keepalive_s)
-        self.opens = self.signs = 0
+        self.session = HolderSession(drift=TIMING.drift, keepalive_s=TIMING.keepalive_s, grace_s=grace_s)
+        self.opens = self.signs = self.resumptions = 0
+        self.beat = 0  # the last one that was confirmed
+        self.resuming: int | None = None  # the token of the resumption that it waits for
+        self.has_to_append = False  # that one
         self.opening: float | None = None  # when it sent the open that it waits for
         self.fence = 0  # with which it has begun to act
         self.in_step = False
-        self.late: tuple[int, ...] = ()  # sessions whose expiry it has to append
+        self.late: tuple[SessionInfo, ...] = ()  # sessions whose expiry it has to append
         self.reading: Reading | None = None
         # Only within a step:
         self.tables: Tables | None = None  # None: writes are sent, and have no reply
@@ -103,10 +121,14 @@ class Node:
         self.sent: list[Statement] = []
 
     async def _new_follower(self) -> Follower:
-        return UntimedFollower(cast(Any, self), cast(Any, self.clock), TIMING, self._replaced)
+        return UntimedFollower(cast(Any, self), cast(Any, self.clock), TIMING, self._replaced, self._doubted)
 
     async def _replaced(self, copy: LogCopy) -> None:
         pass
+
+    def _doubted(self) -> None:
+        if not self.session.valid(self.clock.monotonic()):
+            self.session.gone(self.session.id)
 
     async def read(self, after: int, sessions: Sequence[SessionInfo]) -> View:
         if self.found is None:
@@ -166,6 +188,7 @@ class Eras(World):
     rates: tuple[float, ...] = (SLOW, FAST)
     clock_stands: bool = False
     restores: bool = False
+    resumptions: tuple[int, ...] = ()
 
     def __post_init__(self) -> None:
         self.names = "abc"[: len(self.rates)]
@@ -174,10 +197,14 @@ class Eras(World):
             "a session expires",
             *("a sign extends a session",) * any(self.signs),
             *("a node acts in a new era", "a row with an owner is lost") * (self.changes > 0),
+            *("a session resumes", "an expiry comes after rows that its node has not read")
+            * any(self.resumptions),
+            *("a session resumes in a new era",) * (self.changes > 0 and any(self.resumptions)),
         )
 
     def parts(self) -> dict[str, object]:
-        nodes = {name: Node(name, rate) for name, rate in zip(self.names, self.rates, strict=True)}
+        grace_s = GRACE_S if self.resumptions else 0.0
+        nodes = {name: Node(name, rate, grace_s) for name, rate in zip(self.names, self.rates, strict=True)}
         parts = _Sequence(time=0, fence=0, database=Database(), **nodes)
         state = cast(State, parts)
         for name in self.names:
@@ -202,6 +229,9 @@ class Eras(World):
     def check(self, state: State) -> None:
         acting = [name for name in self.names if state.ask(name, Node.acting_fence, state["time"])]
         assert len(acting) < 2 or self.restores, f"{' and '.join(acting)} act at the same time"
+        if acting and self.resumptions and state.ask("database", Database.is_whole):
+            fence = state.ask(acting[0], Node.acting_fence, state["time"])
+            assert fence == state["fence"], f"the fence {fence} follows the fence {state['fence']}"
 
     def check_quiet(self, state: State) -> None:
         """If all others stay silent, the last node gets the name. That reaches no goal."""
@@ -209,6 +239,7 @@ class Eras(World):
         state = cast(State, _Sequence(parts))
         name = self.names[-1]
         node: Node = state[name]
+        node.session.grace_s = 0.0
         for turn in range(1, 4):  # for the wait of an era, and for an expiry
             state["time"] = turn * MUCH_LATER
             self._catch_up(state, name)
@@ -227,6 +258,7 @@ class Eras(World):
     def _change(self, state: State, rows: int) -> None:
         database: Database = state["database"]
         _, lost = database.tables.go_back(inf, rows)
+        database.has_lost |= bool(lost and self.resumptions)
         if any(NAME in row.batch for row in lost):
             state.reach("a row with an owner is lost")
         if not self.restores:
@@ -251,7 +283,12 @@ class Eras(World):
         at, valid = self.names.index(name), node.session.valid(state["time"] * node.clock.rate)
         if valid and node.signs < self.signs[at]:
             yield Step(f"{name} signs for its session", self._sign, name)
-        if name in self.deaf:
+        in_jeopardy = (
+            not valid and state["time"] * node.clock.rate < node.session.valid_until + node.session.grace_s
+        )
+        if in_jeopardy and node.resumptions < self.resumptions[at] and node.reading is None:
+            yield Step(f"{name} wants to resume", self._want_to_resume, name)
+        if name in self.deaf and not node.resumptions:
             return
         if node.reading is not None:
             if node.reading.view is None:
@@ -264,7 +301,9 @@ class Eras(World):
         work: list[tuple[str, Callable[..., None]]] = [(f"{name} reads", self._read)]
         if node.in_step and node.late:
             work.append((f"{name} appends the expiry of a session", self._expire))
-        elif node.in_step and not valid and node.opens < self.opens[at]:
+        elif node.in_step and node.has_to_append:
+            work.append((f"{name} appends its resumption", self._resume))
+        elif node.in_step and not (valid or in_jeopardy) and node.opens < self.opens[at]:
             work.append((f"{name} opens a session", self._open))
         elif node.in_step and valid and node.follower.copy.machine.get(NAME) is None:
             work.append((f"{name} asks for the name", self._take))
@@ -281,10 +320,23 @@ class Eras(World):
         token = node.session.sending(now)
         if state["database"].tables.sign(node.follower.copy.era, node.session.id, node.signs):
             node.session.confirmed(token, now)
+            node.beat = node.signs if self.resumptions else 0
         if node.session.valid_until > before:
             state.reach("a sign extends a session")
             state.tell(f"it relies on it until the time {node.session.valid_until / node.clock.rate:.2f}")
         self._forget(state["database"])
+
+    def _want_to_resume(self, state: State, name: str) -> None:
+        """As in `SqlStore`, it has to read first."""
+        node: Node = state[name]
+        node.resumptions += 1
+        node.resuming = node.session.sending(state["time"] * node.clock.rate)
+        node.in_step, node.has_to_append = False, True
+
+    def _resume(self, state: State, name: str, replies: bool) -> None:
+        node: Node = state[name]
+        node.has_to_append = False
+        self._append(state, name, ResumeSession(node.session.id, node.resumptions), replies)
 
     def _begin_read(self, state: State, name: str) -> None:
         state[name].reading = Reading(state["time"])
@@ -297,12 +349,13 @@ class Eras(World):
         """One turn of the loop in `Follower.read`."""
         node: Node = state[name]
         now = state["time"]
+        own = (node.session.id, node.beat) if now * node.clock.rate >= node.session.valid_until else ()
         if node.follower._in_doubt:
-            self._exchange(state, name, node.follower.read(CLUSTER), now, replies)
+            self._exchange(state, name, node.follower.read(CLUSTER, *own), now, replies)
             return
         began, view = node.reading or Reading(now)
         node.reading, node.found = None, (view or state["database"].tables.read(*node.question()), now)
-        late = self._exchange(state, name, node.follower.read(CLUSTER), began, replies)
+        late = self._exchange(state, name, node.follower.read(CLUSTER, *own), began, replies)
         node.in_step, node.late = late is not None, tuple(late or ())
 
     def _catch_up(self, state: State, name: str) -> None:
@@ -320,13 +373,17 @@ class Eras(World):
         late, state[name].late = state[name].late, ()
         state.reach("a session expires")
         self._append(state, name, ExpireSessions.of(late), replies)
+        if replies and not state[name].in_step and self.resumptions:
+            state.reach("an expiry comes after rows that its node has not read")
 
     def _open(self, state: State, name: str, replies: bool) -> None:
         node: Node = state[name]
         node.opens += 1
         nonce = b"%16d" % node.opens
         node.opening = state["time"] * node.clock.rate
-        self._append(state, name, OpenSession(nonce, name, node.opens, b"", TIMING.session_ttl_s), replies)
+        node.beat = 0
+        terms = pack_terms(Terms(GRACE_S, lossless=True), nonce) if self.resumptions else b""
+        self._append(state, name, OpenSession(nonce, name, node.opens, terms, TIMING.session_ttl_s), replies)
 
     def _take(self, state: State, name: str, replies: bool, floor: int = 0) -> None:
         session = state[name].session.id
@@ -358,9 +415,17 @@ class Eras(World):
 
     def _conclude(self, state: State, node: Node) -> None:
         machine, now = node.follower.copy.machine, state["time"] * node.clock.rate
-        if not node.session.valid(now) or machine.session(node.session.id) is None:
+        node.session.valid(now)
+        if (own := machine.session(node.session.id)) is None:
             node.session.gone(node.session.id)
-            node.fence = 0
+            node.fence, node.resuming, node.has_to_append = 0, None, False
+        elif node.resuming is not None and own.resumption == node.resumptions:
+            token, node.resuming = node.resuming, None
+            if node.session.confirmed(token, now, resumes=True):
+                state.tell("it resumes")
+                state.reach("a session resumes")
+                if node.follower.copy.era > own.id:
+                    state.reach("a session resumes in a new era")
         for info in machine.sessions():
             if node.opening is not None and (info.holder, info.creation) == (node.name, node.opens):
                 node.session.opened(info, node.opening, now)
@@ -387,8 +452,15 @@ class _Sequence(dict[str, Any]):
     tell = reach
 
 
-SMALL = [Eras(ticks=2, faults=1, changes=1, signs=(0, 0), deaf="a")]
+SMALL = [
+    Eras(ticks=2, faults=1, changes=1, signs=(0, 0), deaf="a"),
+    Eras(ticks=2, faults=0, deaf="a", resumptions=(1, 0)),
+]
 LARGE = [
+    Eras(ticks=2, faults=1, changes=1, deaf="a", resumptions=(1, 0)),
+    Eras(ticks=4, faults=1, changes=1, signs=(0, 0), deaf="a", resumptions=(1, 1)),
+    Eras(ticks=2, faults=1, doubts=True, deaf="a", resumptions=(2, 0)),
+    Eras(ticks=2, faults=1, slow_reads=True, deaf="a", resumptions=(1, 0)),
     Eras(ticks=2, faults=1, changes=1),
     Eras(ticks=2, faults=1, slow_reads=True),
     Eras(ticks=2, faults=1, doubts=True),

@@ -32,7 +32,7 @@ from quorate.core import Pid
 from quorate.registry.names.claim import Claim
 from quorate.registry.shards.site import Site
 
-from .clocks import FAST, MUCH_LATER, SLOW, TIMING, TickClock
+from .clocks import FAST, GRACE_S, MUCH_LATER, SLOW, TIMING, TickClock
 from .world import State, Step, World
 
 REPLICAS = ("x", "y")
@@ -139,7 +139,7 @@ class Holder:
         own = NodeSession(cast(Any, TickClock(rate, tick)), self.session, lambda: None)
         site = SimpleNamespace(_gate_of=(0, None), store=SimpleNamespace(session=own))
         claimed = Claim("name", Pid("holder", 1, 1), 1, own, session).valid()
-        return claimed or Site.gate(cast(Any, site), session)() or own.lasts_s(session) > 0
+        return claimed or Site.gate(cast(Any, site), session)() is True or own.lasts_s(session) > 0
 
 
 class Opened(NamedTuple):
@@ -158,6 +158,7 @@ class Sessions(World):
     faults: int
     opens: int = 0
     prolongs: bool = False
+    grace_s: float = 0.0
     rates: tuple[float, float, float] = (SLOW, FAST, FAST)  # of the holder, x and y
 
     def __post_init__(self) -> None:
@@ -169,11 +170,14 @@ class Sessions(World):
             *("a deposed leader receives a keepalive", "a second leader ends a session") * (self.faults > 0),
             *("the holder relies on another session",) * (self.opens > 0),
             *("the holder counts a longer lifetime",) * self.prolongs,
+            *("the holder resumes",) * (self.grace_s > 0),
+            *("the holder resumes under a second leader",) * (self.grace_s > 0 and self.faults > 0),
         )
 
     def parts(self) -> dict[str, object]:
         log = Log(1, "x", (_open(0), b""))
         x, y, holder = Replica(self.rates[1]), Replica(self.rates[2]), Holder()
+        holder.session.grace_s = self.grace_s
         x.term, x.first_index, x.commit_index = 1, 2, 2
         x.apply(log.entries)
         assert holder.session.opened(x.machine.sessions()[0], 0.0, 0.0)
@@ -243,7 +247,7 @@ class Sessions(World):
 
     def _holder_steps(self, state: State) -> Iterator[Step]:
         holder: Holder = state["holder"]
-        if holder.session.valid(self._now(state)):
+        if self._now(state) < holder.session.valid_until + self.grace_s:
             if holder.keepalives < self.keepalives:
                 yield Step(f"the holder sends keepalive {holder.keepalives + 1}", self._send, optional=True)
             if self.prolongs and not holder.prolongs:
@@ -282,10 +286,15 @@ class Sessions(World):
             session.gone(response.session)
             return
         now, before = self._now(state), session.valid_until
-        session.confirmed(response.id, now)
-        if now >= before:
+        session.confirmed(response.id, now, resumes=True)
+        if now >= before and not session.valid(now):
             state.reach("a confirmation comes too late")
-            assert not session.valid(now), "a session that had run out is relied on again"
+        elif now >= before:
+            assert now < before + self.grace_s, "a session that had run out is relied on again"
+            state.tell(f"it resumes until the time {session.valid_until / self.rates[0]:.2f}")
+            state.reach("the holder resumes")
+            if state.ask("log", _term) > 1:
+                state.reach("the holder resumes under a second leader")
         elif session.valid_until > before:
             state.reach("a keepalive extends the session")
             state.tell(f"it relies on the session until the time {session.valid_until / self.rates[0]:.2f}")
@@ -401,8 +410,14 @@ def _described(entry: bytes) -> str:
     return "the first entry of a term"
 
 
-SMALL = [Sessions(ticks=3, keepalives=1, faults=1)]
+SMALL = [
+    Sessions(ticks=3, keepalives=1, faults=1),
+    Sessions(ticks=3, keepalives=1, faults=1, grace_s=GRACE_S),
+]
 LARGE = [
+    Sessions(ticks=3, keepalives=2, faults=1, grace_s=GRACE_S),
+    Sessions(ticks=3, keepalives=1, faults=2, grace_s=GRACE_S),
+    Sessions(ticks=4, keepalives=1, faults=0, prolongs=True, grace_s=GRACE_S),
     Sessions(ticks=3, keepalives=2, faults=1),
     Sessions(ticks=3, keepalives=1, faults=2),
     Sessions(ticks=4, keepalives=1, faults=0, prolongs=True),

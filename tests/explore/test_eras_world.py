@@ -52,3 +52,38 @@ def test_an_era_without_room_for_unseen_revisions_is_found() -> None:
     bug = edited("consensus/engines/sql/eras.py", "revision) + UNSEEN_REVISIONS", "revision) + 1")
     world = Eras(ticks=2, faults=1, changes=1, signs=(0, 0), deaf="a", clock_stands=True)
     assert_found(world, bug, FALLS)
+
+
+LATE_EXPIRY = Eras(ticks=2, faults=0, deaf="a", resumptions=(1, 0))
+KEPT = Eras(ticks=2, faults=1, changes=1, signs=(0, 0), deaf="a", resumptions=(1, 0))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("path", "old", "new", "world"),
+    [
+        pytest.param(
+            "consensus/state/machine.py",
+            " if info.resumption == number)",
+            ")",
+            LATE_EXPIRY,
+            id="an expiry that ignores a resumption",
+        ),
+        pytest.param(
+            "consensus/engines/sql/beats.py",
+            "(beats.get(session.id, 0), session.resumption)",
+            "beats.get(session.id, 0)",
+            LATE_EXPIRY,
+            id="a resumption that is no sign of life",
+        ),
+        pytest.param(
+            "consensus/engines/sql/eras.py",
+            "Step.OPEN if now >= self._seen_at + lifetime_s else Step.WAIT",
+            "Step.OPEN",
+            KEPT,
+            id="sessions that are kept without the wait",
+        ),
+    ],
+)
+def test_a_slip_in_the_resumption_is_found(path: str, old: str, new: str, world: Eras) -> None:
+    assert_found(world, edited(path, old, new), TWO_OWNERS)

@@ -4,6 +4,7 @@ import pytest
 
 from tests.planted.bugs import BUGS
 
+from .clocks import GRACE_S
 from .plants import assert_found, edited
 from .search import explore
 from .sessions_world import SMALL, Sessions
@@ -47,11 +48,18 @@ def test_a_planted_bug_is_found(name: str, world: Sessions) -> None:
         ),
         pytest.param(" / (1.0 + self._drift / 2) -", " -", PLAIN, ACTS, id="too much time to clean up"),
         pytest.param(
-            "        if not self.valid(now):\n            return False\n        if sent_at",
-            "        if sent_at",
+            "        if not self.valid(now):\n            if not resumes",
+            "        if False:\n            if not resumes",
             PLAIN,
             "relied on again",
             id="a late confirmation that counts",
+        ),
+        pytest.param(
+            "if lease is None or session in self._expiring:",
+            "if lease is None:",
+            Sessions(ticks=3, keepalives=1, faults=0, grace_s=GRACE_S),
+            ACTS,
+            id="a resumption while the expiry is under way",
         ),
         pytest.param(
             "= first_sent_at + lifetime_s, lifetime_s",

@@ -203,10 +203,10 @@ def session_counted_from_receipt() -> Planted:
     """A holder counts its session's lifetime from the answer to its keepalive, not from the sending of it."""
     confirmed = HolderSession.confirmed
 
-    def generous(self: HolderSession, token: int, now: float) -> bool:
+    def generous(self: HolderSession, token: int, now: float, **how: bool) -> bool:
         if token in self._in_flight:
             self._in_flight[token] = now, self._lifetime_s
-        return confirmed(self, token, now)
+        return confirmed(self, token, now, **how)
 
     return patch.object(HolderSession, "confirmed", generous)
 
