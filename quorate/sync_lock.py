@@ -37,7 +37,7 @@ class SyncClaim:
         self._lock = lock
         self._holder = holder
         self._claim: Claim | None = None
-        self._session_id = 0
+        self._session_id = self._resumptions = 0
         self._sentry: Sentry | None = None
         self._over = False
         self._successor: Callable[[], Pid | None] = lambda: None
@@ -55,12 +55,13 @@ class SyncClaim:
             raise lost_in_block(self.name, self.fence, self._successor())
 
     def _leased(self) -> bool:
-        return self._session.peek() == self._session_id
+        """Like `Claim.leased`, for any thread. A resumption is counted before it gives a lease, so the count is read last."""
+        return self._session.peek() == self._session_id and self._session.resumptions == self._resumptions
 
     async def _acquire(self, on_lost: Callable[[], object]) -> None:
         self._claim = claim = await self._lock._acquire(self._holder, on_lost)
         self.name, self.fence = claim.name, claim.fence
-        self._session_id = claim.session_id
+        self._session_id, self._resumptions = claim.session_id, claim.resumptions
         self._successor = lambda: claim.successor
         if self._over:
             await self._release(waits=False)

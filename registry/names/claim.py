@@ -2,6 +2,9 @@
 
 The store is the authority over ownership. A claim is what this node can rely on by its own clock, without
 asking the store. A lost claim stays lost; registering the name again gives a new claim with a higher fence.
+
+A session with a grace outlives its lease. A claim does not, because its process was not kept from acting in the gap. The exception is
+a claim that *pauses*: it is invalid during the gap, and its process waits at a gate (`gates.py`).
 """
 
 import asyncio
@@ -13,12 +16,18 @@ from inspect import isawaitable
 from typing import ClassVar
 
 from quorate.consensus import Session
+from quorate.consensus.node_session import NodeSession
 from quorate.core import BackgroundTasks, Pid, ProcessNode
 from quorate.core.supervision.supervisor import note_lost_conflict
 from quorate.registry.errors import ClaimLost
 from quorate.registry.logs import log_about
 
-from .registration import RegistrationRequest, Scope
+from .registration import EXITING, RegistrationRequest, Scope
+
+
+def resumptions_of(session: Session | None) -> int:
+    """While this and the session's id stay, its lease has had no gap. The session of a user's own store never resumes."""
+    return session.resumptions if isinstance(session, NodeSession) else 0
 
 
 class Claim:
@@ -41,7 +50,9 @@ class Claim:
         "key",
         "name",
         "of_block",
+        "pauses",
         "pid",
+        "resumptions",
         "session_id",
         "successor",
     )
@@ -61,6 +72,8 @@ class Claim:
         """The process that has taken the name with `replace=True`, if any."""
         self.of_block = False  # for the registry: it is a lock's, so the name stays until its block has ended
         self.forced = False  # for the registry: an operator has freed the name without that wait
+        self.pauses = False  # for the registry: it outlasts a gap in the lease
+        self.resumptions = resumptions_of(session)  # for the registry: when it was won
         self._session = session
         self._over = False
         self._leaving = False
@@ -72,9 +85,32 @@ class Claim:
         return "available" if self._session is None else "strong"
 
     def valid(self) -> bool:
-        """Whether the process certainly owns the name at this moment. Check this right before each act as the owner."""
+        """Whether the process certainly owns the name at this moment. Check this right before each act as the owner.
+
+        With `on_lost="pause"`, it is False while the node waits for the store, and may become True again.
+        """
+        return not self._over and not self._leaving and self.leased()
+
+    def leased(self) -> bool:
+        """For the registry: whether the lease covers it now, even if it has ended."""
         session = self._session
-        return not self._over and not self._leaving and (session is None or session.id == self.session_id)
+        if not isinstance(session, NodeSession):
+            return session is None or session.id == self.session_id
+        if session.is_alive(self.session_id) is not True:
+            return False
+        return self.pauses or session.resumptions == self.resumptions
+
+    def kept(self) -> bool:
+        """For the registry: whether it is valid, or pauses while the node waits for the store."""
+        if not self.pauses or self._session is None:
+            return self.valid()
+        return not self._over and not self._leaving and self._session.id == self.session_id
+
+    def set_pauses(self, pauses: bool) -> None:
+        """For the registry. Call it only while the claim is `kept`."""
+        if self.pauses:
+            self.resumptions = resumptions_of(self._session)
+        self.pauses = pauses
 
     def check(self) -> None:
         """Raise `ClaimLost` unless the claim is valid."""
@@ -113,7 +149,7 @@ class Claim:
         return True
 
     def __repr__(self) -> str:
-        state = "valid" if self.valid() else "lost"
+        state = "valid" if self.valid() else "paused" if self.kept() else "lost"
         return f"Claim({self.name!r}, {self.pid}, fence={self.fence}, {state})"
 
 
@@ -178,7 +214,7 @@ def report_lost(
 
     if reason.orderly:
         note_lost_conflict(node.kernel, asked.pid)
-    if asked.on_lost == "exit":
+    if asked.on_lost in EXITING:
         node.exit(asked.pid, reason)
     elif isinstance(asked.on_lost, str):
         node.kernel.send(asked.pid, reason)

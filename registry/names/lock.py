@@ -79,7 +79,7 @@ class Lock:
             kernel,
             claim,
             lambda: self._session.valid_for_s() if claim.valid() else 0,
-            lambda: self._session.id == claim.session_id,
+            claim.leased,
             stop_all_tasks=self._stop_all_tasks,
         )
         self._blocks[task] = claim, sentry

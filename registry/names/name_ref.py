@@ -1,7 +1,7 @@
 """References that follow the owner of a name, and the requests that go to the owner's node.
 
 A message goes to the node that has the owner according to this node's copy. That node delivers it only if one of its processes
-has a valid claim to the name. Otherwise it refuses a call, and the caller asks who the owner is now; and it passes a cast on.
+has a valid or paused claim to the name. Otherwise it refuses a call, and the caller asks who the owner is now; and it passes a cast on.
 So an outdated copy costs time, but never reaches a former owner.
 
 A message to the name of a singleton goes to its proxy on this node, which follows it.
@@ -369,7 +369,7 @@ class NameRouter:
         return NoProcess(f"no owner of {_shown(address)} was found, and {why}; nothing happened")
 
     def _owner_here(self, address: Address) -> Pid:
-        """The process of this node that has a valid claim. Raises `NoProcess`."""
+        """The process of this node that has a valid or paused claim. Raises `NoProcess`."""
         claim = self.scopes[address[0]].claim(address[1])
         if claim is None or self.kernel.has_ended(claim.pid):
             raise NoProcess(f"no process of {self.kernel.name} has {_shown(address)}; nothing happened")

@@ -29,7 +29,8 @@ from quorate.registry.records.keys import NAMES, WANTS, decode_name, encode_name
 S_co = TypeVar("S_co", bound=GenServer, covariant=True)
 T = TypeVar("T")
 Scope = Literal["strong", "available"]
-OnLost = Literal["exit", "notify", "regain"] | Callable[[ClaimLost], object]
+OnLost = Literal["exit", "notify", "regain", "pause"] | Callable[[ClaimLost], object]
+EXITING = ("exit", "pause")  # the values of `OnLost` with which a loss ends the process
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,8 +79,8 @@ class RegistrationCall:
         self._backlog = backlog
         self._undos: list[Callable[[], object]] | None = []
         self._cancelled = False
-        # A replacer's first session, and the highest fence that it has seen in that.
-        self.known: tuple[int, int] = 0, 0
+        # A replacer's first session with its count of resumptions, and the highest fence that it has seen in that lease.
+        self.known: tuple[tuple[int, int], int] = (0, 0), 0
 
     def in_progress(self) -> bool:
         return self._undos is not None

@@ -35,6 +35,7 @@ from quorate.consensus import Cached, Store
 from quorate.core import (
     BackgroundTasks,
     Backlog,
+    Cell,
     ConfigError,
     GenServer,
     LinkConfig,
@@ -45,6 +46,7 @@ from quorate.core import (
     slices,
     timeout,
 )
+from quorate.core.processes.proxy import Proxy
 from quorate.core.runtime.signatures import signature
 from quorate.registry.description import NO_SINGLETON, description_of
 from quorate.registry.errors import NameTaken
@@ -209,8 +211,8 @@ class Registry:
         With the store in a database, a node that has just started raises `NameTaken` only after it has seen the owner's node renew
         its session. If that node was killed, the call waits for the end of that session, and gets the name.
 
-        A strong claim is lost when this node loses its session, because it was cut off from the majority, or paused, for some
-        seconds. An available one is lost in a conflict. `on_lost` says what happens then; for a strong name, before any other
+        A strong claim is lost when this node's lease ends, because it was paused, or has not reached the store, for some seconds.
+        An available one is lost in a conflict. `on_lost` says what happens then; for a strong name, before any other
         process can own it:
 
         * `"exit"`: the process gets an exit signal with the reason `ClaimLost`, which its supervisor does not count as a
@@ -219,6 +221,9 @@ class Registry:
         * `"regain"`: the process gets `ClaimLost` as a message, and must stop acting as the owner. When the session is back,
           the process is registered again, and gets `ClaimRegained` with a new claim. If another process owns the name by
           then, it gets an exit signal with `ClaimLost` (and its `owner`).
+        * `"pause"`, for a strong name on a node with `grace_s`: while the node waits for the store, the process handles no message
+          and resumes from no `await`, and the claim is invalid. Then it continues with the same claim. If the session is lost instead,
+          it exits, even if it traps exits. Its tasks, threads and child processes do not wait, except as those of an object do.
         * A function, plain or async: it is called with `ClaimLost`, and the process continues. If it raises, as `"exit"`.
 
         If a node loses tens of thousands of claims at the same time, notifying all processes may take longer.
@@ -295,6 +300,8 @@ class Registry:
         was waiting for end before the release, within `exit_deadline_s`. Whatever else it has started may be shared, as a pool or a
         tunnel is. That goes on, unless `stop_all_tasks` is set.
 
+        A block cannot wait for the store, so the claim ends with the lease even on a node with `grace_s`.
+
         A replacement or the node's stop ends the claim immediately, but frees the name only when the block has ended. A stop
         waits `exit_deadline_s` for that, and then warns.
 
@@ -336,14 +343,18 @@ class Registry:
         merge: Merge | None,
         strict_merge: bool,
     ) -> tuple[Address, RegistrationRequest]:
-        address, pid = self._address(name, scope), local_cell(self._kernel, process).pid
+        address, cell = self._address(name, scope), local_cell(self._kernel, process)
+        if on_lost == "pause":
+            _check_pause(address[0], cell)
+        elif cell.gate is not None and on_lost == "exit" and address[0] == "strong":
+            self._strong.gates.advise_against_exit(cell, term_of(name))
         if address[0] == "strong" and (resolve_conflict is not None or merge is not None):
             raise ConfigError(
                 'resolve_conflict and merge are for scope="available"; a strong name has no conflicts'
             )
         bound = None if merge is None else partial(_merge_into, self._router.ref(address), merge)
         return address, RegistrationRequest(
-            term_of(name), pid, metadata, on_lost, resolve_conflict, bound, strict_merge, call=call
+            term_of(name), cell.pid, metadata, on_lost, resolve_conflict, bound, strict_merge, call=call
         )
 
     async def register_or_get(
@@ -617,7 +628,7 @@ class Registry:
     def named(self, name: object, *, scope: Scope | None = None) -> NameRef[Any]:
         """Return a reference that follows the owner of a name. The name need not have one yet.
 
-        A message is delivered only to a process whose claim is valid at that moment. While there is none, a call waits, and
+        A message is delivered only to a process whose claim is valid, or paused, at that moment. While there is none, a call waits, and
         raises `NoProcess` or `NotConnected` at its timeout; nothing has happened then. If the owner exits, cannot be reached
         or does not reply during the call, it raises an `OutcomeUnknown`. Only `@idempotent` methods are called again then.
 
@@ -809,12 +820,27 @@ def _check_options(
     """Raise `ConfigError` for wrong ones now, because they are first used when a claim is lost, or a partition heals."""
     if strict_merge and merge is None:
         raise ConfigError("strict_merge=True applies to a merge, so pass merge too")
-    if on_lost not in ("exit", "notify", "regain") and not callable(on_lost):
-        raise ConfigError(f"on_lost must be 'exit', 'notify', 'regain' or a function, not {on_lost!r:.100}")
+    if on_lost not in ("exit", "notify", "regain", "pause") and not callable(on_lost):
+        raise ConfigError(
+            f"on_lost must be 'exit', 'notify', 'regain', 'pause' or a function, not {on_lost!r:.100}"
+        )
     if resolve_conflict is not None:
         _check_function("resolve_conflict", resolve_conflict, "name, a, b")
     if merge is not None:
         _check_function("merge", merge, "loser, winner")
+
+
+def _check_pause(scope: Scope, cell: Cell) -> None:
+    if scope != "strong":
+        raise ConfigError(
+            'on_lost="pause" is for strong names, so nothing was registered. An available name needs no store, and stays '
+            "through an outage anyway; leave on_lost out"
+        )
+    if isinstance(cell, Proxy):
+        raise ConfigError(
+            f'on_lost="pause" needs a process that runs code, and {cell.describe()} has none, so nothing was registered. '
+            "The block of a lock cannot wait for the store: do its work in a process, and register that with wait=True"
+        )
 
 
 def _refuse_replace(method: str, options: Mapping[str, object]) -> None:

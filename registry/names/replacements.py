@@ -7,7 +7,7 @@
 So the two nodes need no link, and a request gives no right to a name. Because of the fence, it never affects a later owner.
 
 Until 3, all nodes leave the name to the newest request for a moment. If another process gets it anyway, the replacer
-begins again, unless a newer replacer has overtaken it. In a later session than its first, it leaves new owners alone.
+begins again, unless a newer replacer has overtaken it. After a gap in its node's lease, it leaves new owners alone.
 
 A *release* is such a request without a replacer, so the name goes to its first standby. A lock's name is deleted when its block has
 ended, or immediately if the release is *forced*. Even then, only the owner's node deletes it: no other node can know that the claim
@@ -33,6 +33,7 @@ from quorate.consensus import (
     StoreStopped,
     created_at,
 )
+from quorate.consensus.downtime import RETURN_S
 from quorate.core import (
     BackgroundTasks,
     Backlog,
@@ -50,7 +51,7 @@ from quorate.registry.groups.changes import Watchers
 from quorate.registry.local import local_cell
 from quorate.registry.records.keys import NAMES, REPLACEMENTS
 
-from .claim import Claim
+from .claim import Claim, resumptions_of
 from .registration import Entry, RegistrationRequest, encode_record, fence_of, is_replaceable
 from .removals import Removals
 
@@ -155,7 +156,7 @@ class Replacements:
                     raise NameTaken(asked.term, taken.owner, taken.fence, TOO_OLD) from None
                 if not self._may_replace(asked, taken.fence):
                     late = NoQuorum(
-                        f"this node had lost its session, and {taken.owner} has got the name {asked.term!r} meanwhile. That "
+                        f"this node had lost the store, and {taken.owner} has got the name {asked.term!r} meanwhile. That "
                         "owner may be newer than this call, so it was not replaced"
                     )
                     raise (
@@ -210,9 +211,10 @@ class Replacements:
     def _may_replace(self, asked: RegistrationRequest, fence: int) -> bool:
         """After an outage, a call cannot tell whether an owner that it has not seen before is newer than itself."""
         assert asked.call is not None
-        (first, highest), session = asked.call.known, self._store.session.id
-        if first in (0, session):
-            asked.call.known = session or self._names.last_session, max(highest, fence)
+        (first, highest), session = asked.call.known, self._store.session
+        lease = session.id or self._names.last_session, resumptions_of(session)
+        if not first[0] or (first == lease and session.valid()):
+            asked.call.known = lease, max(highest, fence)
         return fence <= asked.call.known[1]
 
     def _bid(self, key: bytes, asked: RegistrationRequest, timeout_s: float | None) -> _Bid | None:
@@ -303,8 +305,7 @@ class Replacements:
         if item is None or item.create_revision != fence:
             return "gone"
         if wait_s is None:
-            ttl_s = next((one.ttl_s for one in await self._store.sessions() if one.id == item.session), 0.0)
-            wait_s = min(max(2 * ttl_s, RELEASE_S), LONGEST_RELEASE_S)
+            wait_s = min(max(await self._longest_silence_s(item.session), RELEASE_S), LONGEST_RELEASE_S)
         rows = [[key, fence, kernel.pid.serial]]
         value = pack([item.session, kernel.name, kernel.creation, rows, _FORCE if force else _RELEASE])
         request = self._new_request(session, item.session)
@@ -318,6 +319,13 @@ class Replacements:
         finally:
             del self._requests[request.key]
             self._remove(request.key)
+
+    async def _longest_silence_s(self, session: int) -> float:
+        """For how long a session may last without its holder. After an outage, one with a grace gets time to return."""
+        for one in await self._store.sessions():
+            if one.id == session:
+                return 2 * one.ttl_s + (RETURN_S if one.grace_s else 0.0)
+        return 0.0
 
     async def _await_release(self, key: bytes, fence: int, session: int, wait_s: float) -> Release:
         clock = self._kernel.clock

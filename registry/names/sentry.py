@@ -47,7 +47,7 @@ def _reasons(error: BaseException | None, earlier: BaseException | None) -> Iter
 class Sentry:
     """Watches the current task until `end`.
 
-    `left_s` returns how long the claim is expected to last, or 0 if it has ended. `leased` says whether its session is still valid.
+    `left_s` returns how long the claim is expected to last, or 0 if it has ended. `leased` says whether its lease has had no gap.
     """
 
     def __init__(

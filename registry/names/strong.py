@@ -3,6 +3,9 @@
 The store is the authority over names. A node asks only for its own processes, in its session. It removes a name as soon
 as its process is dead, and removes another owner only if that is known to be dead. A live one is asked: see `replacements.py`.
 While a claim is valid, no other process can own the name. Concurrent registrations share a transaction, and so a fence.
+
+A session with a grace may survive a gap in its lease, and its records with it. The claims that do not pause *lapse* then: they are lost,
+and this node removes their records. So does it with a registration that is confirmed during the gap.
 """
 
 import asyncio
@@ -30,6 +33,7 @@ from quorate.consensus import (
     created_at,
     unchanged,
 )
+from quorate.consensus.node_session import NodeSession
 from quorate.consensus.store import WatchesRenewals
 from quorate.core import (
     BackgroundTasks,
@@ -54,7 +58,9 @@ from quorate.registry.records.keys import NAMES, REPLACEMENTS, TICKETS, decode_n
 from quorate.registry.records.txn_groups import TxnGroups
 
 from .claim import Claim, ClaimRegained, Held, report_lost
+from .gates import Gates
 from .lock_index import LockIndex
+from .losses import Losses
 from .origins import Origins, origin_in
 from .registration import (
     Doubt,
@@ -119,11 +125,15 @@ class StrongNames:
         self._session_opened = asyncio.Event()
         self._removals = Removals(store, self._clock, tasks)
         self._backlog = Backlog(self._clock, SLICE)  # of claims that have ended
+        self._losses = Losses(node, store)
+        self.gates = Gates(node.kernel, store.session)
         self._origins = Origins(node)
         self.lock_holds = LockIndex(store, self._clock, NAMES)
         self.lock_waits = LockIndex(store, self._clock, TICKETS)
         self._watch = store.watch(NAMES, self._seen)
-        self._session_watch = store.session.subscribe(self._session_changed)
+        self._session_watches = [store.session.subscribe(self._session_changed)]
+        if isinstance(store.session, NodeSession):
+            self._session_watches.append(store.session.subscribe_pauses(self._pause_changed))
         self._replacements: Replacements | None = None
         self._request_watch = store.watch(
             REPLACEMENTS, lambda events: self._replacing().requests_changed(events)
@@ -383,6 +393,8 @@ class StrongNames:
 
     def _is_given_up(self, key: bytes, fence: int) -> bool:
         """Whether this node is removing a registration, such as that of a cancelled caller."""
+        if (held := self._held.get(key)) is not None:
+            self._check_lease(held)
         if key in self._doubts.by_key:
             self._resolve_doubt(self._store.peek(key).value)
         return self._removals.has(key, fence)
@@ -422,7 +434,10 @@ class StrongNames:
             held.asked, held.in_doubt = asked, False
             if self._kernel.has_ended(claim.pid):
                 raise _exited(asked)
-            if not claim.valid():
+            if claim.kept():
+                self.gates.follow(claim, asked)
+            if not claim.kept():  # also if it has ceased to pause during a gap
+                self._check_lease(held)
                 raise ClaimLost(asked.term, claim.fence)
             held.unreturned = None
             return True
@@ -506,8 +521,9 @@ class StrongNames:
         return [held.claim for held in self._held.values() if held.claim.valid()]
 
     def claim(self, key: bytes) -> Claim | None:
+        """The claim to a name, if it is valid or its process waits at a gate."""
         held = self._held.get(key)
-        return held.claim if held is not None and held.claim.valid() else None
+        return held.claim if held is not None and held.claim.kept() else None
 
     def close(self) -> None:
         """The claims end now; the names disappear with the session."""
@@ -517,7 +533,8 @@ class StrongNames:
         self._ticket_watch.cancel()
         if self._replacements:
             self._replacements.close()
-        self._session_watch.cancel()
+        for watch in self._session_watches:
+            watch.cancel()
         self._owners.clear()
         for held in list(self._held.values()):
             held.claim.end()
@@ -559,28 +576,56 @@ class StrongNames:
         self._doubts.session_ended(session)
         if self._standbys:
             self._standbys.session_ended(session)
-        lost = [held for held in self._held.values() if held.claim.session_id == session]
-        if lost:
-            log.warning(
-                "the session of %s has ended, because the node was paused, busy or cut off. Names that its processes lose: "
-                "%d. Processes that exit because of that: %d",
-                self._node.name,
-                len(lost),
-                len({held.claim.pid for held in lost if held.asked.on_lost == "exit"}),
-            )
-        self._backlog.add(self._lose, lost)
+        self._check_leases()
+
+    def _pause_changed(self, session: int, paused: bool) -> None:
+        self._check_leases()
+        self._regain_soon()
+
+    def _check_leases(self) -> None:
+        self._backlog.add(self._check_lease, self._held.values())
+        self._backlog.add(Losses.report, [self._losses])
+
+    def _check_lease(self, held: Held) -> None:
+        """End a claim whose session has ended, or that has lapsed."""
+        claim = held.claim
+        if self._held.get(claim.key) is not held:
+            return
+        if self._store.session.id != claim.session_id:
+            self._lose(held)
+        elif not (claim.pauses or claim.ended or claim.leased()):
+            reachable("names: a claim lapses while its session lives")
+            self._end(claim, force=False)
+            if not claim.leaving:
+                self._losses.add(held)
+                self._report_lost(claim.key, held)
+
+    def _end(self, claim: Claim, *, force: bool) -> None:
+        """End a claim whose record stays until this node removes it. Without `force`, a lock's goes when its block has ended."""
+        if claim.of_block and not force:
+            claim.end()
+        else:
+            self._give_up(claim.key, claim)
+            self._removals.hurry()
 
     def _lose(self, held: Held) -> None:
-        """The process does not own the name any more. Unless the claim has ended, end it, then notify the process."""
-        if self._forget(held.claim.key, held.claim) and not held.claim.leaving:
-            self._report_lost(held.claim.key, held)
+        """The record has gone, or goes with its session. Unless the claim has ended, end it, then notify the process."""
+        claim = held.claim
+        is_news = not (claim.ended or claim.leaving)
+        if is_news and claim.pauses:
+            self.gates.close(claim)
+        self._forget(claim.key, claim)
+        if is_news:
+            if not claim.leased():
+                self._losses.add(held)
+            self._report_lost(claim.key, held)
 
     def _report_lost(self, key: bytes, held: Held) -> None:
         """Notify the process in the way that it requested."""
         claim = held.claim
         if self._kernel.has_ended(claim.pid) or (held.unreturned is not None and held.unreturned()):
             return
-        if self._store.session.id == claim.session_id:
+        if claim.leased():
             self._log(claim).warning(
                 "the claim of %s to %r with fence %d is lost", claim.pid, claim.name, claim.fence
             )
@@ -631,11 +676,7 @@ class StrongNames:
             reason = ConflictLost(claim.name, fence, successor)
             claim.successor = successor
         claim.forced = force
-        if claim.of_block and not force:
-            claim.end()
-        else:
-            self._give_up(key, claim)
-            self._removals.hurry()
+        self._end(claim, force=force)
         if not self._kernel.has_ended(claim.pid) and not (held.unreturned is not None and held.unreturned()):
             asked = replace(asked, on_lost="exit") if asked.on_lost == "regain" else asked
             report_lost(self._node, self._tasks, asked, reason)
@@ -643,13 +684,13 @@ class StrongNames:
     # Registering lost names again
 
     def _regain_soon(self) -> None:
-        if self._to_regain and self._store.session.id and not self._regaining:
+        if self._to_regain and self._store.session.valid() and not self._regaining:
             self._regaining = True
             self._tasks.start(self._regain_all())
 
     async def _regain_all(self) -> None:
-        """Register the lost names again, a slice at a time, while there is a session."""
-        while self._to_regain and self._store.session.id:
+        """Register the lost names again, a slice at a time, while there is a lease."""
+        while self._to_regain and self._store.session.valid():
             some = list(itertools.islice(self._to_regain.items(), SLICE))
             await asyncio.wait([self._tasks.start(self._regain(key, held)) for key, held in some])
         self._regaining = False
@@ -703,7 +744,7 @@ class StrongNames:
         doubt = self._doubts.settle(item.key, entry.attempt)
         if doubt is None:
             return
-        if doubt.wanted and not self._kernel.has_ended(entry.pid):
+        if doubt.wanted and not self._kernel.has_ended(entry.pid) and self._store.session.valid():
             reachable("names: a registration in doubt has happened")
             self._hold(item.key, doubt.asked, entry.attempt, entry.fence, entry.session)
         else:
@@ -720,6 +761,9 @@ class StrongNames:
             raise _exited(asked)
         if self._store.session.id != session or fence_of(self._store.peek(key).value) != fence:
             raise ClaimLost(asked.term, fence)
+        if not self._store.session.valid():
+            self._removals.add(key, fence, session)
+            raise ClaimLost(asked.term, fence)
         return self._hold(key, asked, attempt, fence, session)
 
     def _hold(self, key: bytes, asked: RegistrationRequest, attempt: int, fence: int, session: int) -> Claim:
@@ -729,6 +773,8 @@ class StrongNames:
         lost = self._to_regain.get(key)
         claim = Claim(asked.term, pid, fence, self._store.session, session, key)
         held = self._held[key] = Held(claim, asked, attempt, unreturned=asked.waits)
+        if asked.on_lost == "pause":
+            self.gates.follow(claim, asked)
         if lost is not None and lost.claim.pid == pid:
             held.unreturned = None
             held.wishes += 1  # the process is told, so no cancellation takes the claim away
@@ -753,6 +799,8 @@ class StrongNames:
             del self._held[key], claims[key]
             if not claims:
                 del self._owners[claim.pid.serial]
+            if claim.pauses:
+                self.gates.remove(claim)
         return claim.end() or was_held
 
     def _give_up(self, key: bytes, claim: Claim) -> None:
@@ -778,7 +826,7 @@ class StrongNames:
     # Sessions
 
     async def _renewal_or_end(self, session: int) -> None:
-        """Wait until it is known whether the holder of a session lives. That takes one lifetime at most."""
+        """Wait until it is known whether the holder of a session lives. That takes one lifetime, or after an outage some more with a grace."""
         while self._awaits_renewal(session):
             await sleep(self._clock, RETRY_S / 4)
 

@@ -258,16 +258,23 @@ MUTANTS = (
     Mutant(
         "a claim valid beyond its session",
         "names/claim.py",
-        " and (session is None or session.id == self.session_id)",
+        " and self.leased()",
         "",
         first="names/test_registry.py::test_a_claim_is_invalid_by_the_clock_alone_when_a_paused_node_wakes",
     ),
     Mutant(
         "a claim valid while its name is given up",
         "names/claim.py",
-        "not self._over and not self._leaving and",
-        "not self._over and",
+        "not self._leaving and self.leased()",
+        "self.leased()",
         first="names/test_registry.py::test_a_claim_is_invalid_while_it_is_being_given_up",
+    ),
+    Mutant(
+        "a claim valid again after a gap in the lease",
+        "names/claim.py",
+        "self.pauses or session.resumptions == self.resumptions",
+        "True",
+        first="names/test_grace.py::test_a_claim_is_invalid_after_a_resumption_before_its_loss_is_reported",
     ),
     Mutant(
         "a name registered although it is taken",

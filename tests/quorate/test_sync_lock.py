@@ -5,6 +5,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import Context, copy_context
@@ -620,3 +621,20 @@ def test_an_interrupt_after_any_step_of_a_call_hangs_no_later_call(patient):
         assert patient.run(asyncio.sleep(0, "served")) == "served"
         if next(steps) <= chosen:
             break
+
+
+def test_a_thread_does_not_get_its_lock_back_when_the_session_resumes():
+    async def stall(claim):
+        while claim.valid():
+            time.sleep(0.01)  # noqa: ASYNC251 -- the node must not renew its lease
+
+    with quorate.start(store="memory", preset="local", cookie="only-for-this-test", grace_s=30) as cluster:
+        cluster.ready()
+        with pytest.raises(quorate.ClaimLost), cluster.lock("x") as claim:
+            cluster.run(stall(claim))
+            cluster.ready()
+            assert not claim.valid()
+            with ThreadPoolExecutor(1) as other, pytest.raises(quorate.NameTaken):
+                other.submit(cluster.lock("x", wait_s=0).__enter__).result()
+        with cluster.lock("x") as later:
+            assert later.fence > claim.fence and cluster.node.store.session.losses == 0

@@ -569,7 +569,8 @@ def test_what_should_happen_to_a_process_that_loses_its_name_must_be_known() -> 
         async with Names() as names:
             wrong: Any = "Exit"
             with pytest.raises(
-                ConfigError, match="on_lost must be 'exit', 'notify', 'regain' or a function, not 'Exit'"
+                ConfigError,
+                match="on_lost must be 'exit', 'notify', 'regain', 'pause' or a function, not 'Exit'",
             ):
                 await names["a"].register("x", names.sleeper("a"), on_lost=wrong)
             assert await names["a"].whereis("x") is None
@@ -641,10 +642,8 @@ def test_the_log_says_how_many_names_and_processes_a_lost_session_costs(
             names.cut_off("c")
             await names.clock.pass_time(TIMING.session_ttl_s)
             (line,) = [text for text in caplog.messages if "lose" in text]
-            assert line == (
-                f"the session of {names.nodes['c'].name} has ended, because the node was paused, busy or cut off. "
-                "Names that its processes lose: 4. Processes that exit because of that: 2"
-            )
+            assert line.startswith(f"the lease of {names.nodes['c'].name} has ended, because ")
+            assert "Names that its processes lose: 4. Processes that exit because of that: 2. " in line
 
     run(main())
 

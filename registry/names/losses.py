@@ -1,0 +1,44 @@
+"""One warning for all the claims that a node loses with its lease."""
+
+import logging
+
+from quorate.consensus import Store
+from quorate.core import Pid, ProcessNode
+
+from .claim import Held
+from .registration import EXITING
+
+log = logging.getLogger("quorate.registry")
+
+CURE = (
+    '. To keep a name through an outage of the store, register it with on_lost="pause" on a node with grace_s'
+)
+
+
+class Losses:
+    """Counts lost claims until `report`."""
+
+    def __init__(self, node: ProcessNode, store: Store) -> None:
+        self._node = node
+        self._store = store
+        self._names = 0
+        self._exiting: set[Pid] = set()
+        self._could_pause = False
+
+    def add(self, held: Held) -> None:
+        self._names += 1
+        if held.asked.on_lost in EXITING:
+            self._exiting.add(held.claim.pid)
+        self._could_pause |= not held.claim.of_block and held.asked.on_lost != "pause"
+
+    def report(self) -> None:
+        if self._names:
+            log.warning(
+                "the lease of %s has ended, because %s. Names that its processes lose: %d. Processes that exit because of that: %d%s",
+                self._node.name,
+                "the store has not renewed it in time",
+                self._names,
+                len(self._exiting),
+                CURE if self._could_pause else "",
+            )
+        self._names, self._exiting, self._could_pause = 0, set(), False
