@@ -25,6 +25,7 @@ from quorate.registry.routing.transport import SingletonTransport
 from .choice import PlacementInput
 from .exclusions import Exclusions, while_held_back
 from .placement import Assign, Planner
+from .returns import Returns
 
 log = logging.getLogger("quorate.registry")
 
@@ -114,6 +115,7 @@ class Controller:
         self._planner = Planner(self._to_plan, max_moves=max_moves, settle_s=settle_s)
         self._exclusions = Exclusions()
         self._takeovers = Takeovers(self._applies)
+        self._returns = Returns(settle_s)
         self._behind = True  # the planner has missed changes, because this node did not lead
         self._running = False
         self._groups = TxnGroups(store, self._clock)
@@ -156,9 +158,25 @@ class Controller:
             self.changed(name)
 
     def members_changed(self) -> None:
-        """A node joined or left, or its member record changed; or another node leads the store now."""
+        """A node joined or left, or its member record changed."""
+        self._returns.stirred(self._clock.monotonic())
+        self.leader_changed()
+
+    def leader_changed(self) -> None:
         self._behind = True
         self._run_soon()
+
+    def moved(self) -> None:
+        """A shard was handed over."""
+        self._returns.stirred(self._clock.monotonic())
+
+    def lease_changed(self, *, is_valid: bool) -> None:
+        """This node's own lease has ended, or it has one again."""
+        now = self._clock.monotonic()
+        if is_valid:
+            self._returns.lease_began(now)
+        else:
+            self._returns.lease_ended(self._directory.members, now, is_lost=not self._store.session.id)
 
     def tick(self) -> None:
         """Called twice a second: retry what the store did not take, and continue with moves that had to wait."""
@@ -225,10 +243,14 @@ class Controller:
                 while len(self._writing) >= WRITING or self._directory.far_behind:
                     await sleep(self._clock, PAUSE_S)
                 now = self._clock.monotonic()
+                if self._returns.awaits_any(self._directory.members, now):
+                    reachable("placement: the leader waits for the former owners")
+                    return  # until a member joins, or the next tick
                 if self._behind:
                     self._behind = False
                     self._takeovers.clear()
                     self._planner.members_changed(self._directory.members, self._directory.wants, now)
+                    self._limit_review(now)
                     for name in self._directory.places.keys() - self._directory.wants.keys():
                         self._clear_if_removed(name)
                 actions = self._planner.next(now)
@@ -242,6 +264,12 @@ class Controller:
                     return
         finally:
             self._running = False
+
+    def _limit_review(self, now: float) -> None:
+        """Callers do not wait for former owners, so partitions may have gathered on the first node that had a new session."""
+        if self._returns.is_as_before(self._directory.members, now):
+            lost = self._returns.has_lost_session
+            self._planner.review_only(filter(is_partition, self._directory.wants) if lost else ())
 
     def _may_wait(self, name: bytes) -> bool:
         return self._directory.is_orphan(name) and is_on_demand(name, self._directory.wants[name])

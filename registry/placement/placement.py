@@ -135,6 +135,10 @@ class Planner:
         self._uncounted, self._unbalanced = names, names.copy()
         self._rest = [*self._queued, *self._moves]  # some may not be wanted any more
 
+    def review_only(self, names: Iterable[bytes]) -> None:
+        """The last change of the members cannot have unbalanced any other singletons."""
+        self._unbalanced = list(names)
+
     def changed(self, name: bytes) -> None:
         """The spec, the assignment or the owner of a singleton has changed, or an assignment was not written."""
         self._due[name] = None
