@@ -1,6 +1,6 @@
 """Says why names and singletons are unavailable on a node, logs it if that lasts, and waits until they are available.
 
-An `Outage` only observes the node's session with the store.
+An `Outage` only observes the node's session with the store. With a grace, it logs when the node begins to wait, and how that ends.
 """
 
 import asyncio
@@ -9,17 +9,20 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Protocol, runtime_checkable
 
-from quorate.consensus import Session, Store
+from quorate.consensus import Store
 from quorate.consensus.engines.kinds import is_member, is_replica
 from quorate.consensus.engines.sql.port import DatabaseProblem
 from quorate.consensus.engines.sql.store import SqlStore
+from quorate.consensus.node_session import NodeSession
 from quorate.core import Clock, CookieMismatch, LinkError, NameInUse, Timer, TLSMismatch, timeout
+from quorate.registry.grace import subscribe_pauses, why_lost
 
 log = logging.getLogger("quorate.node")
 
 LOOK_S = 1.0
 DATABASE_LOOK_S = 0.1  # for a lasting problem, while a caller waits
 PATIENCE = 5  # looks with the same reason before it is logged; a paused node, which soon recovers, makes none
+STALL_S = 1.0  # a loop that stood for this long may be why a lease has ended
 
 MAJORITY_LOST = ". If a majority is lost for good, see `quorate recover --help`"
 
@@ -94,10 +97,11 @@ def lasting_problem(store: Store) -> DatabaseProblem | None:
 
 
 async def until_available(store: Store, clock: Clock, why_never: Callable[[], Exception | None]) -> None:
-    """Wait until the session is open. Meanwhile, keep asking `why_never` for an error, and raise it."""
+    """Wait until the session is open, or has resumed. Meanwhile, keep asking `why_never` for an error, and raise it."""
     session, look_s = store.session, DATABASE_LOOK_S if isinstance(store, SqlStore) else LOOK_S
     changed = asyncio.Event()
     watch = session.subscribe(lambda session, opened: changed.set())
+    pauses = subscribe_pauses(session, lambda session, paused: changed.set())
     try:
         while not session.valid():
             if (error := why_never()) is not None:
@@ -108,12 +112,19 @@ async def until_available(store: Store, clock: Clock, why_never: Callable[[], Ex
                     await changed.wait()
     finally:
         watch.cancel()
+        pauses.cancel()
 
 
 class Outage:
     """Observes a session until `stop`. `why()` returns what is missing now, as text for the log."""
 
-    def __init__(self, node: str, clock: Clock, session: Session, why: Callable[[], str]) -> None:
+    def __init__(
+        self, node: str, clock: Clock, store: Store, why: Callable[[], str], loop_delay_s: Callable[[], float]
+    ) -> None:
+        session = store.session
+        self._store = store
+        self._loop_delay_s = loop_delay_s
+        self._waits_since: float | None = None  # the end of the lease, while the node waits for the store
         self._node = node
         self._clock = clock
         self._why = why
@@ -124,18 +135,46 @@ class Outage:
         self._told = ""  # the last reason that was logged
         self._timer: Timer | None = None
         self._watch = session.subscribe(self._changed)
+        self._pauses = subscribe_pauses(session, self._pause_changed)
         if not session.valid():
             self._look_later()
 
     def stop(self) -> None:
         """Stop observing and logging."""
         self._watch.cancel()
+        self._pauses.cancel()
         self._rest()
+        self._end_wait("and stops")
+
+    def _pause_changed(self, session: int, paused: bool) -> None:
+        own = self._store.session
+        assert isinstance(own, NodeSession)
+        if not paused:
+            self._end_wait("and has resumed its session. Its objects continue")
+            return
+        self._waits_since = self._clock.monotonic() - (own.waited_s() or 0.0)
+        log.warning(
+            "%s waits for the store, with a grace of %g s, and so do its objects. Its lease has ended: %s",
+            self._node,
+            own.grace_s,
+            self._stall() or self._why(),
+        )
+
+    def _stall(self) -> str:
+        delay_s = self._loop_delay_s()
+        return f"the event loop of this node did not run for {delay_s:.1f} s" if delay_s >= STALL_S else ""
+
+    def _end_wait(self, how: str) -> None:
+        if self._waits_since is not None:
+            waited_s, self._waits_since = self._clock.monotonic() - self._waits_since, None
+            log.warning("%s has waited %.1f s for the store, %s", self._node, waited_s, how)
 
     def _changed(self, session: int, opened: bool) -> None:
         self._rest()
         now = self._clock.monotonic()
         if not opened:
+            if self._waits_since is not None:
+                self._end_wait(f"and has lost its session: {why_lost(self._store, session, self._stall())}")
             self._since, self._looks = now, 0
             self._look_later()
             return

@@ -107,7 +107,8 @@ class Runners:
 
     def backend(self, settings: Mapping[str, Any]) -> "SimBackend":
         """Return the back end for a node with these arguments."""
-        return SimBackend(self, {key: value for key, value in settings.items() if key not in _OF_THE_PLACE})
+        dropped = {*_OF_THE_PLACE, "grace_s", "lossless_store"}  # a runner's work ends with its lease
+        return SimBackend(self, {key: value for key, value in settings.items() if key not in dropped})
 
     def happened(self, event: SimEvent) -> None:
         if not self._sim.running(event.node):

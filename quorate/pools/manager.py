@@ -87,15 +87,9 @@ class Manager(Singleton[Any]):
     async def take_over(self, state: Sequence[Any] | None) -> None:
         node, pool = self.node, self._quorate_pool
         self._send_away()
-        names = await self._names_of_database()
+        await self._find_origin()
         token = node.runtime.entropy.token
-        eras: tuple[int, ...] = node._seen_eras() or (0,)
-        self._origin = (
-            node.store.cluster_id if isinstance(node.store, StoreClient) else b"",
-            eras[-1],
-            names,
-        )
-        if state is not None and not self._is_own(state, eras):
+        if state is not None and not self._is_own(state, self._eras()):
             if state[2]:
                 current_log(LOGGER).warning(
                     "the store was restarted, restored or copied, so the pool %r leaves the runners of the group %s alone. "
@@ -118,6 +112,13 @@ class Manager(Singleton[Any]):
         self._timer: Timer | None = None
         self._due = math.inf
         self.process.monitor_nodes(True)
+
+    def _eras(self) -> tuple[int, ...]:
+        return self.node._seen_eras() or (0,)
+
+    async def _find_origin(self) -> None:
+        store, names = self.node.store, await self._names_of_database()
+        self._origin = (store.cluster_id if isinstance(store, StoreClient) else b"", self._eras()[-1], names)
 
     async def _names_of_database(self) -> list[bytes]:
         database = capabilities_of(self.node.store).database
@@ -313,6 +314,8 @@ class Manager(Singleton[Any]):
 
     async def _save(self, records: Sequence[Record]) -> None:
         while True:
+            if self._origin[1] != self._eras()[-1]:  # the session has outlasted a restart of the database
+                await self._find_origin()
             try:
                 await self.checkpoint([FORMAT, self._group, [list(one) for one in records], *self._origin])
             except StoreError:

@@ -71,7 +71,7 @@ def main(parent: int) -> None:
 
 
 async def testify(clock: Clock, database: LogDatabase, testimony: DatabaseTestimony) -> None:
-    """Close the session, and then the database. If the era is over, the next one ends the session."""
+    """Close the session, and then the database. If the era is over, the session ends with it, or expires."""
     mark, batch = batch_of([encode(CloseSession(testimony.session))])
     why = "the database did not answer"
     try:

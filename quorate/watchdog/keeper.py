@@ -11,6 +11,7 @@ from quorate.consensus.engines.sql.store import SqlStore
 from quorate.core import TLS, Clock, ConfigError, Runtime, Timer, sleep
 from quorate.core.authentication.cookie import Keys
 from quorate.core.runtime.watchdog_process import EXIT_S, WatchdogProcess, can_be_watched, ends_its_container
+from quorate.registry.grace import subscribe_pauses
 
 from . import database, testimony
 from .database import DatabaseTestimony
@@ -89,6 +90,7 @@ class WatchdogKeeper:
         self._starts = 0
         self._timer: Timer | None = None
         self._subscription = store.session.subscribe(lambda session, opened: self._tell())
+        self._pauses = subscribe_pauses(store.session, lambda session, paused: self._tell())  # for a new era
         if ends_its_container():
             log.warning(
                 "the watchdog of %s cannot help if the node's death ends process 1, and with it the whole container, as is likely here. "
@@ -100,6 +102,7 @@ class WatchdogKeeper:
     async def close(self) -> None:
         """End the watchdog. It does not testify."""
         self._subscription.cancel()
+        self._pauses.cancel()
         if self._timer is not None:
             self._timer.cancel()
         process, self._process = self._process, None

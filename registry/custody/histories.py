@@ -42,7 +42,7 @@ class Histories:
         self._is_here = is_here
         self._store = site.store
         self._members = site.directory.members
-        self._session_since = inf
+        self._lease_since = inf
         self._sessions: asyncio.Task[set[str] | None] | None = None
         self._watched: dict[str, int] = {}  # nodes that may have states, each with its last `nothing_before`
         self._has_news = False
@@ -125,15 +125,15 @@ class Histories:
 
     # Nodes
 
-    def session_changed(self, *, opened: bool) -> None:
-        self._session_since = self._site.now() if opened else inf
+    def lease_changed(self, *, is_valid: bool) -> None:
+        self._lease_since = self._site.now() if is_valid else inf
 
     def away_s(self, node: str) -> float:
-        """For how long a node has been no member. Only this node's present session counts, so an outage of the store does not."""
+        """For how long a node has been no member. Only this node's present lease counts, so an outage of the store does not."""
         if node in self._members:
             return 0.0
         left_at = self._site.directory.left_at.get(node, -inf)
-        return max(0.0, self._site.now() - max(self._session_since, left_at))
+        return max(0.0, self._site.now() - max(self._lease_since, left_at))
 
     def found_dead(self, host: Pid) -> None:
         """This host has no session, and nothing listens at its address."""

@@ -6,6 +6,7 @@ from contextlib import suppress
 from typing import Any
 
 from quorate.core import Backoff, Pid, timeout
+from quorate.registry.grace import in_jeopardy, jeopardy_over, resumptions
 from quorate.registry.logs import log_about
 from quorate.registry.records.keys import decode_name, noun_of
 from quorate.registry.records.singleton_records import Missing
@@ -37,7 +38,7 @@ class Inquiry:
         async def ask(node: str) -> ParkedStateOffer | None:
             with suppress(TimeoutError):  # a node that does not reply is not asked for older states either
                 for one in wanted:
-                    offer = await self._ask(one) if one.node == node else None
+                    offer = await self._ask_with_lease(one) if one.node == node else None
                     if offer is not None and usable(offer, one):
                         return offer
             return None
@@ -65,6 +66,28 @@ class Inquiry:
     def _refuses(self, host: Pid) -> bool:
         problem = self._site.node.lowlevel.link_problem(host.node)
         return problem is not None and problem.refused
+
+    async def _ask_with_lease(self, missing: Missing) -> ParkedStateOffer | None:
+        """A node may have been silent because of an outage. The shard cannot start during that, so ask again afterwards."""
+        session = self._site.store.session
+        while True:
+            before = resumptions(session)
+            try:
+                offer = await self._ask(missing)
+            except TimeoutError:
+                if not in_jeopardy(session) and resumptions(session) == before:
+                    self._report_silent(missing)
+                    raise
+            else:
+                if offer is not None or not in_jeopardy(session):
+                    return offer
+            await jeopardy_over(session)
+
+    def _report_silent(self, missing: Missing) -> None:
+        lease = self._lease
+        text = f"the {noun_of(lease.name)} %r starts without the state that it may have left on %s (fence %d), because that node does not respond"
+        term = decode_name(lease.name)
+        log_about(self._site.node, term, lease.fence).warning(text, term, missing.node, missing.fence)
 
     async def _ask(self, missing: Missing) -> ParkedStateOffer | None:
         """Return what an earlier owner left on its node; None if that is nothing, or if the node is dead.
@@ -103,7 +126,4 @@ class Inquiry:
                     await asyncio.wait(awaited, return_when=asyncio.FIRST_COMPLETED)
             if answer.done():
                 return answer.result()
-        text = f"the {noun_of(lease.name)} %r starts without the state that it may have left on %s (fence %d), because that node does not respond"
-        term = decode_name(lease.name)
-        log_about(site.node, term, lease.fence).warning(text, term, node, missing.fence)
         raise TimeoutError

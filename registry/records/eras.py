@@ -14,7 +14,7 @@ class SeenEras:
         self._seen: tuple[int, ...] = ()
 
     def __call__(self) -> tuple[int, ...]:
-        """The present one is last. Call this at least once in each session."""
+        """The present one is last. Call this whenever a session opens or resumes."""
         if (era := self._present()) not in (0, *self._seen):
             self._seen = (*self._seen, era)[-KEPT_ERAS:]
         return self._seen

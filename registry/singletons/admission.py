@@ -1,7 +1,8 @@
 """Decides whether a node may be a member: its name must be free, and its settings those of the running members.
 
 The record of a killed node lasts as long as its session. So a node waits while a *rival* stands against it, and is refused only
-when that has outlived its session's lifetime, which shows that it runs. After all nodes have stopped, the settings can change.
+when that has outlived its session's lifetime, and the time that a grace adds after an outage, which shows that it runs.
+After all nodes have stopped, the settings can change.
 
 A member that is too old is a rival of every node that starts, also of a client, unless the running members have barred it (`old_nodes.py`).
 
@@ -16,6 +17,7 @@ from math import inf
 from typing import NamedTuple
 
 from quorate.consensus import StoreError, Timing
+from quorate.consensus.downtime import RETURN_S
 from quorate.consensus.store import BUSY_TTL_S
 from quorate.core import (
     ConfigError,
@@ -27,6 +29,7 @@ from quorate.core import (
     timeout,
 )
 from quorate.registry.description import description_of
+from quorate.registry.grace import resumptions
 from quorate.registry.records.capabilities import TOO_OLD
 from quorate.registry.records.keys import MEMBERS
 from quorate.registry.records.members import Member, decode_member, member_key
@@ -129,7 +132,8 @@ class Admission:
 
     async def _check(self) -> None:
         began_at, session = self._clock.monotonic(), self._store.session.id
-        lifetimes = {one.id: max(one.ttl_s, BUSY_TTL_S) for one in await self._store.sessions()}
+        sessions = {one.id: one for one in await self._store.sessions()}
+        lifetimes = {one.id: max(one.ttl_s, BUSY_TTL_S) for one in sessions.values()}
         if session not in lifetimes:
             return
         is_listed = self._store.peek(self._key).value is not None
@@ -140,7 +144,9 @@ class Admission:
         difference = "" if obstacle else await self._difference()
         obstacle = obstacle or self._other_states(others, difference)
         if obstacle is not None:
-            self._wait_for(obstacle, lifetimes[obstacle.rival.session], began_at)
+            rival = sessions[obstacle.rival.session]
+            excused_s = RETURN_S if rival.grace_s else 0.0
+            self._wait_for(obstacle, LIFETIMES * lifetimes[rival.id] + excused_s, began_at)
             return
         self._may_join, self._watched = True, (None, inf)
         # Two first nodes do not see each other, so each looks again when it has its record.
@@ -218,18 +224,19 @@ class Admission:
                 return Obstacle(one, ConfigError(text))
         return None
 
-    def _wait_for(self, obstacle: Obstacle, lifetime_s: float, began_at: float) -> None:
+    def _wait_for(self, obstacle: Obstacle, patience_s: float, began_at: float) -> None:
         (rival, error), status = obstacle, self._store.status()
         self.why_not = str(error)
         watched = (
             rival.session,
             status.session,
+            resumptions(self._store.session),
             status.leader,
             status.term,
         )  # a new leader renews all sessions
         if watched != self._watched[0]:
             self._watched = watched, self._clock.monotonic()
-        elif began_at >= self._watched[1] + LIFETIMES * lifetime_s:
+        elif began_at >= self._watched[1] + patience_s:
             self._tell(self.why_not)
             if not rival.stopping and not (self.passed and isinstance(error, NameInUse)):
                 self.is_refused = True

@@ -32,6 +32,9 @@ class DroppedJobs:
                 pending.cancel()
 
     def _members_changed(self, _: Sequence[Event]) -> None:
+        self.look_later()
+
+    def look_later(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
         self._timer = self._site.clock.call_later(SETTLE_S, self._look)

@@ -17,11 +17,16 @@ NOTICED_S = 20.0  # at most, from a death until the end of its session
 
 
 class Holds:
-    """All methods are about a shard without an owner."""
+    """A `name` is that of a shard without an owner."""
 
     def __init__(self, site: Site, histories: Histories) -> None:
         self._site = site
         self._histories = histories
+        self._resumed_at = 0  # a revision
+
+    def resumed(self) -> None:
+        """This node's session has resumed."""
+        self._resumed_at = self._site.store.status().revision
 
     def at_takeover(self, name: bytes) -> Row:
         """What an ownership that begins now notes in the history."""
@@ -71,9 +76,10 @@ class Holds:
         return member is not None and 0 < member.since <= death.fence
 
     def _was_outage(self, death: Death) -> bool:
-        """Whether this node has lost a session too, without a restart, since that ownership began."""
+        """Whether this node has lost its lease too, without a restart, since that ownership began."""
         site = self._site
-        return death.fence < site.store.session.id and self._has_survived(Death(site.node.name, death.fence))
+        is_earlier = death.fence < site.store.session.id or death.fence <= self._resumed_at
+        return is_earlier and self._has_survived(Death(site.node.name, death.fence))
 
     def _is_resumed(self, name: bytes) -> bool:
         history = self._histories.stored(name)

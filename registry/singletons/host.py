@@ -10,6 +10,7 @@ from typing import Any
 from quorate.core import Backlog, Pid, ProcessControl
 from quorate.registry.custody.keeper import Keeper
 from quorate.registry.description import description_of
+from quorate.registry.grace import stop_waiting
 from quorate.registry.partitions.partition_machine import PartitionMachine
 from quorate.registry.partitions.releases import Releases
 from quorate.registry.placement.departures import Departures
@@ -165,7 +166,7 @@ class Host:
     def session_changed(self, session: int, opened: bool) -> None:
         """This node has a session, or has lost it. In that case the gates are closed already, so this is not urgent."""
         self._session = session if opened else 0
-        self.keeper.histories.session_changed(opened=opened)
+        self.keeper.histories.lease_changed(is_valid=opened)
         self._for_all(ShardOwner.session_opened if opened else ShardOwner.session_lost, session)
         if not opened:
             self._return_all_waiting()
@@ -202,6 +203,12 @@ class Host:
             if (owner := self.owners.get(name)) is not None and owner.machine.session != self._session:
                 # A new owner waits for the state, so this one does not wait for its turn.
                 owner.session_lost(owner.machine.session)
+            if (
+                owner is not None
+                and owner.machine.phase is Phase.RUNNING
+                and owner.machine.fence == item.fence
+            ):
+                stop_waiting(self.site.store)  # the shard has a later owner, which waits for its state
             keeper.asked(name, item)
         elif isinstance(item, ParkedStateRefused):
             keeper.refused(name, item.fence, item.error)

@@ -53,7 +53,7 @@ class LossWatch:
             return
         oldest = min((one.session for one in site.directory.members.values() if one.has_states), default=None)
         audits = oldest == site.store.session.id and not site.stores.homes.layout().moves
-        self._audit_only(tenancy if audits else None)
+        self._audit_only(tenancy if audits and site.store.session.valid() else None)
         self._round_at = inf
         site.task(self._round())
 

@@ -178,7 +178,7 @@ class MemberRecord:
                 and self._host.keeper.has_nothing_from_before(session)
             )
             self._nothing_before = max(self._nothing_before, session if emptied else self.first_session)
-        if not session:
+        if not self._site.store.session.valid():
             return
         directory = self._site.directory
         if directory.up_to_date:

@@ -110,7 +110,9 @@ class OldNodes:
     def _report_clients(self, sessions: list[SessionInfo]) -> None:
         """A suspect may be a slow node, so it is reported only when it has ended, or has outlived a lifetime of its session."""
         now, hosts, alive = self._clock.monotonic(), self._directory.hosts, {one.id for one in sessions}
-        unknown = [one for one in sessions if not (one.holder in hosts or self._is_known(one.holder))]
+        # A session with a grace is of a newer release, and may outlive its lifetime.
+        plain = [one for one in sessions if not one.grace_s]
+        unknown = [one for one in plain if not (one.holder in hosts or self._is_known(one.holder))]
         since = self._unknown = {one.id: self._unknown.get(one.id, now) for one in unknown}
         for one in self._suspects:
             if one.id not in alive or now - since.get(one.id, now) > one.ttl_s + 2 * BRIEF_S:

@@ -19,6 +19,7 @@ from quorate.registry.custody.unlisted import offer_unlisted
 from quorate.registry.description import description_of
 from quorate.registry.entities.catalog import Catalog
 from quorate.registry.errors import RegistryError
+from quorate.registry.grace import subscribe_pauses, why_lost
 from quorate.registry.logs import log_about
 from quorate.registry.names.registration import Name
 from quorate.registry.objects.singleton import Singleton
@@ -140,7 +141,8 @@ class Parts:
             settle_s=settle_s,
         )
         self._session_watch = store.session.subscribe(self._session_changed)
-        self._leader_watch = store.subscribe_leader(lambda leader: self.controller.members_changed())
+        self._pause_watch = subscribe_pauses(store.session, self._pause_changed)
+        self._leader_watch = store.subscribe_leader(lambda leader: self.controller.leader_changed())
         self._tick_timer: Timer | None = None
         self._due = self._clock.monotonic()  # when the next tick is due
         self._late_s = deque([0.0], maxlen=20)  # how late the last ones were
@@ -170,6 +172,7 @@ class Parts:
         if self._tick_timer is not None:
             self._tick_timer.cancel()
         self._session_watch.cancel()
+        self._pause_watch.cancel()
         self._leader_watch.cancel()
         self.directory.close()
         self._renames.close()
@@ -264,6 +267,8 @@ class Parts:
             self.transport.submit(self.host.owner_changed, name, own, revision)
         if name in self.router.proxies:
             self.transport.submit(self.router.owner_changed, name, own, revision)
+        if own is not None and own.after:
+            self.controller.moved()
         self.controller.changed(name)
 
     def failure_changed(self, name: bytes) -> None:
@@ -278,7 +283,8 @@ class Parts:
 
     def _session_changed(self, session: int, opened: bool) -> None:
         if not opened and (self.host.shards or pace_of(self._clock).overload()):
-            self._report_lost()
+            self._report_lost(session)
+        self.controller.lease_changed(is_valid=opened)
         if not opened and self.host.shards:
             self.record.clear_up()
         if opened and not self.record.first_session:
@@ -293,29 +299,36 @@ class Parts:
             self._renames.look(self._clock.monotonic(), records=self._declares)
             self.transport.submit(self.record.write)
 
-    def _report_lost(self) -> None:
+    def _pause_changed(self, session: int, paused: bool) -> None:
+        self.controller.lease_changed(is_valid=not paused)
+        self.host.keeper.histories.lease_changed(is_valid=not paused)
+        if not paused:
+            self.host.holds.resumed()
+            self._dropped_jobs.look_later()
+
+    def _report_lost(self, session: int) -> None:
         """Log that the session is lost, and whether that is because this node's event loop did not run."""
         now = self._clock.monotonic()
         stood_s = max(now - self._due, self._late_s[-1])
-        why, stack = "this node could not renew its session in time", None
+        stall, stack = "", None
         overload = pace_of(self._clock).overload()
         if overload or stood_s >= STOOD_S:
             stack = self._node.kernel.scheduler.monitor.stack_since(now - stood_s - TICK_S)
             if stack is not None and "_session_changed" in stack:
                 stack = None  # the stack was taken only now
-            why = f"the event loop of this node did not run for {stood_s:.1f} s"
+            stall = f"the event loop of this node did not run for {stood_s:.1f} s"
             if overload:
-                why = (
+                stall = (
                     f"{overload}, so a renewal took longer than the session lasts. Move blocking work to `asyncio.to_thread`, "
                     'or give all nodes longer sessions with preset="wan"'
-                ) + (". The loop was last seen in" if stack else "")
-            else:
-                why += ", and was last seen in" if stack else ". Its process was paused, or got no CPU time"
+                )
+            elif not stack:
+                stall += ". Its process was paused, or got no CPU time"
         log.warning(
             "the session of %s has ended, so its singletons stop, and may start on other nodes: %s"
-            + ("\n%s" if stack else "%s"),  # only a format string can allow line breaks
+            + (". The loop was last seen in\n%s" if stack else "%s"),  # only a format may break lines
             self._node.name,
-            why,
+            why_lost(self._store, session, stall),
             stack or "",
         )
 

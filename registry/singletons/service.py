@@ -24,6 +24,7 @@ from quorate.core import (
 from quorate.registry.description import description_of
 from quorate.registry.entities.coverage import CONCURRENCY, PATIENCE_S
 from quorate.registry.errors import NotASingleton, SingletonError
+from quorate.registry.grace import end_grace
 from quorate.registry.names.registration import Name, term_of
 from quorate.registry.objects.functions import blocking_function
 from quorate.registry.objects.singleton import Singleton, check_singleton, state_types
@@ -523,6 +524,7 @@ class Singletons:
         Other nodes that stop need a majority of the voters to save their states. If too few voters would remain for that, a
         voter waits for those nodes until the deadline.
         """
+        end_grace(self._host.site.store)
         waited_s = await self._router.demand.sent(deadline_s / 4)
         self._record.drained = True
         self._record.changed()
@@ -538,4 +540,5 @@ class Singletons:
 
         Without `limit_s`, this waits as long as singletons keep stopping, because there may be any number of them.
         """
+        end_grace(self._host.site.store)
         await give_up(self._host, limit_s)

@@ -305,6 +305,10 @@ class StoreClient(ABC):
         """See `SessionKeeper`."""
         self._keeper.end_grace()
 
+    def session_ended(self, session: int) -> None:
+        """Another node has shown that this node's session has ended."""
+        self._keeper.refused(session)
+
     def _forked(self) -> None:
         if self._witness is not None:
             self._keeper.session.forked(self._witness.locks.has_parent_ended)

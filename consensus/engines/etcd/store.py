@@ -301,9 +301,17 @@ class EtcdStore:
         """Let nobody prove this node's death, so that its session has to expire. Call it in the turn that has made the store."""
         self._keeper.leaves_proofs = False
 
+    @property
+    def timing(self) -> Timing:
+        return self._timing
+
     def end_grace(self) -> None:
         """See `SessionKeeper`."""
         self._keeper.end_grace()
+
+    def session_ended(self, session: int) -> None:
+        """Another node has shown that this node's session has ended."""
+        self._keeper.refused(session)
 
     async def close(self) -> None:
         if self._stopped:

@@ -374,9 +374,17 @@ class MemoryStore:
 
     # The session
 
+    @property
+    def timing(self) -> Timing:
+        return self._timing
+
     def end_grace(self) -> None:
         """See `SessionKeeper`."""
         self._keeper.end_grace()
+
+    def session_ended(self, session: int) -> None:
+        """Another node has shown that this node's session has ended."""
+        self._keeper.refused(session)
 
     def _keep_session(self) -> None:
         """Open a session or keep it alive, if that is due, and wake up when it is due again."""

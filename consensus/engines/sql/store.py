@@ -132,7 +132,7 @@ class SqlStore(StoreClient):
 
     @property
     def era(self) -> int:
-        """The era of this node's copy, and of its session."""
+        """The era of this node's copy, and of its lease."""
         return self._follower.copy.era
 
     @property
@@ -143,6 +143,25 @@ class SqlStore(StoreClient):
     def why_restart(self) -> str:
         """The present problem that only a restart can cure, or ""."""
         return next((self._described(one) for one in self._problems.values() if one.needs_restart), "")
+
+    def why_no_grace(self, lost: int) -> str:
+        """What has kept this node's grace from saving the session `lost`, if that is peculiar to a database; or ""."""
+        copy = self._follower.copy
+        if not self._timing.grace_s:
+            return ""
+        if old := [one.holder for one in self._machine.sessions() if one.terms is None]:
+            return (
+                f"the store has not renewed it in time, and grace_s has no effect while a node of Quorate 0.6.0 uses the "
+                f"database, as {old[0]} does"
+            )
+        if copy.era < lost or copy.kept_sessions:
+            return ""
+        if self._timing.lossless:
+            return "the database has restarted or was replaced, and may have lost writes"
+        return (
+            "the database has restarted or was replaced. The grace outlasts that only with lossless_store=True, your promise "
+            "that no commit is lost"
+        )
 
     def why_no_writes(self) -> str:
         """Why appends keep failing, or "". A full database may still renew the session, which needs no new room."""

@@ -1,0 +1,83 @@
+"""What the parts of a node need for its session's grace (`consensus/sessions.py`), and the words for a session that is lost.
+
+A user's own `Store` has only the port, and so no grace. These functions accept such a store too.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import Protocol, runtime_checkable
+
+from quorate.consensus import Session, Store, Timing, Watch
+from quorate.consensus.node_session import NodeSession
+from quorate.consensus.watches import Subscribers
+from quorate.core.scheduling.pause import Pause
+
+
+@runtime_checkable
+class _Waiting(Protocol):
+    @property
+    def timing(self) -> Timing: ...
+
+    def end_grace(self) -> None: ...
+
+    def session_ended(self, session: int) -> None: ...
+
+
+@runtime_checkable
+class _Database(Protocol):
+    def why_no_grace(self, lost: int) -> str: ...
+
+
+def subscribe_pauses(session: Session, callback: Callable[[int, bool], None]) -> Watch:
+    """See `NodeSession`."""
+    if isinstance(session, NodeSession):
+        return session.subscribe_pauses(callback)
+    return Subscribers().add(callback)
+
+
+def resumptions(session: Session) -> int:
+    """See `NodeSession`."""
+    return session.resumptions if isinstance(session, NodeSession) else 0
+
+
+def in_jeopardy(session: Session) -> bool:
+    return not session.valid() and bool(session.id)
+
+
+async def jeopardy_over(session: Session) -> None:
+    """If the session is in jeopardy, wait until it resumes or is lost."""
+    while isinstance(session, NodeSession) and isinstance(pause := session.is_alive(session.id), Pause):
+        over = asyncio.Event()
+        pause.then(over.set)
+        await over.wait()
+
+
+def end_grace(store: Store) -> None:
+    """The node stops, so it does not wait for the store from now on."""
+    if isinstance(store, _Waiting):
+        store.end_grace()
+
+
+def stop_waiting(store: Store) -> None:
+    """Give up the session if it is in jeopardy, because another node has shown that it has ended."""
+    if isinstance(store, _Waiting) and in_jeopardy(store.session):
+        store.session_ended(store.session.id)
+
+
+def why_lost(store: Store, lost: int, stall: str = "") -> str:
+    """Why this node has lost that session, and what would have kept it. Call it when the loss is reported.
+
+    `stall` says how the event loop has held the renewal up, if the caller knows that it has. The text has no final full stop.
+    """
+    session, cause = store.session, stall or "the store has not renewed it in time"
+    if not isinstance(session, NodeSession):
+        return cause
+    if isinstance(store, _Database) and (why := store.why_no_grace(lost)):
+        return f"{stall}. Also, {why}" if stall else why
+    if session.grace_s and session.lasts_s(lost) < 0:  # it is 0 if the store has reported the end
+        return f"{cause}, and the grace of {session.grace_s:g} s is over"
+    if session.grace_s:
+        return stall or "the store went on without this node, which was cut off from it, paused or busy"
+    if isinstance(store, _Waiting) and store.timing.grace_s:
+        return f"{cause}, and a node that stops does not wait for the store"
+    return f"{cause}. With grace_s, a node waits for the store instead, and outlasts an outage of it"
