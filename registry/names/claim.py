@@ -20,14 +20,10 @@ from quorate.consensus.node_session import NodeSession
 from quorate.core import BackgroundTasks, Pid, ProcessNode
 from quorate.core.supervision.supervisor import note_lost_conflict
 from quorate.registry.errors import ClaimLost
+from quorate.registry.grace import resumptions
 from quorate.registry.logs import log_about
 
 from .registration import EXITING, RegistrationRequest, Scope
-
-
-def resumptions_of(session: Session | None) -> int:
-    """While this and the session's id stay, its lease has had no gap. The session of a user's own store never resumes."""
-    return session.resumptions if isinstance(session, NodeSession) else 0
 
 
 class Claim:
@@ -73,7 +69,7 @@ class Claim:
         self.of_block = False  # for the registry: it is a lock's, so the name stays until its block has ended
         self.forced = False  # for the registry: an operator has freed the name without that wait
         self.pauses = False  # for the registry: it outlasts a gap in the lease
-        self.resumptions = resumptions_of(session)  # for the registry: when it was won
+        self.resumptions = 0 if session is None else resumptions(session)  # for the registry: when it was won
         self._session = session
         self._over = False
         self._leaving = False
@@ -108,8 +104,8 @@ class Claim:
 
     def set_pauses(self, pauses: bool) -> None:
         """For the registry. Call it only while the claim is `kept`."""
-        if self.pauses:
-            self.resumptions = resumptions_of(self._session)
+        if self.pauses and self._session is not None:
+            self.resumptions = resumptions(self._session)
         self.pauses = pauses
 
     def check(self) -> None:

@@ -4,6 +4,7 @@ import logging
 
 from quorate.consensus import Store
 from quorate.core import Pid, ProcessNode
+from quorate.registry.grace import why_lost
 
 from .claim import Held
 from .registration import EXITING
@@ -31,12 +32,14 @@ class Losses:
             self._exiting.add(held.claim.pid)
         self._could_pause |= not held.claim.of_block and held.asked.on_lost != "pause"
 
-    def report(self) -> None:
+    def report(self, session: int) -> None:
+        """The lease of this session has ended. If the node waits for the store, it has logged the details."""
         if self._names:
+            is_lost = self._store.session.id != session
             log.warning(
                 "the lease of %s has ended, because %s. Names that its processes lose: %d. Processes that exit because of that: %d%s",
                 self._node.name,
-                "the store has not renewed it in time",
+                why_lost(self._store, session) if is_lost else "the store has not renewed it in time",
                 self._names,
                 len(self._exiting),
                 CURE if self._could_pause else "",

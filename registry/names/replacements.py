@@ -47,11 +47,12 @@ from quorate.core import (
     unpack,
 )
 from quorate.registry.errors import NameTaken
+from quorate.registry.grace import resumptions
 from quorate.registry.groups.changes import Watchers
 from quorate.registry.local import local_cell
 from quorate.registry.records.keys import NAMES, REPLACEMENTS
 
-from .claim import Claim, resumptions_of
+from .claim import Claim
 from .registration import Entry, RegistrationRequest, encode_record, fence_of, is_replaceable
 from .removals import Removals
 
@@ -212,7 +213,7 @@ class Replacements:
         """After an outage, a call cannot tell whether an owner that it has not seen before is newer than itself."""
         assert asked.call is not None
         (first, highest), session = asked.call.known, self._store.session
-        lease = session.id or self._names.last_session, resumptions_of(session)
+        lease = session.id or self._names.last_session, resumptions(session)
         if not first[0] or (first == lease and session.valid()):
             asked.call.known = lease, max(highest, fence)
         return fence <= asked.call.known[1]

@@ -33,7 +33,6 @@ from quorate.consensus import (
     created_at,
     unchanged,
 )
-from quorate.consensus.node_session import NodeSession
 from quorate.consensus.store import WatchesRenewals
 from quorate.core import (
     BackgroundTasks,
@@ -51,6 +50,7 @@ from quorate.core import (
 )
 from quorate.core.goals import reachable
 from quorate.registry.errors import ClaimLost, ConflictLost, NameTaken, NotLocal, SingletonConflict
+from quorate.registry.grace import subscribe_pauses
 from quorate.registry.groups.changes import Snapshot, Watchers
 from quorate.registry.local import local_cell
 from quorate.registry.logs import log_about
@@ -131,9 +131,8 @@ class StrongNames:
         self.lock_holds = LockIndex(store, self._clock, NAMES)
         self.lock_waits = LockIndex(store, self._clock, TICKETS)
         self._watch = store.watch(NAMES, self._seen)
-        self._session_watches = [store.session.subscribe(self._session_changed)]
-        if isinstance(store.session, NodeSession):
-            self._session_watches.append(store.session.subscribe_pauses(self._pause_changed))
+        self._session_watch = store.session.subscribe(self._session_changed)
+        self._pause_watch = subscribe_pauses(store.session, self._pause_changed)
         self._replacements: Replacements | None = None
         self._request_watch = store.watch(
             REPLACEMENTS, lambda events: self._replacing().requests_changed(events)
@@ -533,8 +532,8 @@ class StrongNames:
         self._ticket_watch.cancel()
         if self._replacements:
             self._replacements.close()
-        for watch in self._session_watches:
-            watch.cancel()
+        self._session_watch.cancel()
+        self._pause_watch.cancel()
         self._owners.clear()
         for held in list(self._held.values()):
             held.claim.end()
@@ -576,15 +575,15 @@ class StrongNames:
         self._doubts.session_ended(session)
         if self._standbys:
             self._standbys.session_ended(session)
-        self._check_leases()
+        self._check_leases(session)
 
     def _pause_changed(self, session: int, paused: bool) -> None:
-        self._check_leases()
+        self._check_leases(session)
         self._regain_soon()
 
-    def _check_leases(self) -> None:
+    def _check_leases(self, session: int) -> None:
         self._backlog.add(self._check_lease, self._held.values())
-        self._backlog.add(Losses.report, [self._losses])
+        self._backlog.add(self._losses.report, [session])
 
     def _check_lease(self, held: Held) -> None:
         """End a claim whose session has ended, or that has lapsed."""

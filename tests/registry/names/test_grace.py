@@ -61,6 +61,15 @@ class Keeper(Singleton[list[str]]):
         pid = (await self.node.start(Box)).pid if for_child else self.pid
         return (await self.node.registry.register("x", pid, on_lost=on_lost)).fence
 
+    async def hold_lock(self) -> None:
+        try:
+            async with self.node.registry.lock("x") as claim:
+                while True:
+                    steps.append(claim.valid())
+                    await asyncio.sleep(0.5)
+        except ClaimLost:
+            self.notes.append("lost")
+
     def read(self) -> list[str]:
         return self.notes
 
@@ -295,6 +304,17 @@ async def test_the_warning_names_the_cause_and_the_cure(
     assert "lose: 1." in line and "grace_s" in line and 'on_lost="pause"' in line and "busy" not in line
 
 
+@with_grace(1)
+async def test_the_warning_says_that_the_grace_is_over(
+    sim: Simulation, caplog: pytest.LogCaptureFixture
+) -> None:
+    await device(sim, "x")
+    with store_down(sim):
+        await sim.run_for(GAP_S + 1)
+    (line,) = [text for text in caplog.messages if "processes lose" in text]
+    assert "the grace of 1 s is over" in line and line.endswith("Processes that exit because of that: 1")
+
+
 # Claims that pause
 
 
@@ -399,6 +419,16 @@ async def test_an_object_keeps_its_memory_and_only_a_name_that_pauses(
     assert await fence_of(sim, "x") == (fence if on_lost == "pause" else 0)
     assert await sim.start("n1", keeper.call(Keeper.read)) == ["taken"]
     assert ("despite the grace" in caplog.text) == (on_lost == "exit" and not for_child)
+
+
+@with_grace()
+async def test_an_object_continues_without_its_lock(sim: Simulation) -> None:
+    keeper = await sim.start("n1", sim.node("n1").singleton(Name(Keeper, "keeper")))
+    await on(sim, "n1", lambda _: keeper.cast(Keeper.hold_lock))
+    await sim.run_for(0.2)
+    await outage(sim)
+    assert await sim.start("n1", keeper.call(Keeper.read)) == ["lost"]
+    assert steps and all(steps) and await fence_of(sim, "x") == 0
 
 
 @with_grace()
