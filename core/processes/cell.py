@@ -121,6 +121,8 @@ class DependentGroup(Protocol):
 
     def identity(self) -> tuple[object, int] | None: ...
 
+    def meet_pause(self) -> None: ...
+
 
 DEPENDENTS: ContextVar[DependentGroup | None] = ContextVar("quorate_owner", default=None)
 

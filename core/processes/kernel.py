@@ -36,7 +36,7 @@ from quorate.core.values.text import exception_parts, safe_repr
 from . import calls
 from .call_types import CallTypes
 from .calls import Deadlines, DownCallback, PendingCall, Remote, Request, Service, Target, no_process
-from .cell import DEPENDENTS, NOT_INLINE, Cell, ParentInfo, TaskFinder
+from .cell import DEPENDENTS, NOT_INLINE, Cell, DependentGroup, ParentInfo, TaskFinder
 from .config import ProcessConfig
 from .local_names import LocalNames, check_pid, no_address, node_itself
 from .mailbox import MailboxMonitor
@@ -92,6 +92,7 @@ class Kernel:
         self.exit_hooks: list[tuple[Container[int], Callable[[Pid], object]]] = []
         self.crashes = self.restarts = 0
         self.task_factory: TaskFinder | None = None  # from its first gated process on
+        self.with_offshoots: dict[DependentGroup, None] = {}  # those that have started a thread or a command
         self.tracer: Tracer | None = None
         self.listener: Listener | None = None
         self.owner: object = None  # the node, which sets this

@@ -209,8 +209,16 @@ class Dependents:
         """Where a thread or a command that is being started is added."""
         if self._offshoots is None:
             self._offshoots = Offshoots(self._check)
+            if self._owner is not None:
+                self._kernel.with_offshoots[self] = None
         self.used = True
         return self._offshoots
+
+    def meet_pause(self) -> None:
+        """Kill the commands if the gate says to wait, because they cannot. Whoever begins a pause has to call this."""
+        if self._offshoots is not None and isinstance(pause := self._gate(), Pause):
+            self._offshoots.pause(self._kernel, self._logger(), self._who())
+            pause.then(self._offshoots.resume)
 
     def end_part(self, part: Offshoots, who: str, then: Callable[[], None]) -> None:
         """See `Offshoots.end`."""
@@ -266,6 +274,7 @@ class Dependents:
             if self._owner is not None:  # the program may keep the dead process
                 self._owner.context = self._owner.context.copy()
                 self._owner.context.run(_MARK.set, None)
+            self._kernel.with_offshoots.pop(self, None)
             # These lead back to the process, and its context to this object.
             self._owner, self._gate, self._lasts_s, self._offshoots = None, _closed, _over, None
         if self._timer is not None:

@@ -79,11 +79,22 @@ class Origin(Protocol):
 class Offshoots:
     """Some threads and commands. `changed` is called when a thread or a cleanup has ended, or commands that were stopped."""
 
-    __slots__ = ("_commands", "_ending", "_of_threads", "changed", "cleanups", "done", "streams", "threads")
+    __slots__ = (
+        "_commands",
+        "_ending",
+        "_of_threads",
+        "changed",
+        "cleanups",
+        "done",
+        "is_paused",
+        "streams",
+        "threads",
+    )
 
     def __init__(self, changed: Callable[[], None] | None = None) -> None:
         self.changed = changed
         self.done = False  # `end` was called
+        self.is_paused = False  # so its threads may start no command
         self.threads: dict[ThreadCall, None] = {}
         self.streams: dict[Callable[[], None], None] = {}  # by the function that closes each
         self.cleanups: dict[asyncio.Future[Any], str] = {}  # with the name of the work
@@ -161,6 +172,19 @@ class Offshoots:
             commands.kills, self._ending[commands] = kill, None
             Hooks.reaper_of(origin.loop).end(commands, partial(self._ended, commands, log, who))
 
+    def pause(self, origin: Origin, log: SafeLogger, who: str) -> None:
+        """The owner waits, and another may act meanwhile. So kill the commands. Threads, streams and cleanups go on."""
+        self.is_paused = True
+        commands = self._commands
+        if commands is not None and (commands.unswept or commands in self._ending):
+            commands.kills, self._ending[commands] = True, None
+            Hooks.reaper_of(origin.loop).end(
+                commands, partial(self._ended, commands, log, who, for_pause=True)
+            )
+
+    def resume(self) -> None:
+        self.is_paused = False
+
     def abandon(
         self, origin: Origin, log: SafeLogger, who: str, *, overdue: bool, everything: bool = True
     ) -> None:
@@ -226,10 +250,14 @@ class Offshoots:
         else:
             then()
 
-    def _ended(self, commands: Commands, log: SafeLogger, who: str) -> None:
+    def _ended(self, commands: Commands, log: SafeLogger, who: str, *, for_pause: bool = False) -> None:
         del self._ending[commands]
         stopped, commands.stopped = commands.stopped, []
         for program, interrupted in dict.fromkeys(stopped):
+            if for_pause:
+                text = "the command %r of %s was killed, because its node waits for the store, and a command cannot wait"
+                log.warning(text, program, who)
+                continue
             (log.info if interrupted else log.warning)(
                 "the command %r was ended, because %s has started it, and has stopped. If other code still needs it, start it "
                 "in a task of no owner: `asyncio.create_task(start(), context=contextvars.Context())`. Otherwise you can "
@@ -327,6 +355,10 @@ class ThreadCall:
     @property
     def wait_cancelled(self) -> bool:
         return self._wait_cancelled if self.future is None else self.future.cancelled()
+
+    @property
+    def is_paused(self) -> bool:
+        return any(home.is_paused for home in self.homes)
 
     @property
     def waits(self) -> bool:
@@ -509,6 +541,10 @@ def _sets_of_command() -> dict[Commands, Offshoots]:
         raise ChildProcessError(
             "the command was not started, because the owner or the work that has started this thread has stopped"
         )
+    elif call.is_paused:
+        raise ChildProcessError(
+            "the command was not started, because the node of its owner waits for the store"
+        )
     else:
         homes = [*call.homes, *_homes_in_blocks()]  # the thread may run a loop of its own
     homes = [home.home_of_command() for home in homes]
@@ -563,5 +599,5 @@ def _open_command(init: Callable[..., None], command: "Popen[Any]", /, *args: An
             one.add(command.pid, _interruption())
         for home in dict.fromkeys(sets.values()):
             home.note_command(command.pid, command)
-    if (call := _THREAD.own_call()) is not None and call.abandoned:  # during the start
+    if (call := _THREAD.own_call()) is not None and (call.abandoned or call.is_paused):  # during the start
         command.kill()

@@ -23,6 +23,7 @@ from quorate.consensus import NoQuorum, OutcomeUnknown
 from quorate.core import Codec, ConfigError, QuorateError, Runtime, Subject, TooLarge
 from quorate.core.runtime.debugged_child import DebuggedChild
 from quorate.core.runtime.debugging import DebugClock
+from quorate.core.runtime.guard import EXPIRED
 from quorate.core.runtime.interpreter import Parent, ToParent
 from quorate.core.runtime.leftovers import Leftovers
 from quorate.core.runtime.ports import Child
@@ -37,7 +38,7 @@ from quorate.registry.records.keys import decode_name, encode_name
 
 from .children import ChildFailed, environment_of
 from .crontab import local_time
-from .schedule import Interrupted, call_job
+from .schedule import Interrupted, LeaseLapsed, call_job
 from .singleton import Singleton
 
 CHECKPOINT, RETURNED, RAISED, TERMINATED = "checkpoint", "returned", "raised", "terminated"
@@ -216,6 +217,8 @@ class Worker:
             )
         if message is None:
             ending = await child.ended()
+            if ending.why == EXPIRED and self._server._quorate_runtime.host().children().grace_s():
+                return LeaseLapsed(f"{who} {ending}")
             return (Interrupted if ending.cut_short else ChildFailed)(f"{who} {ending}")
         if message[0] == RAISED:
             error = ChildFailed(message[1])

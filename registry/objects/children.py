@@ -20,12 +20,19 @@ def environment_of(name: object, fence: int) -> dict[str, str]:
 
 
 class Children:
-    """`lasts_s` is for their guards. `task` starts a task of the node, which goes on while the activation stops."""
+    """`lasts_s` is for their guards. `task` starts a task of the node, which goes on while the activation stops.
+
+    `grace_s()` is that of the node's session.
+    """
 
     def __init__(
-        self, lasts_s: Callable[[], float], task: Callable[[Coroutine[Any, Any, Any]], "asyncio.Task[Any]"]
+        self,
+        lasts_s: Callable[[], float],
+        grace_s: Callable[[], float],
+        task: Callable[[Coroutine[Any, Any, Any]], "asyncio.Task[Any]"],
     ) -> None:
         self.lasts_s = lasts_s
+        self.grace_s = grace_s
         self.task = task
         self._all: list[Leased | Child] = []
 

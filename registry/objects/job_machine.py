@@ -114,6 +114,10 @@ class JobMachine:
             record = replace(record, run=None, last=last)
         return self._planned(record, now)
 
+    def forget_run(self) -> None:
+        """From now on, a run that this runner has begun counts as that of an earlier owner, and so as interrupted."""
+        self._runner = f"{self._runner}'"
+
     # Runs that are not counted
 
     def counts(self, record: JobRecord, run: Run) -> bool:

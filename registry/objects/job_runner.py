@@ -34,7 +34,7 @@ from quorate.registry.transactions.journal import running_journal
 from .children import ChildFailed
 from .crontab import local_time
 from .job_machine import ATTEMPTS, JobMachine
-from .schedule import Interrupted, Schedule, Work, awaited_task
+from .schedule import Interrupted, LeaseLapsed, Schedule, Work, awaited_task
 
 WAIT_S = 60.0  # at most, before the wall clock is read again, because it may have been set
 PUT_BACK_S = 1.0  # by which a stop is delayed at most, to record that it has cancelled a run
@@ -116,10 +116,12 @@ class JobRunner:
                 self._tell_if_ahead(record, now)
                 if (run := machine.next(record, now)) is None:
                     await self._wait(machine.next_time(record) - now)
-                elif machine.counts(record, run) or not self._trusted:
-                    await work.do(self._counted(run))
-                else:
-                    await work.do(self._sampled(record, run))
+                    continue
+                counts = machine.counts(record, run) or not self._trusted
+                try:
+                    await work.do(self._counted(run) if counts else self._sampled(record, run))
+                except LeaseLapsed:
+                    machine.forget_run()
 
     async def _wait(self, seconds: float) -> None:
         timer = call_routinely(self._clock, WAIT_S, self._changed.set, seconds)

@@ -28,6 +28,10 @@ class Interrupted(RuntimeError):
     """A child process was ended from outside. Its singleton starts again, and a job's run counts as interrupted."""
 
 
+class LeaseLapsed(Interrupted):
+    """The guard has killed a child process, on a node with a grace. If the session resumes, only the loop or the job starts again."""
+
+
 @dataclass(frozen=True, slots=True)
 class Schedule:
     """When a job runs. Times are in seconds since 1970.

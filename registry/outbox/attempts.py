@@ -9,7 +9,7 @@ from quorate.registry.errors import PartlyDone
 from quorate.registry.states.owned import CLAIM_ID_BYTES
 from quorate.registry.transactions.journal import Journal
 
-from .post import Post, can_save, touch
+from .post import Post, touch
 from .protocol import BEGUN, DELIVER, DONE, MAX_TIMEOUT_S, STILL_RUNNING, TICKET, TOUCH, UNMARKED, Answer
 from .rows import Address, Row
 
@@ -23,7 +23,7 @@ async def deliver(post: Post, journal: "ref[Journal]", sender: Address, row: Row
     The attempt may outlive the object, so it refers to the state weakly.
     """
     kind, body = TICKET, b""
-    while kind == TICKET and can_save(journal()):
+    while kind == TICKET and post.may_send(journal()):
         kind, body = await _call(post, sender, row, post.tickets.get(row.to, b""), again=again)
         if kind == TICKET:
             post.keep_ticket(row.to, body)
@@ -60,7 +60,7 @@ class Anchor:
         if row.to == self._sender:
             return await deliver(self._post, journal, self._sender, row, again=again)
         call = partial(_call, self._post, self._sender, row, again=again)
-        while can_save(journal()):
+        while self._post.may_send(journal()):
             kind, body = await call(sent := self._ticket)
             if kind == UNMARKED or (kind != TICKET and sent == TOUCH):  # the receiver cannot touch
                 return kind, body
@@ -88,7 +88,7 @@ class Anchor:
         """Each follows only a `DONE`, and runs only under the claim that has answered so."""
         outcomes, until = dict[int, Answer | Exception](), self._clock.monotonic() + AHEAD_S
         for row in rows:
-            if self._clock.monotonic() > until or not can_save(journal()):
+            if self._clock.monotonic() > until or not self._post.may_send(journal()):
                 break
             outcome = await outcome_of(_call(self._post, self._sender, row, ticket, again=False))
             if isinstance(outcome, Exception) or outcome[0] != TICKET:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from quorate.consensus import Store
 from quorate.core import Backlog, NoProcess, NotCallable, ProcessNode, QuorateError, Ref
 from quorate.core.servers.late_calls import Variant
+from quorate.registry.grace import jeopardy_over
 from quorate.registry.records.capabilities import COUNT_ATTEMPTS
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import WANTS
@@ -90,6 +91,13 @@ class Post:
         """It changes when a database has lost writes. With PostgreSQL as the store, that ends each session."""
         return self._store.session.id, self._store.peek(ENDED).value
 
+    def may_send(self, journal: "Journal | None") -> bool:
+        """Whether an attempt may leave now. Unlike a save, it has no fence, so it needs the lease."""
+        return can_save(journal) and self._store.session.valid()
+
+    async def lease_decided(self) -> None:
+        await jeopardy_over(self._store.session)
+
     def counts_attempts(self) -> bool:
         return all(member.can(COUNT_ATTEMPTS) for member in self._directory.members.values())
 
@@ -135,7 +143,7 @@ async def touch(journal: "Journal") -> bool:
 
 
 def can_save(journal: "Journal | None") -> bool:
-    """Whether the object still speaks for its state. Code that runs outside of its process asks this after each `await`."""
+    """Whether the object still speaks for its state, or may again after a jeopardy. Code that runs outside of its process asks this after each `await`."""
     if journal is None:
         return False
     ended = journal.closed or journal.retired is not None or journal.machine.failure is not None

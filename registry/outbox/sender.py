@@ -275,6 +275,7 @@ class Sender:
         if self._post.crashes and (crash := self._post.crashes.pop(row.key, None)) is not None:
             self._failed(crash._replace(arguments=row.arguments, sender_deleted=row.sender_deleted))
             return
+        await self._post.lease_decided()
         try:
             kind, body = await (self._repeat(row) if row.attempts else self._deliver(row))
             if journal.listener is not None:
@@ -338,7 +339,7 @@ class Sender:
         journal = self._journal
         if journal.listener is not None:
             journal.listener.undelivered(row.key, row.method, row.to, str(row.error_type), str(row.error))
-        if can_save(journal) and self._is_stored(row.number):
+        if self._post.may_send(journal) and self._is_stored(row.number):  # else the outage has caused it
             before, self.rows[row.number] = self.rows[row.number], row
             self._list(row.number)
             if row.error_type == Retry.__name__:  # the method may give up by this count

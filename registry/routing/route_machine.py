@@ -14,6 +14,9 @@ message that may have been handled is never sent again.
                that were sent. Once it is answered, each of them has reached the owner that answered, or was returned
     CUT        there is no link with the owner's host, but the store still names it as the owner: messages are held
 
+While this node waits for the store, its routes are *paused*: they pass through the same phases, but hold all messages. The owners
+probably wait too, and a call that times out here is known not to have happened.
+
 The new owner's reply to a flush may overtake the former owner's replies to calls. So if calls are still in flight, the route sends
 the former host a flush for `NO_FENCE`, which that host answers itself. If its link is lost before that answer, these calls fail.
 
@@ -104,6 +107,7 @@ class Route:
         "_former",
         "_held",
         "_in_flight",
+        "_is_paused",
         "_linked",
         "_lost_up_to",
         "_owner",
@@ -127,6 +131,7 @@ class Route:
         self._weigh = weigh
         self.waiting_bytes = 0
         self.phase = Phase.IDLE
+        self._is_paused = False
         self._owner: Owner | None = None  # the owner according to the store, as last seen
         self._owner_revision = 0  # the store's revision at which that was true
         self.label: Owner | None = None  # the ownership that messages are addressed to, or were last
@@ -136,7 +141,7 @@ class Route:
         self._sequence = after
         self._lost_up_to = after  # messages up to this sequence were given up; nothing more is done for them
         self._settled_at = after  # the last sequence before the present phase
-        self.direct_to: Owner | None = None  # the label, while the phase is `DIRECT`
+        self.direct_to: Owner | None = None  # the label, while the phase is `DIRECT` and it is not paused
         self.steady = False
         """The phase is `DIRECT`, and a call that was sent in it has its reply.
 
@@ -175,7 +180,7 @@ class Route:
 
     def send(self, body: object, *, call: bool) -> list[Effect]:
         """A process of this node (or one that uses this node's proxy) sends a message. No two bodies are equal."""
-        if self.phase is Phase.DIRECT:
+        if self.direct_to is not None:
             return [self._send(body, call)]
         self._held[body] = RoutedMessage(0, body, call)
         self.waiting_bytes += self._weigh(body)
@@ -239,6 +244,13 @@ class Route:
         if self.phase is Phase.DIRECT:
             return [] if self._owner_is_label() else self._switch()
         return self._settle()
+
+    def set_paused(self, is_paused: bool) -> list[Effect]:
+        self._is_paused = is_paused
+        if self.phase is not Phase.DIRECT:
+            return []
+        self.direct_to = None if is_paused else self.label
+        return self._send_waiting()
 
     # Messages from hosts
 
@@ -330,7 +342,7 @@ class Route:
 
     def _enter(self, phase: Phase) -> None:
         self.phase, self._settled_at, self.steady = phase, self._sequence, False
-        self.direct_to = self.label if phase is Phase.DIRECT else None
+        self.direct_to = self.label if phase is Phase.DIRECT and not self._is_paused else None
 
     def _take_waiting(self) -> list[RoutedMessage]:
         """Remove all messages that wait, and return them in order."""
@@ -408,5 +420,8 @@ class Route:
             return []
         self.label = owner
         self._enter(Phase.DIRECT)
-        waiting = self._take_waiting() if self._held or self._bounced else ()
+        return self._send_waiting()
+
+    def _send_waiting(self) -> list[Effect]:
+        waiting = self._take_waiting() if (self._held or self._bounced) and not self._is_paused else ()
         return [self._send(message.body, message.call) for message in waiting]

@@ -17,6 +17,7 @@ from itertools import islice, takewhile
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from quorate.consensus import Session
 from quorate.core import (
     Backlog,
     CallError,
@@ -51,6 +52,7 @@ from quorate.core.servers.ref import checked_timeout
 from quorate.core.servers.repeats import IDEMPOTENT, repeat
 from quorate.core.values.declared_errors import also_remote, own_type, rebuilt
 from quorate.registry.errors import DoesNotStart, SingletonOverloaded
+from quorate.registry.grace import subscribe_pauses
 from quorate.registry.logs import log_about
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.failures import Failures
@@ -303,6 +305,8 @@ class SingletonProxy:
         self.term = decode_name(name)
         self.kind = self.term.kind if isinstance(self.term, PartitionName) else ""
         self.route = router.new_route(after=router.last_number)
+        if router.is_paused:
+            self.route.set_paused(True)
         self.freed = False
         # Gets all messages, because the class of this partition has another identity.
         self.instead: SingletonProxy | None = None
@@ -329,6 +333,8 @@ class SingletonProxy:
 
     def why_not(self) -> str:
         """Why it may not reply, to be put after its name."""
+        if self.router.is_paused:
+            return f" ({self.router.node.name} waits for the store)"
         owner = self.router.directory.owners.get(self.name)
         if owner is not None and self.route.phase is Phase.CUT:
             return f" (there is no link with its owner {owner.host.node})"
@@ -651,6 +657,7 @@ class Router:
     def __init__(
         self,
         node: ProcessNode,
+        session: Session,
         directory: Directory,
         transport: SingletonTransport,
         add_partition: Callable[[bytes], Coroutine[Any, Any, bytes]],
@@ -681,6 +688,11 @@ class Router:
         self.lost_links = LostLinks(self.clock, transport.submit, self.proxies)
         self.demand = Demand(self.clock, directory, transport, add_partition, self._free_released)
         self.closed = False
+        self.is_paused = False
+        self._watches = (
+            subscribe_pauses(session, lambda _, is_paused: self._set_paused(is_paused)),
+            session.subscribe(lambda *_: self._set_paused(False)),
+        )
         self._backlog = Backlog(self.clock)
         transport.handlers[DirectCall] = Entrance(node.kernel, transport, find_local).arrived
         transport.handlers[list] = self._answered
@@ -795,6 +807,16 @@ class Router:
 
         self._backlog.add_soon(partial(self.transport.submit, notify), self.unsettled.values())
 
+    def _set_paused(self, is_paused: bool) -> None:
+        """Whether this node waits for the store. The routes take turns."""
+
+        def notify(proxy: SingletonProxy) -> None:
+            proxy.tell(proxy.route.set_paused, self.is_paused)
+
+        if is_paused != self.is_paused:
+            self.is_paused = is_paused
+            self._backlog.add_soon(partial(self.transport.submit, notify), self.proxies.values())
+
     def tick(self) -> None:
         """Called periodically. The routes take turns."""
         known = [name for name, since in self._unsure.items() if since < self.directory.known_as_of]
@@ -848,6 +870,8 @@ class Router:
     async def close(self) -> None:
         """Stop the proxies, and fail the calls that wait."""
         self.closed = True
+        for watch in self._watches:
+            watch.cancel()
         self.kernel.announce_stop()
         while self.proxies:
             for name in list(islice(self.proxies, CLOSED_AT_ONCE)):

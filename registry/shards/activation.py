@@ -30,6 +30,7 @@ from quorate.core import (
 from quorate.core.distribution.signals import LARGE_BYTES
 from quorate.core.goals import reachable
 from quorate.core.processes.refusals import NO_ENTITY
+from quorate.core.scheduling.pause import Pause
 from quorate.core.servers.control import LastTask
 from quorate.core.servers.generators import open_streams, retiring
 from quorate.core.servers.start import start_held
@@ -305,7 +306,7 @@ class Activation:
             control.reprieve = lease.has_time
         if shard.description.reconciles:
             control.last_task = self._last_task
-        plainly = shard.description.starts_plainly and not self.has_former_state
+        plainly = shard.description.starts_plainly and not self.has_former_state and lease.valid() is True
         taking = self._begin(state, control) if plainly else self.take_over(state)
         waiting, self._returned = self._returned, ()
         for message in waiting:
@@ -422,7 +423,7 @@ class Activation:
 
     def _touches(self, message: Message, mail: "Mail") -> bool:
         """Whether this attempt of an outbox only asks for a write, which can be made now."""
-        runs = self.stage is Stage.RUNNING and self.shard.is_open
+        runs = self.stage is Stage.RUNNING and self.shard.is_open and self.shard.lease.valid() is True
         return runs and Attempt(*message.request.args).ticket == TOUCH and can_save(mail.journal)
 
     async def _touch(self, message: Message, receiver: "Receiver") -> None:
@@ -433,6 +434,10 @@ class Activation:
         self.answered(message)
 
     def _meet_dormant(self, message: Message) -> None:
+        if isinstance(pause := self.shard.lease.valid(), Pause):  # another owner may have begun a new life
+            self.returned(message)
+            pause.then(self._accept_again)
+            return
         if not self.is_entity:
             self.returned(message)
             self.shard.site.task(self._refuse_retired(message))
@@ -446,6 +451,12 @@ class Activation:
         else:
             message.refuse(NotCallable(NO_ENTITY, reason="no entity"))
         self.answered(message)
+
+    def _accept_again(self) -> None:
+        if self.runtime is not None and self.shard.lease.valid():
+            waiting, self._returned = self._returned, ()
+            for message in waiting:
+                self.accept(message)
 
     async def _refuse_retired(self, message: Message) -> None:
         """Its caller may have created the singleton again, so this node's copy of the store has to catch up first."""
@@ -561,7 +572,7 @@ class Activation:
         assert control is not None and control.dependents is not None and runtime is not None
         if not self.shard.description.stops_plainly or control.dependents or self._retiring:
             return None
-        if not control.cell.at_rest() or self._children:
+        if not control.cell.at_rest() or self._children or isinstance(self.shard.lease.valid(), Pause):
             return None
         control.dependents.end()
         control.dependents.exempt()
@@ -578,6 +589,7 @@ class Activation:
         control, lease, pacer = self.control, self.shard.lease, self.shard.site.pacer
         assert control is not None and control.dependents is not None
         dependents = control.dependents
+        await lease.decided()
         if begun is None or isinstance(begun, Handed):
             # Not in the process: `hand_over` has to begin from the run queue, which keeps the turns of the loop short.
             await dependents.ended()
@@ -806,7 +818,9 @@ class Activation:
         if self._children is None:
             from quorate.registry.objects.children import Children
 
-            self._children = Children(self.shard.lease.lasts_s, self.shard.site.task)
+            self._children = Children(
+                self.shard.lease.lasts_s, self.shard.lease.grace_s, self.shard.site.task
+            )
             self.shard.site.children.add(self._children)
         return self._children
 
@@ -995,7 +1009,7 @@ class Activation:
 
     async def _end_retired(self, control: ProcessControl) -> None:
         with suppress(CalleeExited):
-            await control.drained(self.shard.site.clock, self.shard.lease.patience_s())
+            await self.shard.lease.drained(control)
             self.shard.end_retired(self)
 
     async def not_retiring(self) -> None:

@@ -330,8 +330,10 @@ class StatesByKey:
     def _time_to_save(self) -> timeout:
         """It ends with the lease, because the states of all objects are parked together, and only when all have stopped."""
         lease, site = self._lease, self._lease.site
-        until = site.now() + SAVE_PATIENCES * lease.patience_s()
-        return timeout(site.clock, REPRIEVE_S, lambda: bool(lease.valid()) and site.now() < until)
+        time, began, limit_s = site.lease_time(), site.now(), SAVE_PATIENCES * lease.patience_s()
+        return timeout(
+            site.clock, REPRIEVE_S, lambda: bool(lease.valid()) and not time.is_over(began, limit_s)
+        )
 
     async def _save_left(self, activation: Activation, data: bytes | None) -> Exception | None:
         try:

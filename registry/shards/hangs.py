@@ -8,6 +8,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from quorate.core import ProcessNode, Request
+from quorate.core.scheduling.pause import Pause
 from quorate.core.scheduling.task_driver import TaskDriver, suspended_frames
 from quorate.core.servers.server_cell import ServerCell
 from quorate.registry.due.waker import WAKE
@@ -50,7 +51,8 @@ def _look_at(
     holder, message = _holder(cell, runtime), cell.last_message()
     stack = ((frame, frame.f_lineno) for frame in suspended_frames(holder or driver))
     frame, where = place_in(one.shard.kind, stack)
-    if seen is None or seen.work is not (frame or message):
+    waits = isinstance(one.shard.lease.valid(), Pause)  # for the store, which is no trouble of the object
+    if seen is None or seen.work is not (frame or message) or waits:
         return _Seen(frame or message, now)
     others_wait = holder is not None or not all(map(_is_wake, islice(cell.mailbox or (), AT_A_LOOK)))
     limit_s = WAITED_S if others_wait else HANGS_S

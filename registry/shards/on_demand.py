@@ -15,6 +15,7 @@ from math import inf
 from quorate.core import CalleeExited, EncodeError, NotCallable, QuorateError, Timer, TooLarge
 from quorate.core.goals import reachable
 from quorate.core.processes.refusals import NO_ENTITY
+from quorate.core.scheduling.pause import Pause
 from quorate.registry.due.waker import Wake
 from quorate.registry.errors import ClaimLost, DoesNotStart
 from quorate.registry.logs import failure_text
@@ -124,6 +125,7 @@ class OnDemand(Keys):
                 confirmed = await confirms(await self._parts(key), *message.request.args)
             elif not await self._exists(key):
                 refusal = NotCallable(NO_ENTITY, reason="no entity")
+            await shard.lease.decided()  # the answer is right only if there was no other owner
         except QuorateError as error:
             text = f"{shard.describe(key)} does not start on {shard.site.node.name}: {failure_text(error)}"
             refusal = DoesNotStart(f"{text}; the call was not handled")
@@ -315,7 +317,7 @@ class OnDemand(Keys):
         self.shard.site.stops.add(self._stop_idle, entities)
 
     def _stop_idle(self, entity: Activation) -> None:
-        if self.shard.is_open and entity.rests:
+        if self.shard.is_open and entity.rests and not isinstance(self.shard.lease.valid(), Pause):
             entity.hold()
             self.shard.stop(entity, self._save_idle(entity))
 

@@ -5,7 +5,7 @@ the node would lose its session. If their time limits ran by the clock, they wou
 states would be lost.
 
 So a node's `Pacer` resumes only a few of them in each turn, and has a time of its own, which stands still while their
-computing keeps the loop busy, or entities still wait for their turn to stop. A `Countdown` is a limit on that time.
+computing keeps the loop busy, or entities still wait for their turn to stop, or the node waits for the store. A `Countdown` is a limit on that time.
 """
 
 import asyncio
@@ -18,7 +18,9 @@ from heapq import heappop, heappush
 from math import inf
 from typing import Any, TypeVar
 
+from quorate.consensus import Session
 from quorate.core import Backlog, ProcessNode, Timer
+from quorate.registry.grace import in_jeopardy
 
 T = TypeVar("T")
 
@@ -33,8 +35,9 @@ class Pacer:
     `entities` holds the entities that are about to stop.
     """
 
-    def __init__(self, node: ProcessNode, entities: Backlog) -> None:
+    def __init__(self, node: ProcessNode, session: Session, entities: Backlog) -> None:
         self.now_s = 0.0
+        self._session = session
         self._entities = entities
         self._clock = node.runtime.clock
         self._scheduler = node.kernel.scheduler
@@ -136,7 +139,7 @@ class Pacer:
 
     def _end_step(self, timer: Timer) -> None:
         if timer is self._timer:
-            if self._entities.empty:
+            if self._entities.empty and not in_jeopardy(self._session):
                 self.now_s += min(STEP_S, max(0.0, self._clock.monotonic() - self._counts_from))
             while self._alarms and self._alarms[0][0] <= self.now_s:
                 if not (alarm := heappop(self._alarms)[2]).done():

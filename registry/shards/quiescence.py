@@ -59,6 +59,7 @@ class Quiescence:
     def __init__(self, lease: Lease, doors: Doors, patience: Patience, wanted: Callable[[], bool]) -> None:
         self._lease = lease
         self._clock = lease.site.clock
+        self._time = lease.site.lease_time()
         self._doors = doors
         self._patience = patience
         self._wanted = wanted
@@ -73,6 +74,7 @@ class Quiescence:
         if stops or self._lease.deadline() is not None:
             doors.admit(jobs=False)
         while self._wanted() and await self._jobs_done(began):
+            await self._lease.decided()
             self._hold()
             self._end_streams()
             if await self._answered(self._within(held_s if self.reentrant_calls() else WAIT_S)):
@@ -163,7 +165,7 @@ class Quiescence:
     def _is_late(self, began: float, limit_s: float | None = None) -> bool:
         if limit_s is None and (deadline := self._lease.deadline()) is not None:
             return self._clock.monotonic() >= deadline.for_jobs()
-        return self._clock.monotonic() >= began + (limit_s or self._lease.patience_s())
+        return self._time.is_over(began, limit_s or self._lease.patience_s())
 
     def _messages_are_late(self, held_at: float, limit_s: float | None) -> bool:
         if limit_s is None and (deadline := self._lease.deadline()) is not None:
@@ -207,7 +209,9 @@ class Quiescence:
     async def _messages_done(self, limit_s: float | None) -> bool:
         """Begin no further message, and wait for those in progress. Their time counts from when no further one could begin."""
         held_at = self._hold()
+        await self._lease.decided()
         while not await self._drained(LOOK_S, concurrent=True):
+            await self._lease.decided()
             if self._messages_are_late(held_at, limit_s) or not self._wanted():
                 return False
         return True

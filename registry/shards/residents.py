@@ -10,6 +10,7 @@ owner completes the removal if this one dies, and the name is free only when not
 from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any
 
 from quorate.consensus import Compare, Delete, Op, Put, StoreError, created_at, unchanged
@@ -151,7 +152,8 @@ class Residents(Keys):
         if (spec := self._spec(activation.key)) is not None:
             put = Put(WANTS + activation.key, encode_spec(self._site.codec, replace(spec, removed=True)))
             guards = [still_retired(self.shard.lease, activation.key)] if activation.dormant else []
-            await self.shard.lease.txn([*self.exists(activation), *guards], [put])
+            lease = self.shard.lease
+            await lease.outlasting(partial(lease.txn, [*self.exists(activation), *guards], [put]))
         activation.deleted()
 
     async def _delete(self, key: bytes, spec: SingletonSpec) -> None:

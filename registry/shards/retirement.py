@@ -5,6 +5,7 @@ the mark, which begins a new life on the remains. The mark means nothing to a st
 """
 
 from dataclasses import replace
+from functools import partial
 
 from quorate.consensus import Compare, Delete, Put, absent, unchanged
 from quorate.core import sleep
@@ -25,7 +26,8 @@ async def mark_retired(lease: Lease, name: bytes) -> None:
     """Raises as `Lease.txn`."""
     while (spec := _spec(lease, name)) is not None:
         put = Put(WANTS + name, encode_spec(lease.site.codec, replace(spec, retired=True)))
-        done = await lease.txn([unchanged(put.key, spec.revision)], [put, Delete(JOBS + name)])
+        write = partial(lease.txn, [unchanged(put.key, spec.revision)], [put, Delete(JOBS + name)])
+        done = await lease.outlasting(write)
         await seen_after(lease, name, spec.revision)
         if done.succeeded:
             return
@@ -35,6 +37,7 @@ async def seen_after(lease: Lease, name: bytes, revision: int) -> None:
     """Wait until this node's directory has a later record than that of `revision`, or none."""
     while (spec := lease.site.directory.spec(name)) and spec.revision <= revision and lease.valid():
         await sleep(lease.site.clock, LOOK_S)
+        await lease.decided()
 
 
 def is_wanted_again(lease: Lease, name: bytes) -> bool:

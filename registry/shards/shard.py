@@ -314,6 +314,7 @@ class Shard:
     async def start(self, state: object) -> None:
         """Take a state over. Afterwards, the shard has `begun`, or it ends."""
         await self.states.take(state)
+        await self.lease.decided()
         if self.lease.valid() and not self.over:
             await self.keys.begin()
             self.begun = not self.over and all(one.stage is Stage.RUNNING for one in self.active.values())
@@ -415,6 +416,7 @@ class Shard:
     async def terminate(self, reason: object) -> None:
         """Run `terminate` in what is left, so that it has ended when the next owner starts."""
         for control in [one.control for one in self.active.values() if one.control is not None]:
+            await self.lease.decided()
             with suppress(CalleeExited):
                 await control.terminate(reason)
             if control.dependents is not None:
@@ -731,12 +733,13 @@ class Shard:
 
         one = self.active.get(key := wake.key.removeprefix(EXPIRING))
         with suppress(QuorateError, RuntimeError):  # the object or `Owned` reports why it cannot save
-            if self.is_open and (one is None or not self.description.durable):
+            is_open = self.is_open and self.lease.valid() is True
+            if is_open and (one is None or not self.description.durable):
                 writes = partial(
                     expire_stored, self.site.clock.wall(), getattr(self.kind, "once_for_s", DAY_S)
                 )
                 await self.stored().revise(key, writes).result()
-            elif self.is_open and one is not None and one.runtime and one.stage is Stage.RUNNING:
+            elif is_open and one is not None and one.runtime and one.stage is Stage.RUNNING:
                 await one.runtime.expire_replies()
         wake.waker.again(wake, wake.next_delay_s())
 
@@ -874,7 +877,17 @@ class Shard:
             self.site.transport.submit(self._on_idle)
 
     def may_start(self, key: bytes) -> bool:
-        return not self.over and bool(self.lease.valid()) and not self.states.blocks(key)
+        """In jeopardy, it may not, and all keys are settled afterwards."""
+        if (answer := not self.over and self.lease.valid()) is True:
+            return not self.states.blocks(key)
+        if answer:
+            answer.then(self._resumed)
+        return False
+
+    def _resumed(self) -> None:
+        self.settle_all()
+        if self.is_open:
+            self.keys.opened()
 
     def settle(self, key: bytes) -> None:
         """Start or stop a key, if that is due and can be done now."""

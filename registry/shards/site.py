@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
+from operator import methodcaller
 from typing import TYPE_CHECKING, Any, Protocol
 from weakref import WeakSet
 
@@ -17,6 +18,8 @@ from quorate.core.scheduling.pause import Pause
 from quorate.registry.due.stock import ReminderStock
 from quorate.registry.due.timetable import Budget
 from quorate.registry.due.waker import wakes_of_node
+from quorate.registry.grace import subscribe_pauses
+from quorate.registry.lease_time import LeaseTime
 from quorate.registry.logs import log_about
 from quorate.registry.objects.functions import blocking_function
 from quorate.registry.objects.singleton import Singleton, state_types
@@ -112,7 +115,7 @@ class Site:
         self.due = Budget(self.clock, self.starts)
         self.wakes = wakes_of_node(self.clock, self.due)
         self.stops = Backlog(self.clock)
-        self.pacer = Pacer(node, self.stops)
+        self.pacer = Pacer(node, store.session, self.stops)
         self.partitions: Counter[type] = Counter()  # that run here, by the class of their entities
         self.children: WeakSet[Children] = WeakSet()  # of the activations that have any
         self.groups = TxnGroups(store, self.clock)
@@ -132,6 +135,15 @@ class Site:
         self._reports: dict[str, dict[bytes, int]] = {}  # fences by name, for the line that will list them
         self._gate_of: tuple[int, Callable[[], bool | Pause]] = (0, lambda: False)
         self._kinds: set[type] = set()  # classes whose state types are exported
+        subscribe_pauses(store.session, self._pause_changed)
+
+    def _pause_changed(self, session: int, paused: bool) -> None:
+        """Commands have no gate. The child processes of `def` functions have guards."""
+        if paused:
+            Backlog(self.clock).add(methodcaller("meet_pause"), self.kernel.with_offshoots)
+
+    def lease_time(self) -> LeaseTime:
+        return LeaseTime(self.store.session, self.clock)
 
     def deadline(self) -> Deadline | None:
         """While this node drains: the times of the drain that ends first."""

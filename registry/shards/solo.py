@@ -1,14 +1,15 @@
 """A shard that is one singleton: the two begin and end together, and the singleton's state is that of the shard."""
 
+from functools import partial
 from typing import Any
 
-from quorate.consensus import Delete
+from quorate.consensus import Delete, created_at
 from quorate.core import Caller
 from quorate.registry.objects.singleton import Parked
 from quorate.registry.records.keys import JOBS, WANTS
 
 from .activation import Activation, Handed
-from .lease import GuardedRecord
+from .lease import OUTAGES, GuardedRecord, revision_of
 from .lifecycle import Stage
 from .merge_message import MergeMessage
 from .retirement import seen_after, still_retired
@@ -40,10 +41,19 @@ class OneKey(Keys):
         """Returns when this node knows that it must not start the singleton again."""
         lease = self.shard.lease
         guards = [still_retired(lease, lease.name)] if activation.dormant else []
-        done = await lease.txn(guards, [Delete(WANTS + lease.name)])
+        key = WANTS + lease.name
+        want = lease.site.store.peek(key).value
+        try:
+            done = await lease.txn(guards, [Delete(key)])
+            last = done.revision - 1 if done.succeeded else 0
+        except OUTAGES as error:
+            # The first attempt may have succeeded, and the name may have been created again since.
+            same = created_at(key, 0 if want is None else want.create_revision)
+            done = await lease.outlast(error, partial(lease.txn, [*guards, same], [Delete(key)]))
+            last = done.revision - 1 if done.succeeded else revision_of(want)
         activation.deleted()
-        if done.succeeded:
-            await seen_after(lease, lease.name, done.revision - 1)
+        if last:
+            await seen_after(lease, lease.name, last)
 
 
 class WholeState:

@@ -17,6 +17,7 @@ from quorate.registry.placement.departures import Departures
 from quorate.registry.placement.referrals import Referrals
 from quorate.registry.records.parking import Parking
 from quorate.registry.records.singleton_records import Guarded, OwnerRecord
+from quorate.registry.routing.delivery_machine import Flush
 from quorate.registry.routing.expiries import Expiries
 from quorate.registry.routing.lost_links import LostLinks
 from quorate.registry.routing.messages import (
@@ -203,12 +204,7 @@ class Host:
             if (owner := self.owners.get(name)) is not None and owner.machine.session != self._session:
                 # A new owner waits for the state, so this one does not wait for its turn.
                 owner.session_lost(owner.machine.session)
-            if (
-                owner is not None
-                and owner.machine.phase is Phase.RUNNING
-                and owner.machine.fence == item.fence
-            ):
-                stop_waiting(self.site.store)  # the shard has a later owner, which waits for its state
+            self._has_ended(owner, item.fence)  # a later owner waits for its state
             keeper.asked(name, item)
         elif isinstance(item, ParkedStateRefused):
             keeper.refused(name, item.fence, item.error)
@@ -221,6 +217,8 @@ class Host:
                 self.message_arrived(name, whole)
         else:
             owner = self.owners.get(name) or self.owner(name)
+            if type(item) is Flush and item.over >= item.fence:
+                self._has_ended(owner, item.fence)  # a router waits for its unhandled messages
             owner.message_arrived(item)
             unknown = name not in self.site.directory.wants and not self._frees_later(name)
             if unknown or owner.inbox.machine.waiting:
@@ -228,6 +226,11 @@ class Host:
                 self._return_waiting(name)
                 if len(self._waiting) > WAITING_LIMIT:
                     self._check_waiting(2)
+
+    def _has_ended(self, owner: ShardOwner | None, fence: int) -> None:
+        """Another node has seen the end of this ownership. If it still runs here, its session cannot resume."""
+        if owner is not None and owner.machine.phase is Phase.RUNNING and owner.machine.fence == fence:
+            stop_waiting(self.site.store)
 
     def tick(self) -> None:
         """Called periodically. Names with waiting messages take turns, because there may be thousands."""

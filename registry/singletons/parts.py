@@ -108,6 +108,7 @@ class Parts:
         )
         self.router = Router(
             node,
+            store.session,
             directory,
             transport,
             self._appointments.add_partition,

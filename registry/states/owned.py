@@ -52,6 +52,8 @@ from quorate.core import Backlog, Backoff, Clock, DecodeError, Subject, TooLarge
 from quorate.core.goals import reachable
 from quorate.core.runtime.slices import Overtime
 from quorate.registry.errors import ClaimLost, StaleFence, StateUnavailable
+from quorate.registry.grace import jeopardy_over
+from quorate.registry.lease_time import LeaseTime
 from quorate.registry.records.batcher import UNDER_WAY, Batcher
 from quorate.registry.records.keys import (
     HAS_HINTS,
@@ -375,6 +377,9 @@ class Owned:
     def needs_anchors(self) -> bool:
         """Whether a loss of writes may leave this claim intact, and end others. See `losses.py`."""
         return self._home.tenancy is not None and not self._home.tenancy.is_beside_log
+
+    def lease_time(self) -> LeaseTime:
+        return LeaseTime(self._stores.store.session, self._stores.clock)
 
     def is_in_coordination_store(self) -> bool:
         return isinstance(self._home.states, CoordinationStates)
@@ -943,6 +948,7 @@ class Owned:
         outcome: Literal["no", "unknown"] = "unknown" if in_doubt else "no"
         if in_doubt and self._error is not None:
             await sleep(clock, backoff.next_s())
+        time, began = self.lease_time(), clock.monotonic()
         while self.lasts():
             if self._error is not None and clock.monotonic() > until:
                 error, self._error = self._error, None
@@ -964,6 +970,10 @@ class Owned:
                 self._error = None
                 return result
             await sleep(clock, backoff.next_s())
+            await jeopardy_over(self._stores.store.session)
+            if (since := time.since(began)) > began:
+                began, until = since, max(until, since + LOAD_S)
+                backoff.reset()
         reachable("states: the ownership has ended before a read or a write")
         return self._claim_lost(outcome)
 

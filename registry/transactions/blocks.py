@@ -5,7 +5,7 @@ from collections.abc import AsyncGenerator, Generator
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 
-from quorate.core import CallCycle, CallRejected, Exit, Pid, Timer, timeout
+from quorate.core import CallCycle, CallRejected, Exit, Pid, Timer
 from quorate.core.deadlocks.awaiters import tasks_awaiting
 from quorate.core.processes.turns import TurnWait
 from quorate.core.scheduling.call_context import CALL_CONTEXT, CallContext, check_cycle, current_call_chain
@@ -215,7 +215,7 @@ async def _turn_after_parent(journal: Journal, one: Transaction) -> None:
     )
     warning = journal.clock.call_later(WARN_S, journal.host.warn, text)
     try:
-        async with timeout(journal.clock, PARENT_S):
+        async with journal.owned.lease_time().timeout(PARENT_S):
             await _turn(journal, one, text)
     except TimeoutError:
         raise RuntimeError(f"{journal.host} {text}") from None

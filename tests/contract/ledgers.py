@@ -30,6 +30,7 @@ class World:
         self.handed_over = set()  # probes whose `hand_over` was called
         self.offered = defaultdict(list)  # by probe: (state, base, interrupted) of each `reconcile`
         self.rings = defaultdict(list)  # by probe: the times at which its reminder was delivered
+        self.pids = {}  # by probe: its latest process
         self.pools = {}  # by probe: the pool that it has taken a connection from
 
 

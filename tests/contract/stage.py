@@ -175,10 +175,12 @@ class Stage:
 
 
 @asynccontextmanager
-async def staged(subjects, *, seed=1):
+async def staged(subjects, *, seed=1, **options):
     """A cluster in which the subjects are placed on the first worker. The second one runs too, and the third does not."""
     async with Simulation(seed=seed, nodes=(CLIENT, *WORKERS), members=3, store=STORE, start=False) as sim:
         stage = Stage(sim, subjects)
+        for node in sim.names:
+            sim.configure(node, **options)
         sim.configure(CLIENT, weight=0)
         stage.export()
         await stage.start(CLIENT, FIRST)

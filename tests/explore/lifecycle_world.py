@@ -266,6 +266,12 @@ class Home(Shard):
     def patience_s(self) -> float:
         return 1.0
 
+    async def decided(self) -> None:
+        """There is no grace."""
+
+    async def drained(self, control: Process) -> None:
+        await control.drained(None, 1.0)
+
     def paced(self, steps: object, countdown: object) -> object:
         return steps
 

@@ -17,6 +17,7 @@ from asgiref.sync import sync_to_async
 from quorate.core import GenServer, start_held
 from tests.core.conftest import Play
 from tests.core.nodes import LOOPS
+from tests.core.scheduling.test_pause import Lease
 from tests.core.servers.test_control import Gate
 from tests.core.servers.test_dependents import begin, held, tasks
 from tests.support import turns
@@ -364,5 +365,52 @@ def test_the_loop_gets_its_methods_back(real):
         held(node)
         await node.close()
         assert "run_in_executor" not in vars(asyncio.get_running_loop())
+
+    real.one(main)
+
+
+@pytest.mark.parametrize("way", [by_exec, in_a_thread])
+def test_a_pause_kills_the_commands_and_their_owner_sees_that_afterwards(real, watch, caplog, way):
+    async def main(node, world):
+        lease, one = Lease(), watch()
+        control = held(node, lease.check)
+        await control.run(lambda _: begin(way(STUBBORN.format(one.path))))
+        await one.started()
+        lease.lapse()
+        for dependents in node.kernel.with_offshoots:
+            dependents.meet_pause()
+        while not caplog.messages:  # noqa: ASYNC110 -- the log has no events
+            await asyncio.sleep(0.002)
+        assert not one.lives() and not tasks[-1].done()
+        lease.end_pause()
+        await tasks[-1]
+        await reaped()
+
+    real.one(main)
+    assert "was killed, because its node waits for the store" in caplog.messages[0]
+
+
+def test_a_thread_starts_no_command_during_a_pause(real):
+    async def main(node, world):
+        lease, paused, tried = Lease(), threading.Event(), threading.Event()
+
+        def run_later():
+            paused.wait()
+            try:
+                return subprocess.call(["true"])
+            finally:
+                tried.set()
+
+        control = held(node, lease.check)
+        await control.run(lambda _: begin(asyncio.to_thread(run_later)))
+        await turns()
+        lease.lapse()
+        control.dependents.meet_pause()
+        paused.set()
+        await asyncio.to_thread(tried.wait)
+        lease.end_pause()
+        with pytest.raises(ChildProcessError, match="waits for the store"):
+            await tasks[-1]
+        assert await control.run(lambda _: asyncio.to_thread(run_later)) == 0
 
     real.one(main)

@@ -190,3 +190,34 @@ def test_a_job_runs_at_its_times_and_is_stopped_at_its_timeout() -> None:
 def test_what_is_not_simulated_ends_the_run_instead_of_restarting_the_loop() -> None:
     with pytest.raises(NotSimulated, match=r"a thread .*test_children\.py:\d+ in spawns\)\. Write"):
         run(spawns, nothing, 0)
+
+
+@quorate.every(5)
+def slow_job(own: quorate.Own) -> None:
+    for _ in range(20):
+        step("count", own)
+        time.sleep(0.2)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("function", [counts, slow_job])
+def test_with_a_grace_a_child_is_killed_in_an_outage_and_starts_again_under_its_fence(
+    function: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=1, store="sql", start=False) as sim:
+            sim.configure("n1", exports=[function], grace_s=60)
+            sim.restart("n1")
+            while not steps("count"):
+                await sim.run_for(0.1)
+            with sim.database.trouble("silent"):
+                await sim.run_for(3)
+                before = len(STEPS)
+                await sim.run_for(20)
+                assert len(STEPS) == before
+            await sim.run_for(15)
+            assert len(STEPS) > before
+            assert len({one.fence for one in STEPS}) == 1
+            assert not [one for one in caplog.records if one.levelname == "ERROR"]
+
+    simulate(main)
