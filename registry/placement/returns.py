@@ -22,6 +22,11 @@ def _hosts(members: Mapping[str, Member]) -> dict[str, Member]:
     return {node: one for node, one in members.items() if one.weight > 0 and one.exports}
 
 
+def _is_back(before: Member, present: Member | None) -> bool:
+    """In a new era, a node offers a class only when it has recorded its names again (`identities.py`)."""
+    return before.draining or (present is not None and before.exports <= present.exports)
+
+
 class Returns:
     """Each node keeps one, because any may lead after an outage. `settle_s` is that of the planner."""
 
@@ -46,7 +51,7 @@ class Returns:
 
     def awaits_any(self, members: Mapping[str, Member], now: float) -> bool:
         """Whether the leader should wait. It does so for at most `WAIT_S`, even if it gets no session."""
-        if now >= self._until or all(one.draining or node in members for node, one in self._before.items()):
+        if now >= self._until or all(_is_back(one, members.get(node)) for node, one in self._before.items()):
             return False
         self._until = min(self._until, now + WAIT_S)
         return True

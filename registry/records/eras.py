@@ -25,11 +25,15 @@ class Eras:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._era = 0
+        self._era = self._session = 0
 
     def changed(self) -> bool:
-        """Whether this node has a session again, on another server than at the last call."""
+        """Whether this node has a new session, on another server than at the last call.
+
+        A session resumes in a new era only if the store still has all records that its node knows.
+        """
         if not self._store.session.valid():
             return False
-        before, self._era = self._era, capabilities_of(self._store).era()
-        return before not in (0, self._era)
+        era, session = self._era, self._session
+        self._era, self._session = capabilities_of(self._store).era(), self._store.session.id
+        return era not in (0, self._era) and session != self._session

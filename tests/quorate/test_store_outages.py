@@ -166,6 +166,26 @@ def test_a_node_that_joined_just_before_an_outage_still_gets_its_share():
     simulate(main)
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("options", [{}, GRACE])
+def test_a_restart_of_a_slow_database_moves_no_class_that_has_two_names(options):
+    async def main():
+        async with cluster(**options) as sim:
+            for name in sim.names:
+                sim.node(name).export(Tally, formerly=["counter"])
+            refs = await tallies(sim, 12)
+            await sim.run_for(15)
+            before = await owners(sim, refs)
+            starts.clear()
+            sim.database.latency_s = 0.02
+            await outage(sim, 5, restarts=True)
+            await sim.run_for(15)
+            assert await owners(sim, refs) == before
+            assert len(starts) == (0 if options else 12)
+
+    simulate(main)
+
+
 def test_a_waiting_node_hands_its_state_to_a_later_owner():
     async def main():
         async with cluster(**GRACE) as sim:
