@@ -49,6 +49,7 @@ class Acceptor:
         self._closed = False
         self._unfinished: dict[Connection, None] = {}  # in order of arrival
         self._waiting: dict[Connection, tuple[PeerEntry, Timer]] = {}  # first lanes that wait for the second
+        self._probing: dict[Connection, tuple[PeerEntry, Ident, Timer]] = {}  # with the name of a linked peer
         self._warned: set[str] = set()
 
     def server_tls(self) -> ServerTLS | None:
@@ -93,6 +94,17 @@ class Acceptor:
         for connection in list(self._unfinished):
             connection.abort(reason)
         self._unfinished.clear()
+
+    def entry_removed(self, entry: PeerEntry) -> None:
+        """A link is over, so connections that wait for its probe need not wait any longer.
+
+        A machine that has restarted answers the probe with a reset.
+        """
+        for connection, (probed, ident, timer) in list(self._probing.items()):
+            if probed is entry:
+                del self._probing[connection]
+                timer.cancel()
+                self._clock.call_later(0.0, self._judge, connection, ident)  # after `link_down`
 
     # -- callbacks of connections --------------------------------------------------------------------------
 
@@ -261,7 +273,10 @@ class Acceptor:
         link = entry.link
         name_in_use = self._name_in_use(connection, link)
         link.probe(self._endpoint.runtime.entropy.token(PROBE_BYTES), name_in_use)
-        self._clock.call_later(self._endpoint.config.probe_s, self._probed, connection, ident, link)
+        timer = self._clock.call_later(
+            self._endpoint.config.probe_s, self._probed, connection, link, link.control_bytes_received()
+        )
+        self._probing[connection] = (entry, ident, timer)
 
     def _name_in_use(self, connection: Connection, link: Link) -> Callable[[], None]:
         def answered() -> None:
@@ -275,11 +290,12 @@ class Acceptor:
 
         return answered
 
-    def _probed(self, connection: Connection, ident: Ident, link: Link) -> None:
+    def _probed(self, connection: Connection, link: Link, received_bytes: int) -> None:
+        """The time for the answer is over. If other data has arrived, the answer may be behind it, so probe again."""
+        _, ident, _ = self._probing.pop(connection)
         if connection.closing or connection.handshake.state is not State.DECIDING:
             return
-        entry = self._peers.get(ident.name)
-        if entry is not None and entry.link is link:
+        if link.control_bytes_received() == received_bytes:
             self._policy.evict(
                 ident.name, "the peer did not answer a probe after another node claimed its name"
             )

@@ -9,9 +9,9 @@ connection, and neither reports a link that it then takes back:
   accepted the other's dial before it began its own, or refuses it.
 * A dial carries a number, and the token of the last link that its sender has lost. So the node that is dialled knows
   whether the dial is newer than the link it holds. If it is, that link is dead at the other end.
-* A later start of the peer (a higher creation) replaces an earlier one immediately. Any other process with the same
-  name has to wait until the linked one is shown to be dead. If that one is alive, the name is in use. So does a later
-  start that dials on demand: it has no data directory whose lock would show that the earlier one has ended.
+* Another process with the name of a linked peer has to wait until that peer is shown to be dead. If it is alive, the name
+  is in use. A later start (a higher creation) shows nothing, because it may be on another machine. It only replaces an
+  attempt that is not a link yet.
 """
 
 from dataclasses import dataclass
@@ -51,9 +51,9 @@ def judge_inbound(me: str, ident: Ident, current: Attempt | None) -> Inbound | R
         return Inbound.ACCEPT
     if ident.run == current.run:
         return Inbound.REPLACE if _supersedes(me, ident, current) else Refusal.DUPLICATE
-    if ident.creation > current.creation and not (ident.on_demand and current.up):
-        return Inbound.REPLACE
-    return Inbound.PROBE if current.up else Refusal.DUPLICATE
+    if current.up:
+        return Inbound.PROBE
+    return Inbound.REPLACE if ident.creation > current.creation else Refusal.DUPLICATE
 
 
 def _supersedes(me: str, ident: Ident, current: Attempt) -> bool:
@@ -70,7 +70,7 @@ class Outbound(Enum):
     """What to do with a peer that this node dialled and that has identified itself."""
 
     COMMIT = "continue: there is no other attempt"
-    REPLACE = "continue, and drop the current attempt or link: it belongs to an earlier start of the peer"
+    REPLACE = "continue, and drop the current attempt: it belongs to an earlier start of the peer"
     ABANDON = "close: there is already a link with this peer, or another attempt at one"
     SELF = "close, and do not dial again: this is the node itself"
     NAME_IN_USE = "close: two nodes claim the same name"
@@ -87,5 +87,5 @@ def judge_outbound(me: str, my_run: bytes, ident: Ident, current: Attempt | None
     if ident.run == current.run:
         return Outbound.ABANDON
     if ident.creation > current.creation:
-        return Outbound.REPLACE
+        return Outbound.ABANDON if current.up else Outbound.REPLACE  # a dead link ends by itself
     return Outbound.NAME_IN_USE if current.up else Outbound.ABANDON

@@ -411,6 +411,9 @@ class Dialer:
             )
             own, ident = replace(own, via=control.via), replace(ident, via=control.via)
             await control.opened(own)
+            if self._is_duplicate(accepted_by=target):
+                target.problem = None
+                raise Abandoned("another peer is linked to a running node with this node's name")
             signals = (
                 RelayedDial(self._endpoint, ident.name, Lane.SIGNALS, control.via)
                 if control.via
@@ -437,6 +440,21 @@ class Dialer:
                     self._peers.free(entry)
                 for lane in lanes:
                     lane.connection.abort("the dial failed or was cancelled")
+
+    def _is_duplicate(self, accepted_by: Target) -> bool:
+        """Whether this node has never had a link, and another peer has refused its name at the last dial.
+
+        It must then make no link. Otherwise it would take the place of the running node at any peer that has lost that one for
+        a moment, and a leader would give it the vote. A node on demand has no vote, and learns of a duplicate from the store.
+        """
+        endpoint = self._endpoint
+        if endpoint.counters.links_made or endpoint.on_demand:
+            return False
+        return any(
+            isinstance(target.problem, NameInUse)
+            for target in self._targets.values()
+            if target is not accepted_by and target.name != endpoint.name  # a twin itself proves nothing
+        )
 
     def _commit(self, target: Target, ident: Ident, lanes: list[LaneDial]) -> PeerEntry | None:
         """Enter this attempt in the peer table, right before this node identifies itself.

@@ -241,6 +241,10 @@ class Link:
         """Return the seconds since data has last arrived on the control lane, to within one heartbeat."""
         return 0.0 if self._control.heard else self._hearts[Lane.CONTROL].silent_s(self._clock.monotonic())
 
+    def control_bytes_received(self) -> int:
+        """Return a number that changes whenever data arrives on the control lane."""
+        return self._control.bytes_received
+
     def send_names(self, payload: bytes) -> None:
         if self._peer_reason is None:
             self._control.send(Internal.NAMES, payload)

@@ -599,6 +599,7 @@ class Links:
 
     def _entry_removed(self, entry: PeerEntry) -> None:
         self._dialing.entry_removed(entry)
+        self._accepting.entry_removed(entry)
 
     def _notify(self, what: str, listener: Callable[..., None], *args: object) -> None:
         """Call the listener. An exception there is logged and counted, and does not affect the link."""

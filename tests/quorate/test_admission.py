@@ -14,7 +14,7 @@ from quorate.core import NameInUse
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.members import decode_member, member_key
 from quorate.registry.states.records import SETTING
-from tests.core.links.support import free_port
+from tests.core.links.support import free_port, until
 from tests.quorate.test_node_database import COOKIE, PATIENT
 from tests.registry.states.support import Database
 
@@ -237,5 +237,30 @@ def test_the_commands_show_hidden_states_and_versions(tmp_path, monkeypatch, cap
             assert "This hides 4 state(s)" in await output("accept-states")
             accepted = json.loads(await output("accept-states", "--yes", "--json"))
             assert accepted["hidden"] == {"states": 4, "owners": 0}
+
+    asyncio.run(main())
+
+
+@pytest.mark.long
+def test_a_second_machine_gets_the_vote_of_a_name_only_when_the_first_has_stopped(tmp_path):
+    names = [f"{app}@127.0.0.1:{free_port()}" for app in "abc"]
+    shared = {"voters": names, "cookie": COOKIE, "timing": quorate.Timing(session_ttl_s=5)}
+
+    async def main():
+        a, b, first = (Node(name, data_dir=tmp_path / name[0], **shared) for name in names)
+        second = Node(
+            first.name, data_dir=tmp_path / "new", listen_host="127.0.0.2", join_only=True, **shared
+        )
+        async with a, b, AsyncExitStack() as stack:
+            async with first:
+                await asyncio.gather(a.ready(), b.ready(), first.ready())
+                await until(lambda: a.is_linked(first.name) and b.is_linked(first.name))
+                session = first.store.session.id
+                await stack.enter_async_context(second)
+                with pytest.raises(NameInUse):
+                    await second.ready()
+                await first.store.txn([], [Delete(b"any key")])
+                assert first.store.session.id == session
+            await until(lambda: second.health().ready and second.store.status().role != "learner")
 
     asyncio.run(main())

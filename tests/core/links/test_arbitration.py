@@ -51,9 +51,10 @@ def test_a_link_is_replaced_when_the_dial_says_that_it_was_lost_and_only_then(me
 
 
 @pytest.mark.parametrize("here", [True, False])
-@pytest.mark.parametrize("up", [True, False])
-def test_a_later_life_replaces_an_earlier_one_at_once(here: bool, up: bool) -> None:
-    assert judge_inbound("a", ident(creation=6, run=OTHER_RUN), current(here=here, up=up)) is Inbound.REPLACE
+def test_a_later_life_replaces_an_attempt_but_probes_a_link(here: bool) -> None:
+    later = ident(creation=6, run=OTHER_RUN)
+    assert judge_inbound("a", later, current(here=here, up=False)) is Inbound.REPLACE
+    assert judge_inbound("a", later, current(here=here, up=True)) is Inbound.PROBE
 
 
 @pytest.mark.parametrize("creation", [4, 5])
@@ -69,9 +70,10 @@ def test_a_dial_goes_on_only_when_there_is_nothing_with_that_peer() -> None:
         assert judge_outbound("a", OTHER_RUN, ident(), current(here=here, up=up)) is Outbound.ABANDON
 
 
-def test_a_dial_that_finds_a_later_life_replaces_the_earlier_one() -> None:
+def test_a_dial_that_finds_a_later_life_replaces_an_attempt_but_no_link() -> None:
     later = ident(creation=6, run=OTHER_RUN)
-    assert judge_outbound("a", b"m" * 16, later, current(here=True, up=True)) is Outbound.REPLACE
+    assert judge_outbound("a", b"m" * 16, later, current(here=True, up=False)) is Outbound.REPLACE
+    assert judge_outbound("a", b"m" * 16, later, current(here=True, up=True)) is Outbound.ABANDON
 
 
 def test_a_dial_that_finds_two_nodes_with_one_name_says_so() -> None:

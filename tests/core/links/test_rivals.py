@@ -150,12 +150,15 @@ def test_a_restarted_peer_replaces_its_earlier_connection_although_that_was_neve
 ) -> None:
     async def main() -> None:
         a, b = names_of("ab")
-        left = Knot(a, clock=ManualClock())
+        clock = ManualClock()
+        left = Knot(a, clock=clock, config=LinkConfig(probe_s=1.0))
         async with running(left):
             earlier = await raw_link(a, raw_ident(b, creation=1))
             await left.until_linked(b)
             right = Knot(b, creation=2, seeds=[a])
             async with running(right):
+                await until(lambda: Internal.PROBE in dict(earlier.frames(earlier.control)))
+                clock.advance(1.1)
                 await left.recorder.until(lambda: len(left.recorder.ups(b)) == 2)
                 kinds = [(event[0], event[2]) for event in left.recorder.events]
                 assert kinds == [("up", 1), ("down", 1), ("up", 2)]
@@ -173,7 +176,9 @@ def bare(name: str) -> str:
     return f"localhost:{name.rpartition(':')[2]}"
 
 
-def test_a_dialer_that_finds_a_later_life_of_a_linked_peer_replaces_the_earlier_one() -> None:
+def test_a_dialer_that_finds_a_later_life_of_a_linked_peer_waits_for_the_end_of_the_link(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
     """The restarted peer only listens, and does not dial."""
 
     async def main() -> None:
@@ -183,15 +188,13 @@ def test_a_dialer_that_finds_a_later_life_of_a_linked_peer_replaces_the_earlier_
             earlier = await raw_link(a, raw_ident(b, creation=1))
             await left.until_linked(b)
             async with running(right):
+                await until(lambda: "takes precedence" in caplog.text or len(left.recorder.events) > 1)
+                assert len(left.recorder.events) == 1
+                await earlier.close()
                 await left.recorder.until(lambda: len(left.recorder.ups(b)) == 2)
-                assert [(event[0], event[2]) for event in left.recorder.events] == [
-                    ("up", 1),
-                    ("down", 1),
-                    ("up", 2),
-                ]
-                assert "restarted" in left.recorder.downs(b)[0][4]
-            await earlier.close()
+                assert left.links.connected()[b].creation == 2
 
+    caplog.set_level("DEBUG", "quorate.links")
     run_on("asyncio", main())
 
 
@@ -213,7 +216,7 @@ def test_a_dialer_that_finds_another_node_with_the_name_of_a_linked_peer_says_so
 
 
 @both_loops
-@pytest.mark.parametrize("creation", [5, 4])
+@pytest.mark.parametrize("creation", [6, 5, 4])
 def test_a_name_of_a_living_peer_is_refused_to_another_and_the_link_is_left_alone(
     loop: str, creation: int
 ) -> None:
@@ -248,6 +251,29 @@ def test_a_node_whose_name_is_in_use_is_told_to_stop_or_change_it() -> None:
     run_on("asyncio", main())
 
 
+def test_a_node_that_one_peer_refuses_for_its_name_links_with_no_other_until_the_name_is_free() -> None:
+    """Otherwise it would take the place of the running node at each peer that restarts."""
+
+    async def main() -> None:
+        a, b, c = names_of("abc")
+        left, restarted = Knot(a), Knot(c)
+        config = LinkConfig(listen_host="127.0.0.2", backoff_first_s=0.01, backoff_max_s=0.02)
+        twin = Knot(b, creation=5, seeds=[a, c], config=config)
+        async with running(left):
+            async with running(Knot(b, creation=5, seeds=[a])):
+                await left.until_linked(b)
+                await twin.links.start()
+                await until(lambda: isinstance(twin.problem_with(a), NameInUse))
+                await restarted.links.start()
+                await until(lambda: restarted.refused("incomplete") > 1 or bool(twin.recorder.events))
+                too_early = list(twin.recorder.events)
+            await twin.until_linked(a, c)
+            await asyncio.gather(stopped(twin), stopped(restarted))
+            assert too_early == []
+
+    run_on("asyncio", main())
+
+
 @both_loops
 def test_a_name_of_a_peer_that_does_not_answer_is_given_to_the_one_that_claims_it(loop: str) -> None:
     """The linked peer is gone, but its connections are still open."""
@@ -273,6 +299,32 @@ def test_a_name_of_a_peer_that_does_not_answer_is_given_to_the_one_that_claims_i
     run_on(loop, main())
 
 
+def test_a_peer_whose_answer_to_a_probe_is_behind_other_data_keeps_its_name() -> None:
+    async def main() -> None:
+        a, b = names_of("ab")
+        clock = ManualClock()
+        left = Knot(a, clock=clock, config=LinkConfig(probe_s=1.0))
+        async with running(left):
+            busy = await raw_link(a, raw_ident(b, creation=5))
+            await left.until_linked(b)
+            claim = asyncio.create_task(raw_lane(a, raw_ident(b, creation=6)))
+            await until(lambda: Internal.PROBE in dict(busy.frames(busy.control)))
+            clock.advance(0.6)
+            busy.control.write(encode_frame(Channel.RAFT, b"data"))
+            await left.recorder.until_received(b, Channel.RAFT, 1)
+            clock.advance(0.5)
+            assert left.recorder.downs(b) == []
+            await until(lambda: [kind for kind, _ in busy.frames(busy.control)].count(Internal.PROBE) == 2)
+            token = dict(busy.frames(busy.control))[Internal.PROBE]
+            busy.control.write(encode_frame(Internal.PROBE_REPLY, token))
+            with pytest.raises(Refused) as raised:
+                await claim
+            assert raised.value.failed.refusal is Refusal.NAME_IN_USE
+            await busy.close()
+
+    run_on("asyncio", main())
+
+
 def test_a_claim_that_waits_for_a_probe_gets_the_name_when_the_link_ends_meanwhile() -> None:
     async def main() -> None:
         a, b = names_of("ab")
@@ -284,10 +336,8 @@ def test_a_claim_that_waits_for_a_probe_gets_the_name_when_the_link_ends_meanwhi
             claim = asyncio.create_task(raw_link(a, raw_ident(b, creation=5)))
             await until(lambda: any(channel == Internal.PROBE for channel, _ in dying.frames(dying.control)))
             await dying.close()
-            await left.until_alone()
-            clock.advance(1.1)
             link = await claim
-            await left.until_linked(b)
+            await left.recorder.until(lambda: len(left.recorder.ups(b)) == 2)
             assert left.refused("name_in_use") == 0
             await link.close()
 
