@@ -78,6 +78,7 @@ class MemberService:
         self._leader = ""  # as the members were told
         self._last: tuple[int, LogPart] | None = None  # sent after this entry; many members need the same
         self._snapshots: dict[str, Snapshot] = {}  # that members are receiving
+        self._positions: dict[str, int] = {}  # the last entry that each member has reported
         self._clock = clock
         self._renewal_s = renewal_s
         self._renewals: list[Origin] = []  # to be sent together
@@ -88,6 +89,7 @@ class MemberService:
         if peer not in self._members and not self._replica.raft.configuration.voters:
             return  # this node does not belong to a cluster yet
         self._members[peer] = request
+        self._positions[peer] = request.index
         if request.greet or request.index < self._replica.machine.applied_index or peer in self._snapshots:
             self._soon({peer: request.greet})
 
@@ -113,6 +115,7 @@ class MemberService:
     def peer_down(self, peer: str) -> None:
         """The connection to this node broke."""
         self._members.pop(peer, None)
+        self._positions.pop(peer, None)
         self._snapshots.pop(peer, None)
         self._newcomers.pop(peer, None)
         # A write that succeeds gets no response, so its entry would stay until the limit is reached.
@@ -123,8 +126,12 @@ class MemberService:
         }
 
     def positions(self) -> list[int]:
-        """The entries after which members will need the log when they have received their snapshots."""
-        return [snapshot.meta.index for snapshot in self._snapshots.values()]
+        """The entries after which members need the log: now, or when they have received their snapshots.
+
+        If a compaction dropped what a slow member is replaying, that member would get one snapshot after another.
+        """
+        positions = self._positions | {peer: one.meta.index for peer, one in self._snapshots.items()}
+        return sorted(set(positions.values()) - {0})  # a new member begins with a snapshot anyway
 
     def relay(self, peer: str, question: LeaderRequest) -> bool:
         """Pass a member's request on to the leader. Returns False if this node is not a member connected to this one."""

@@ -82,7 +82,7 @@ class ReplicaListener(Protocol):
         ...
 
     def member_positions(self) -> Sequence[int]:
-        """The entries after which nodes without a log of their own will soon need the log."""
+        """The entries after which nodes without a log of their own need the log, now or soon."""
         ...
 
     def on_failed(self, error: StoreError) -> None:

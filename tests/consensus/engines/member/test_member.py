@@ -303,6 +303,41 @@ def test_a_member_receives_a_whole_snapshot_although_newer_ones_are_made() -> No
     run_virtual(main())
 
 
+@pytest.mark.long
+def test_the_log_is_kept_for_a_member_that_replays_it_after_its_snapshot(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    snapshots = set[int]()
+
+    async def main() -> None:
+        async with world_with("m", "a", timing=Timing.lan(), snapshot_after_bytes=100_000) as world:
+            leader = await world.ready()
+            world.kill("m")
+            for number in range(60):
+                await leader.txn([], [Put(b"k%02d" % number, bytes(90_000))])
+            carry = world.carry
+
+            def note_snapshots(source: str, target: str, channel: StoreChannel, payload: bytes) -> None:
+                part = getattr(store_message(payload), "part", None)
+                if isinstance(part, SnapshotChunk):
+                    snapshots.add(part.meta.index)
+                carry(source, target, channel, payload)
+
+            monkeypatch.setattr(world, "carry", note_snapshots)
+            world.lag_s = {("a", "m"): 0.2}
+            await world.start("m")
+            await world.until(lambda: member(world).status().applied_index > 0)
+            for _ in range(5):  # the member falls behind by more than the log that is always kept
+                await asyncio.gather(*(leader.txn([], [Put(b"k00", bytes(90_000))]) for _ in range(10)))
+                leader._replica.take_snapshot()
+                await world.until(lambda: not leader._replica.snapshotting)
+            last = leader.status().applied_index
+            await world.until(lambda: member(world).status().applied_index >= last)
+
+    run_virtual(main())
+    assert len(snapshots) == 1
+
+
 def test_a_member_that_knows_only_another_member_is_told_who_has_the_log() -> None:
     async def main() -> None:
         async with world_with("mn") as world:
