@@ -2,7 +2,7 @@
 
 import shlex
 import sys
-from collections.abc import AsyncGenerator, Callable, Container, Generator, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Container, Generator, Mapping, Sequence
 from contextlib import ExitStack, asynccontextmanager, closing, contextmanager
 from dataclasses import replace
 from functools import partial
@@ -13,7 +13,14 @@ import typer
 
 from quorate.consensus.engines.sql.port import LogDatabase
 from quorate.core import ConfigError, NodeName, QuorateError
-from quorate.core.runtime.real import RealClock, RealEntropy, open_to_read, replacing_private_file
+from quorate.core.runtime.real import (
+    RealClock,
+    RealEntropy,
+    make_temporary_dir,
+    open_to_read,
+    remove_tree,
+    replacing_private_file,
+)
 from quorate.core.values.passwords import without_password
 from quorate.loop import run_command
 
@@ -26,6 +33,9 @@ if TYPE_CHECKING:  # slow to import
     from quorate.consensus.engines.sql.bulk import Pages
     from quorate.consensus.state.machine import StoreMachine
     from quorate.registry.records.left_states import LeftStates
+    from quorate.registry.states.replica import Page
+
+    from .backup_file import Backup
 
 
 SHOWN = 8  # digits of a cluster's id
@@ -35,7 +45,7 @@ KEEP = "Keep the old directories until the new cluster works: a state that is pa
 StatesFile = Annotated[
     Path | None,
     typer.Option(
-        help="If the nodes used --states voters: a states.db that is at least as new as SOURCE.",
+        help="For a backup that lacks the states of --states voters: a states.db that is at least as new.",
         metavar="FILE",
     ),
 ]
@@ -51,7 +61,7 @@ def backup(
         ),
     ] = None,
 ) -> None:
-    """Write the whole store to a file, with the states in its tables: quorate backup --out FILE."""
+    """Write the whole store to a file, with the states in its tables or on its voters: quorate backup --out FILE."""
     file = None if out is None or str(out) == "-" else _file_to_replace(out)
     if file is None and sys.stdout.isatty():
         raise typer.BadParameter("a backup is not text: write it to a file, with --out FILE")
@@ -60,10 +70,7 @@ def backup(
         if database is not None and (access.store is not None or connect.chosen_node(at, access) is None):
             machine = run_command(_back_up(database, write))
         else:
-            from quorate.consensus.engines.raft.backup import read_backup  # slow to import
-
-            write(data := b"".join(connect.backup_parts(at, access=access)))
-            machine = run_command(read_backup(data, "the backup")).machine
+            machine = run_command(_back_up_node(connect.chosen_node(at, access), access, write))
     warn_of_states_elsewhere(machine, "backup", "Back that database up too")
 
 
@@ -123,6 +130,49 @@ async def _back_up(database: LogDatabase, write: Callable[[bytes], object]) -> "
     finally:
         await database.close()
     return machine
+
+
+async def _back_up_node(node: str | None, access: Access, write: Callable[[bytes], object]) -> "StoreMachine":
+    """The states on the voters are read after the store, so they have all that has left its journal."""
+    from quorate.consensus.engines.raft.backup import read_backup  # slow to import
+
+    from .backup_file import OF_VOTERS, write_states
+
+    async def pages(first: "Page", others: "AsyncIterator[Page]") -> "AsyncIterator[Page]":
+        yield first
+        async for page in others:
+            yield page
+
+    async with connect.client_of(node, access) as client:
+        data = await connect.backup_of_store(client, node)
+        machine = (await read_backup(data, "the backup")).machine
+        if not (floor := floor_on_voters(machine)):
+            write(data)
+            return machine
+        others = connect.backup_of_states(client, node, floor)
+        first = await anext(others, None)  # if this fails, a pipe must not get what looks like a whole backup
+        write(data)
+        if first is not None:
+            await write_states(write, OF_VOTERS, pages(first, others))
+            return machine
+    output.say(
+        f"quorate: this backup lacks the states on the voters, because {node} runs Quorate 0.6.0 or older, or without "
+        "--states voters. Ask another voter. Or copy the states of a ready one now, for `quorate restore --states-file`: "
+        """sqlite3 DATA_DIR/states.db "VACUUM INTO 'states.backup'\"""",
+        err=True,
+    )
+    return machine
+
+
+def floor_on_voters(machine: "StoreMachine") -> int:
+    """The revision up to which changes of states are only in the replicas of `states="voters"`. 0 if there are none."""
+    from quorate.registry.states import journal  # slow to import
+    from quorate.registry.states.layout import VOTERS_NAME, Layout
+    from quorate.registry.states.records import LAYOUT
+
+    if Layout.decode(machine.get(LAYOUT)).has_left(VOTERS_NAME):
+        return 0
+    return journal.floor_in(machine.get(journal.FLOOR))
 
 
 def restore(
@@ -226,27 +276,48 @@ async def _survivors(directories: list[Path]) -> list[dict[str, Any]]:
 
 
 @asynccontextmanager
-async def reading_files(source: Path, is_directory: bool) -> "AsyncGenerator[tuple[Contents, Pages | None]]":
-    """Read a backup, also through a link or from a pipe, or the data directory of a stopped node. Pages are states from tables."""
+async def reading_files(source: Path, is_directory: bool) -> "AsyncGenerator[Backup]":
+    """Read a backup, also through a link or from a pipe, or the data directory of a stopped node."""
     from quorate.consensus.engines.raft.backup import read_directory
     from quorate.core.runtime.real_disk import RealDisk
 
-    from .backup_file import BackupReader
+    from .backup_file import Backup, BackupReader
 
     with ExitStack() as stack:
         try:
             if is_directory:
                 with closing(RealDisk(source)) as disk:
-                    contents, pages = await read_directory(disk), None
+                    found = Backup(await read_directory(disk))
             else:
-                contents, pages = await BackupReader(
-                    stack.enter_context(open_to_read(source)), str(source)
-                ).read()
+                found = await BackupReader(stack.enter_context(open_to_read(source)), str(source)).read()
         except FileNotFoundError as error:
             raise ConfigError(f"there is no file or directory {without_password(str(source))}") from error
         except ValueError as error:
             raise CommandFailed(f"{source} cannot be restored: {error}") from error
-        yield contents, pages
+        yield found
+
+
+@asynccontextmanager
+async def unpacked(contents: "Contents", pages: "AsyncIterator[Page] | None") -> AsyncGenerator[Path | None]:
+    """A temporary file with the replica of `states="voters"` from a backup, if that has one."""
+    from quorate.registry.states import journal, replica
+    from quorate.registry.states.replica_backup import write_file
+
+    if pages is None:
+        yield None
+        return
+    named = contents.machine.get(journal.CLUSTER)
+    with ExitStack() as stack:
+        try:
+            file = make_temporary_dir("quorate-") / replica.FILE
+            stack.callback(remove_tree, file.parent)
+            await write_file(file, named.value if named else b"", pages)
+        except OSError as error:
+            raise CommandFailed(
+                f"nothing was restored, because the states cannot be unpacked: {error}. Set TMPDIR to a directory "
+                "with room for them"
+            ) from error
+        yield file
 
 
 async def with_states_inside(contents: "Contents", pages: "Pages | None") -> "Contents":
@@ -259,9 +330,9 @@ async def with_states_inside(contents: "Contents", pages: "Pages | None") -> "Co
     return with_keys(contents, await keys_with_states(contents.machine, pages))
 
 
-async def _read_whole(source: Path, is_directory: bool) -> "Contents":
-    async with reading_files(source, is_directory) as (contents, pages):
-        return await with_states_inside(contents, pages)
+async def _read_directory(directory: Path) -> "Contents":
+    async with reading_files(directory, True) as found:
+        return found.contents
 
 
 async def found_cluster(
@@ -303,16 +374,10 @@ async def _restore(
     from quorate.consensus.engines.raft.backup import with_keys
 
     NodeName.parse(name)
-    found = {one: await _read_whole(one, is_directory) for one in (source, *others)}
-    source, contents = max(found.items(), key=lambda one: (one[1].term, one[1].index))
     if not is_directory:
-        if where := _listed(_possibly_left(contents, latest=True)):
-            output.say(
-                "quorate: a backup has checkpoints, but no state that was only in memory or parked on a node. So these "
-                f"singletons and partitions of entities continue from what they had saved: {where}",
-                err=True,
-            )
-        return await found_with_states(contents, source, states_file, data_dir, name)
+        return await _restore_backup(source, data_dir, name, states_file)
+    found = {one: await _read_directory(one) for one in (source, *others)}
+    source, contents = max(found.items(), key=lambda one: (one[1].term, one[1].index))
     if len({one.cluster_id for one in found.values()} - {b""}) > 1:
         raise CommandFailed(
             "nothing was restored: these directories belong to different clusters. See `quorate recover`"
@@ -322,6 +387,21 @@ async def _restore(
     if left:
         contents = with_keys(contents, left.listed_on(name, contents.machine.range(b"")))
     return await found_with_states(contents, source, states_file, data_dir, name, left)
+
+
+async def _restore_backup(
+    source: Path, data_dir: Path, name: str, states_file: Path | None
+) -> dict[str, object]:
+    async with reading_files(source, False) as found:
+        contents = await with_states_inside(found.contents, found.tables)
+        async with unpacked(contents, None if states_file else found.voters) as own_states:
+            if where := _listed(_possibly_left(contents, latest=True)):
+                output.say(
+                    "quorate: a backup has checkpoints, but no state that was only in memory or parked on a node. So these "
+                    f"singletons and partitions of entities continue from what they had saved: {where}",
+                    err=True,
+                )
+            return await found_with_states(contents, source, states_file or own_states, data_dir, name)
 
 
 def _left_in(directories: "Mapping[Path, Contents]") -> "LeftStates":
@@ -379,9 +459,6 @@ async def found_with_states(
     from quorate.registry.records.keys import HAS_HINTS, is_partition
     from quorate.registry.states import journal, replica
     from quorate.registry.states.hints import FRONT, RESTORED
-    from quorate.registry.states.layout import Layout
-    from quorate.registry.states.records import LAYOUT
-    from quorate.registry.states.voters import VoterStates
 
     machine = contents.machine
     floor, revision = journal.floor_in(machine.get(journal.FLOOR)), machine.revision
@@ -395,7 +472,7 @@ async def found_with_states(
     except OSError as error:
         if states_file is not None:
             raise CommandFailed(f"nothing was restored: {error}") from error
-        if not Layout.decode(machine.get(LAYOUT)).has_left(VoterStates.name):
+        if floor_on_voters(machine):
             output.say(
                 f"quorate: the states on the voters are NOT restored, so their Durable classes will not start ({error}). To "
                 f"restore them, use `quorate restore --states-file` with the {replica.FILE} of a node that was ready",

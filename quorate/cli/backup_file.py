@@ -1,16 +1,19 @@
-"""The file of a backup: a snapshot of the store (`consensus/engines/raft/backup.py`), and then any states from its tables.
+"""The file of a backup: a snapshot of the store (`consensus/engines/raft/backup.py`), and then any states outside it.
 
-    MARK, VERSION   if the cluster keeps its states in tables. Earlier releases refuse such a file as damaged
-    frames          each with its length, and the checksum of all frames so far. It holds a `Page` in msgpack
+    MARK, format    if the cluster keeps its states in tables, or on the voters. A release refuses a format that it does not know
+    frames          each with its length, and the checksum of all frames so far. It holds a page in msgpack
     an empty frame
+
+In format 1, a page is a `Page` of the tables. In format 2, it is a `replica.Page` of the voters, and the checksum begins with the format.
 
 It is written and read in one pass, a page at a time, so it can be a pipe.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable, Sequence
+from dataclasses import dataclass
 from struct import Struct
-from typing import BinaryIO
+from typing import Any, BinaryIO
 
 from crc32c import crc32c
 
@@ -21,14 +24,26 @@ from quorate.consensus.raft import Configuration, Snapshot, SnapshotMeta
 from quorate.consensus.state.machine import StoreMachine
 from quorate.consensus.storage.snapshots import decode_head
 from quorate.core import pack, unpack
+from quorate.registry.states import replica
 from quorate.registry.states.transplant import uses_tables
 
 from .failures import CommandFailed
 
-MARK, VERSION = b"quorate states\0", 1
+MARK = b"quorate states\0"
+OF_TABLES, OF_VOTERS = 1, 2  # formats
+FIRST_CHECKSUM = {OF_TABLES: 0, OF_VOTERS: OF_VOTERS}
 FRAME = Struct(">QI")
 
 Write = Callable[[bytes], object]
+
+
+@dataclass(frozen=True, slots=True)
+class Backup:
+    """A store, and the states from its `tables` or from the replica of its `voters`. Pages can be read once."""
+
+    contents: Contents
+    tables: Pages | None = None
+    voters: AsyncIterator[replica.Page] | None = None
 
 
 async def write_backup(write: Write, machine: StoreMachine, pages: Pages | None) -> None:
@@ -36,12 +51,15 @@ async def write_backup(write: Write, machine: StoreMachine, pages: Pages | None)
     write(
         encode_backup(Snapshot(SnapshotMeta(machine.applied_index, 1, nobody, crc32c(data), len(data)), data))
     )
-    if pages is None:
-        return
-    write(MARK + bytes([VERSION]))
-    checksum = 0
+    if pages is not None:
+        await write_states(write, OF_TABLES, pages)
+
+
+async def write_states(write: Write, version: int, pages: AsyncIterator[Sequence[object]]) -> None:
+    write(MARK + bytes([version]))
+    checksum = FIRST_CHECKSUM[version]
     async for page in pages:
-        data = pack([page.fences, page.parts])
+        data = pack(list(page))
         checksum = crc32c(data, checksum)
         write(FRAME.pack(len(data), checksum) + data)
     write(FRAME.pack(0, checksum))
@@ -53,7 +71,7 @@ class BackupReader:
         self._where = where
         self._ahead = b""
 
-    async def read(self) -> tuple[Contents, Pages | None]:
+    async def read(self) -> Backup:
         """Raises as `read_backup`, and `CommandFailed`. So do the pages, so nothing may count before their end."""
         self._ahead = self._file.read(PAGE_BYTES)
         if not self._ahead:
@@ -72,15 +90,20 @@ class BackupReader:
                 raise self._refused(
                     "it lacks the states in the cluster's tables. It was cut short, or made by a version before 0.4.0"
                 )
-            return contents, None
-        if (version := self._take(1)) > bytes([VERSION]):
+            return Backup(contents)
+        version = int.from_bytes(self._take(1), "big")
+        if version == OF_TABLES:
+            return Backup(contents, tables=(Page(*page) async for page in self._pages(version)))
+        if version == OF_VOTERS and not uses_tables(contents.machine):
+            return Backup(contents, voters=(replica.Page(*page) async for page in self._pages(version)))
+        if version > OF_VOTERS:
             raise self._refused(
-                f"its states have format {version[0]}, but this version reads format {VERSION}. Upgrade Quorate"
+                f"its states have format {version}, but this version reads formats up to {OF_VOTERS}. Upgrade Quorate"
             )
-        return contents, self._pages()
+        raise self._refused("its states are incomplete or damaged")
 
-    async def _pages(self) -> Pages:
-        checksum = 0
+    async def _pages(self, version: int) -> AsyncIterator[Any]:
+        checksum = FIRST_CHECKSUM[version]
         while len(head := self._take(FRAME.size)) == FRAME.size:
             size_bytes, expected = FRAME.unpack(head)
             data = self._take(size_bytes)
@@ -89,7 +112,7 @@ class BackupReader:
                 break
             if not data:
                 return
-            yield Page(*unpack(data, use_list=False))
+            yield unpack(data, use_list=False)
             await asyncio.sleep(0)  # for Ctrl-C
         raise self._refused("its states are incomplete or damaged")
 

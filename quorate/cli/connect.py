@@ -6,7 +6,7 @@ If the store is in a database and no node is named, the command asks a node of i
 import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from quorate.core import AdminClient, ConfigError, LinkError, RemoteError, sleep
 from quorate.core.authentication.cookie import COOKIE_VARIABLE, Cookie
@@ -18,10 +18,14 @@ from quorate.operations.local_client import Client, LocalClient, require_port
 from .failures import CommandFailed
 from .options import ACCESS, Access
 
+if TYPE_CHECKING:
+    from quorate.registry.states.replica import Page
+
 NODE_VARIABLE = "QUORATE_NODE"
 DEFAULT_NODE = "127.0.0.1:9100"
 DEFAULT_NAME = f"node@{DEFAULT_NODE}"
 DRAIN_S = 30.0
+BACKUP_S = 60.0  # for each part
 _HOPS = 4  # nodes to ask, in case the process moves meanwhile
 # The store cannot answer these.
 _OF_ONE_NODE = ("health", "processes", "drain", "cordon", "hidden_states", "accept_states")
@@ -97,24 +101,47 @@ async def _ask_the_leader(
     raise CommandFailed("the leader keeps changing: try again")
 
 
-def backup_parts(node: str | None, *, access: Access = ACCESS) -> list[bytes]:
+async def backup_of_store(client: Client, node: str | None) -> bytes:
     """Return a backup of the store. Raises the errors of `ask`."""
-    return run_command(_backup_parts(chosen_node(node, access), access))
-
-
-async def _backup_parts(node: str | None, access: Access) -> list[bytes]:
     parts: list[bytes] = []
     number = offset = 0
-    async with client_of(node, access) as client:
-        while True:
-            match await client.request("backup", [number, offset], timeout_s=60.0):
-                case {"number": int(number), "size": int(size), "part": bytes(part)}:
-                    parts.append(part)
-                    offset += len(part)
-                case _:
-                    raise _another_version(node)
-            if offset >= size:
-                return parts
+    while True:
+        match await client.request("backup", [number, offset], timeout_s=BACKUP_S):
+            case {"number": int(number), "size": int(size), "part": bytes(part)}:
+                parts.append(part)
+                offset += len(part)
+            case _:
+                raise _another_version(node)
+        if offset >= size:
+            return b"".join(parts)
+
+
+async def backup_of_states(client: Client, node: str | None, floor: int) -> "AsyncIterator[Page]":
+    """The pages of the node's replica of `states="voters"`. There are none if it has no replica, or is too old to send it.
+
+    Raises `CommandFailed`, and the errors of `ask`.
+    """
+    from quorate.registry.states.replica import Page  # slow to import
+
+    number = 0
+    while True:
+        try:
+            reply = await client.request("backup_states", [number, floor], timeout_s=BACKUP_S)
+        except RemoteError as error:
+            if "has no operation" in error.text:
+                return
+            raise CommandFailed(
+                f"no backup was made, because {node} cannot send the states: {error.text}. Ask a voter that is ready"
+            ) from error
+        match reply:
+            case None:
+                return
+            case {"number": int(number), "position": int(position), "rows": [*rows], "rest": rest}:
+                yield Page(position, rows, rest)
+            case _:
+                raise _another_version(node)
+        if rest is None:
+            return
 
 
 async def _ask_for_process(node: str | None, which: str, state: bool, access: Access) -> dict[str, Any]:

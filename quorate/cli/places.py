@@ -22,18 +22,17 @@ from quorate.core import ConfigError, NodeName, QuorateError
 from quorate.core.runtime.real import RealClock, RealEntropy
 from quorate.core.runtime.real_disk import RealDisk
 from quorate.core.values.passwords import only_scheme, without_password
-from quorate.registry.states import journal, transplant
-from quorate.registry.states.layout import Layout
-from quorate.registry.states.records import LAYOUT
+from quorate.registry.states import replica, transplant
 from quorate.registry.states.tables import tables_of
-from quorate.registry.states.voters import VoterStates
 
 from .backup import (
     KEEP,
     check_states,
+    floor_on_voters,
     found_with_states,
     how_to_start,
     reading_files,
+    unpacked,
     warn_of_states_elsewhere,
     with_states_inside,
 )
@@ -48,6 +47,7 @@ class Original:
     path: Path | None = None
     is_backup: bool = False
     states: Pages | None = None
+    on_voters: AsyncIterator[replica.Page] | None = None  # in a backup
 
 
 class Source(Protocol):
@@ -176,8 +176,8 @@ class _Files:
 
     @asynccontextmanager
     async def read(self) -> AsyncIterator[Original]:
-        async with reading_files(self._path, self._is_directory) as (contents, pages):
-            yield Original(contents, self._path, is_backup=not self._is_directory, states=pages)
+        async with reading_files(self._path, self._is_directory) as found:
+            yield Original(found.contents, self._path, not self._is_directory, found.tables, found.voters)
 
     async def seal(self, why: str) -> None:
         await self._set_seal(why)
@@ -207,7 +207,8 @@ class _NewDirectory:
 
     async def write(self, original: Original) -> dict[str, object]:
         path, contents = Path(self.where), await with_states_inside(original.contents, original.states)
-        return await found_with_states(contents, original.path or path, None, path, self._name)
+        async with unpacked(contents, original.on_voters) as states_file:
+            return await found_with_states(contents, original.path or path, states_file, path, self._name)
 
 
 class _Etcd:
@@ -296,8 +297,7 @@ def _later(revision: int) -> int:
 
 
 def _warn_of_states_on_voters(contents: Contents) -> None:
-    moved = Layout.decode(contents.machine.get(LAYOUT)).has_left(VoterStates.name)
-    if journal.floor_in(contents.machine.get(journal.FLOOR)) and not moved:
+    if floor_on_voters(contents.machine):
         _warn(
             "the states of --states voters were NOT copied, so their Durable classes will not start. They remain in "
             "the old data directories. To keep them, run `quorate states move` on the old cluster, and copy again"

@@ -1,6 +1,6 @@
 """What a node does for the command line: its operations, by the names that `quorate/cli/` sends."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -8,13 +8,14 @@ from quorate.cluster_store import REPLICATED, replicas_of
 from quorate.consensus import NoQuorum
 from quorate.consensus.engines.kinds import is_replica
 from quorate.consensus.engines.sql.store import SqlStore
-from quorate.core import Clock, ConfigError, Links, Pid, ProcessNode, Timer
+from quorate.core import ConfigError, Links, Pid, ProcessNode
 from quorate.members import Member
 from quorate.monitoring.job_census import JobCensus
 from quorate.outage import MAJORITY_LOST
 from quorate.registry import DrainReport, Registry, Where
 from quorate.registry.records.keys import WANTS, encode_name
 
+from .backups import Backups, StateBackups
 from .entities import EntityOperations
 from .outbox import OutboxOperations
 from .reports import Reporting, Reports, name_operations
@@ -22,10 +23,9 @@ from .stories import StoryOperations
 
 if TYPE_CHECKING:
     from quorate.consensus import RaftStore
+    from quorate.registry.states.voters import VoterStates
 
 SHOWN_SINGLETONS = 200  # in `quorate status`; `quorate singletons` lists all
-PART_BYTES = 1 << 20  # of a backup, in one message
-KEPT_S = 60.0  # after the last request for a part
 
 
 class Parts(Reporting, Protocol):
@@ -44,17 +44,25 @@ class Parts(Reporting, Protocol):
 class Operations:
     """Adds the operations to a node. Their arguments and results are plain values."""
 
-    def __init__(self, node: ProcessNode, parts: Parts, why_not_ready: Callable[[], str]) -> None:
+    def __init__(
+        self,
+        node: ProcessNode,
+        parts: Parts,
+        why_not_ready: Callable[[], str],
+        on_voters: "Callable[[], VoterStates | None]",
+    ) -> None:
         self._node = node
         self._parts = parts
         self._why_not_ready = why_not_ready
         self._backups = Backups(node.runtime.clock, self._take_backup)
+        self._state_backups = StateBackups(node.runtime.clock, on_voters)
         self._reports: Reports | None = None
         self._outbox: OutboxOperations | None = None
         self._stories: StoryOperations | None = None
         self._jobs: JobCensus | None = None
         self.entities = EntityOperations(node, lambda: parts.singletons)
         node.admin.add("backup", self._backups.part)
+        node.admin.add("backup_states", self._state_backups.page)
         node.admin.add("status", self._status)
         node.admin.add("troubles", self._troubles)
         node.admin.add("names", self._names)
@@ -87,6 +95,7 @@ class Operations:
 
     def close(self) -> None:
         self._backups.drop()
+        self._state_backups.drop()
         if self._outbox is not None:
             self._outbox.close()
         if self._stories is not None:
@@ -280,35 +289,3 @@ class Operations:
         """Drain the node. The program decides when to close it. `quorate node` replaces this operation."""
         report = await self._parts.drain(float(deadline_s))
         return {"handed_over": report.handed_over, "left": [str(name) for name in report.left], "ends": False}
-
-
-class Backups:
-    """Keeps the last backup that `take` has made until it was sent."""
-
-    def __init__(self, clock: Clock, take: Callable[[], Awaitable[bytes]]) -> None:
-        self._clock = clock
-        self._take = take
-        self._number = 0
-        self._data = b""
-        self._timer: Timer | None = None
-
-    async def part(self, args: Any) -> object:
-        """Return a part of backup `number` from `offset` on. With the number 0, make a new backup first."""
-        number, offset = map(int, args)
-        if number == 0:
-            data = await self._take()
-            self._number += 1
-            self._data = data
-        elif number != self._number or not self._data:
-            raise ConfigError("another backup was made meanwhile, or this one took too long: begin again")
-        if self._timer is not None:
-            self._timer.cancel()
-        self._timer = self._clock.call_later(KEPT_S, self.drop)
-        part = self._data[offset : offset + PART_BYTES]
-        return {"number": self._number, "size": len(self._data), "part": part}
-
-    def drop(self) -> None:
-        """Free the memory."""
-        self._data = b""
-        if self._timer is not None:
-            self._timer.cancel()

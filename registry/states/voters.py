@@ -56,11 +56,13 @@ from .layout import VOTERS_NAME
 from .port import Changes, Fence, StateWrite, stale
 from .records import fence_in
 from .replica import Database, Mark, Page
+from .replica_backup import FrozenReplica
 
 log = logging.getLogger("quorate.registry")
 
 ROUND_S = 0.2
 ASK_S = 2.0  # for the reply of a replica
+BACKUP_S = 10.0  # for which a backup waits until the replica has reached the floor
 TAIL_S = 1.0  # between two looks at what all replicas have applied
 SILENT_S = 30.0  # for which a replica that has sent no page is asked last
 FIRST_PAGES = 50  # that a node checks before it is ready. It checks the others one in a round, because a large file takes minutes
@@ -308,6 +310,16 @@ class VoterStates:
 
     def _is_current(self) -> bool:
         return self._progress.is_current(self._replicas.floor())
+
+    async def frozen(self, floor: int) -> FrozenReplica | None:
+        """This node's replica for a backup whose journal begins at `floor`. None if it keeps none."""
+        if self._database is None:
+            return None
+        with suppress(TimeoutError):  # its first page then says what is wrong
+            async with timeout(self._clock, BACKUP_S):
+                while not self._progress.is_current(floor) and not self._problem:
+                    await sleep(self._clock, ROUND_S)
+        return FrozenReplica(self._database, self._replicas.cluster(), floor)
 
     async def wait_for_copies(self, limit_s: float) -> None:
         """Wait while other voters are copying, because they may need this node's replica for that."""

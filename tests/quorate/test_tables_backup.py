@@ -211,7 +211,8 @@ def test_format_1_opens_with_and_without_tables(url, tmp_path):
         (lambda data: data + b"\n", "incomplete or damaged"),
         (lambda data: data.replace(b"balance", b"balancf"), "incomplete or damaged"),
         (lambda data: data.replace(MARK + b"\1\0", MARK + b"\1\xff"), "incomplete or damaged"),
-        (lambda data: data.replace(MARK + b"\1", MARK + b"\2"), "Upgrade Quorate"),
+        (lambda data: data.replace(MARK + b"\1", MARK + b"\2"), "incomplete or damaged"),
+        (lambda data: data.replace(MARK + b"\1", MARK + b"\3"), "Upgrade Quorate"),
     ],
 )
 def test_a_damaged_backup_founds_nothing(change, why, tmp_path, capsys):
