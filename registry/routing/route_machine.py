@@ -220,7 +220,7 @@ class Route:
 
     def answered(self, sequence: int) -> Any:
         """The reply to a call arrived. Returns the body of the call, or None if it was given up before."""
-        if sequence > self._settled_at and self.phase is Phase.DIRECT:
+        if sequence > self._settled_at and self.direct_to is not None:
             self.steady, self.strays = True, False
         body = self._in_flight.pop(sequence, None)
         if not self._in_flight:
@@ -249,7 +249,7 @@ class Route:
         self._is_paused = is_paused
         if self.phase is not Phase.DIRECT:
             return []
-        self.direct_to = None if is_paused else self.label
+        self.direct_to, self.steady = None if is_paused else self.label, False
         return self._send_waiting()
 
     # Messages from hosts

@@ -249,6 +249,9 @@ class World:
             self.routed(a, self.route[a].tick())
             self.routed(b, self.route[b].tick())
 
+    def pause(self, node: int, is_paused: bool) -> None:
+        self.routed(node, self.route[node].set_paused(is_paused))
+
     def converse(self, node: int) -> None:
         """Make a call, and deliver all that is in transit between its node and the owner. That makes the route steady."""
         self.send(node, True)
@@ -264,6 +267,7 @@ class World:
         for a in range(NODES):
             for b in range(a):
                 self.heal(a, b)
+            self.pause(a, False)
         self.expire()
         self.acquire(0)
         for _ in range(3):
@@ -310,6 +314,7 @@ CALM = st.one_of(
     st.tuples(st.just("converse"), node_numbers),
     st.tuples(st.just("move"), node_numbers),
     st.tuples(st.just("renew")),
+    st.tuples(st.just("pause"), node_numbers, st.booleans()),
 )
 STORMY = st.one_of(
     CALM,
