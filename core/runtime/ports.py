@@ -9,13 +9,22 @@ import asyncio
 import ssl
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, runtime_checkable
 
 if TYPE_CHECKING:
     from .guarded_child import Ending
 
 SYNC_LIMIT_S = 30.0
 """A disk that has not completed any sync for this long has failed."""
+
+
+@runtime_checkable
+class PatientDisk(Protocol):
+    """A `Disk` whose limit can be raised. A node does that by its grace, or a stall of all voters' disks would end its wait early."""
+
+    def wait_longer(self, extra_s: float) -> None:
+        """From now on, syncs fail only `extra_s` seconds after `SYNC_LIMIT_S`."""
+        ...
 
 
 class Timer(Protocol):

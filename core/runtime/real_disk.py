@@ -79,12 +79,13 @@ class DiskThread:
     """The thread that runs a disk's syncs one after the other, in the order of the requests.
 
     A disk that hangs blocks this thread, but neither the loop nor the exit of the program (it is a daemon thread).
-    The callers get an `OSError` after `SYNC_LIMIT_S`. This time is measured by several checks on the loop, not by one
+    The callers get an `OSError` after `limit_s`. This time is measured by several checks on the loop, not by one
     timer. So a program that was suspended first processes the disk's earlier responses, instead of failing
     immediately.
     """
 
     def __init__(self, space: FreeSpace | None = None) -> None:
+        self.limit_s = SYNC_LIMIT_S
         self._space = space
         self._jobs: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
         self._thread: threading.Thread | None = None
@@ -102,12 +103,12 @@ class DiskThread:
         """Run `work()` on the thread. In a later turn, the loop calls `done` with what `run` would raise, or with None."""
         loop = asyncio.get_running_loop()
         if self._looks >= SYNC_LOOKS:
-            loop.call_soon(done, _no_answer())
+            loop.call_soon(done, _no_answer(self.limit_s))
             return
         number = next(self._numbers)
         self._waiting[number] = done
         if self._timer is None:
-            self._timer = loop.call_later(SYNC_LIMIT_S / SYNC_LOOKS, self._look, loop)
+            self._timer = loop.call_later(self.limit_s / SYNC_LOOKS, self._look, loop)
         reply = reply_to(self._answered)
 
         def job() -> None:
@@ -149,11 +150,11 @@ class DiskThread:
             return
         self._looks += 1
         if self._looks < SYNC_LOOKS:
-            self._timer = loop.call_later(SYNC_LIMIT_S / SYNC_LOOKS, self._look, loop)
+            self._timer = loop.call_later(self.limit_s / SYNC_LOOKS, self._look, loop)
             return
         waiting, self._waiting = self._waiting, {}
         for done in waiting.values():
-            loop.call_soon(done, _no_answer())
+            loop.call_soon(done, _no_answer(self.limit_s))
 
 
 async def _completion(start: Callable[[Done], None]) -> None:
@@ -180,8 +181,8 @@ def _run_jobs(jobs: SimpleQueue[Callable[[], object] | None], space: FreeSpace |
             continue
 
 
-def _no_answer() -> OSError:
-    return OSError(errno.EIO, f"the disk has not answered for {SYNC_LIMIT_S:.0f} s")
+def _no_answer(limit_s: float) -> OSError:
+    return OSError(errno.EIO, f"the disk has not answered for {limit_s:.0f} s")
 
 
 class Descriptors:
@@ -336,6 +337,9 @@ class RealDisk:
 
     def describe(self, path: str = "") -> str:
         return str(self._root / path)
+
+    def wait_longer(self, extra_s: float) -> None:
+        self._thread.limit_s = SYNC_LIMIT_S + extra_s
 
     def open(self, path: str, *, create: bool = False) -> File:
         flags = os.O_RDWR | os.O_APPEND | (os.O_CREAT if create else 0)

@@ -283,6 +283,8 @@ class SimDisk:
     disk, and later syncs do not report it.
     """
 
+    _sync_limit_s = SYNC_LIMIT_S
+
     def __init__(
         self, name: str = "disk", *, capacity_bytes: int | None = None, clock: Clock | None = None
     ) -> None:
@@ -290,6 +292,10 @@ class SimDisk:
         self._clock = clock
         self._alive = True
         self._lock: SimLock | None = None
+
+    def wait_longer(self, extra_s: float) -> None:
+        """See `PatientDisk`. It holds for this boot."""
+        self._sync_limit_s = SYNC_LIMIT_S + extra_s
 
     # Crashes
 
@@ -582,7 +588,7 @@ class SimDisk:
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._medium.frozen_syncs.append(future)
         if self._clock is not None:
-            timer = self._clock.call_later(SYNC_LIMIT_S, _hangs, future)
+            timer = self._clock.call_later(self._sync_limit_s, _hangs, future, self._sync_limit_s)
             future.add_done_callback(lambda _: timer.cancel())
         return future
 
@@ -621,9 +627,9 @@ class SimDisk:
         return entry
 
 
-def _hangs(sync: asyncio.Future[None]) -> None:
+def _hangs(sync: asyncio.Future[None], limit_s: float) -> None:
     if not sync.done():
-        sync.set_exception(OSError(errno.EIO, f"the disk has not answered for {SYNC_LIMIT_S:.0f} s"))
+        sync.set_exception(OSError(errno.EIO, f"the disk has not answered for {limit_s:.0f} s"))
 
 
 def _parts(path: str) -> list[str]:
