@@ -27,6 +27,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from quorate.consensus import RaftStore
+from quorate.consensus.node_session import NodeSession
 from quorate.registry.entities.literals import text_of_name
 from quorate.registry.names.survey import NameSurvey
 from quorate.registry.records.drops import decode_drops
@@ -60,6 +61,8 @@ GAUGES = {
     "processes": "The number of processes on the node.",
     "mailboxes_over_limit": "The number of processes whose mailbox has reached its limit.",
     "session_left_seconds": "For how long the session is certainly alive without another keepalive.",
+    "grace_seconds": "For how long the node would wait for the store now. See `grace_s`.",
+    "store_waiting_seconds": "For how long the node has been waiting for the store; 0 if it does not wait.",
     "linked_nodes": "The number of nodes that the node has a link with.",
     "link_relayed": "1 if the link to the peer goes through another node, because the direct way is cut.",
     "link_cut": "1 for each member that the node cannot link with, not even through another node.",
@@ -103,6 +106,7 @@ COUNTERS = {  # since the node was opened; those of lanes since the link was mad
     "process_crashes": "Processes on the node that have crashed.",
     "supervisor_restarts": "How often a supervisor on the node has decided to restart a child.",
     "session_losses": "Sessions that the node has lost.",
+    "session_resumptions": "Waits for the store after which the node has kept its session.",
     "ownership_changes": "How often a singleton or partition of the cluster has lost or changed its owner.",
     "states_dropped": "States that the node has dropped although they may have had unsaved changes, by the reason.",
     "job_runs": "Runs of jobs that have ended on the node, or that it has found interrupted.",
@@ -293,6 +297,10 @@ def _samples(node: Node) -> Iterator[_Sample]:
         "disk_free_bytes": vitals.free_disk_bytes,
     }
     yield from (_Sample(name, value) for name, value in values.items())
+    if isinstance(session := store.session, NodeSession):
+        yield _Sample("grace_seconds", session.grace_s)
+        yield _Sample("store_waiting_seconds", session.waited_s() or 0.0)
+        yield _Sample("session_resumptions", session.resumptions)
     for one in store.members() if isinstance(store, RaftStore) else ():
         if one.behind is not None:
             yield _Sample("replica_running", bool(one.running), {"replica": one.node})

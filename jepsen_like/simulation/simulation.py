@@ -8,6 +8,7 @@ from functools import partial
 from types import TracebackType
 from typing import Any, Literal, Self, TypeVar
 
+from quorate.configuration.config import require_grace
 from quorate.consensus import SNAPSHOT_AFTER_BYTES, Timing
 from quorate.core import Clock, ConfigError, LinkConfig, Runtime, sleep
 from quorate.jepsen_like.simulation.disk import SimDisk
@@ -97,8 +98,8 @@ class Simulation:
     `nodes` is the number of nodes, or their names (by default "n1", "n2", ...). Hosts have the names of their nodes. The
     last `members` of them keep no log (they have no data directory). The last `spares` of the others have no vote at the
     beginning. If there are some, the cluster chooses its voters itself.
-    `exports` are the classes that other nodes may start. `preset`, `timing`, `links`, `snapshot_after_bytes`, `store`
-    and `version` are those of `quorate.Node`. With `order="seeded"`, callbacks of one turn of the loop run in a random order. `trace`
+    `exports` are the classes that other nodes may start. `preset`, `timing`, `links`, `snapshot_after_bytes`, `store`,
+    `version`, `grace_s` and `lossless_store` are those of `quorate.Node`. With `order="seeded"`, callbacks of one turn of the loop run in a random order. `trace`
     keeps the lines of the trace (`sim.trace.lines`), `record` the random draws (`sim.tape.draws`). With `start=False`,
     no node runs until `restart`.
 
@@ -139,6 +140,8 @@ class Simulation:
         store: str = "raft",
         states: str | None = None,
         version: str = "",
+        grace_s: float = 0.0,
+        lossless_store: bool = False,
         order: Literal["fifo", "seeded"] = "fifo",
         start: bool = True,
         trace: bool = False,
@@ -152,6 +155,7 @@ class Simulation:
             raise ConfigError(f"{members} members and {spares} spares leave no voter")
         self.has_database = store == SQL
         require_states(states, has_database=self.has_database)
+        require_grace(grace_s, lossless_store)
         if self.has_database:
             if spares:
                 raise ConfigError("the store in a database has no voters, so it has no spares")
@@ -170,6 +174,8 @@ class Simulation:
             "snapshot_after_bytes": snapshot_after_bytes or SNAPSHOT_AFTER_BYTES,
             "store": store,
             "version": version,
+            "grace_s": grace_s,
+            "lossless_store": lossless_store,
         }
         if states == VOTERS:  # each of the others is the default of its store
             self._settings["states"] = states

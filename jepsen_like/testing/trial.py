@@ -50,6 +50,8 @@ class Scenario:
     failures: tuple[type[BaseException], ...] = (Exception,)
     states: str | None = None
     upgrade: Upgrade | None = None
+    grace_s: float = 0.0
+    lossless_store: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,6 +116,7 @@ class _TestBody(Body):
     def __init__(self, scenario: Scenario, spec: RunSpec) -> None:
         self.name, self.exports = scenario.name, scenario.exports
         self.states = scenario.states
+        self.grace_s, self.lossless_store = scenario.grace_s, scenario.lossless_store
         exports = self.exports
         if scenario.upgrade is not None:
             self.version = OLD_VERSION

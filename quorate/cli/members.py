@@ -52,10 +52,13 @@ def _print(found: list[dict[str, Any]], json: bool) -> None:
     if json:
         output.print_json(found)
         return
+    columns = ["node", "role", "state", "quorate", "labels" if any(map(_labels, found)) else ""]
     rows = [[row["node"], row["role"], _state(row), row.get("library", ""), _labels(row)] for row in found]
-    output.print_rows(
-        ("node", "role", "state", "quorate", "labels" if any(row[4] for row in rows) else ""), rows
-    )
+    if any(graces := [output.grace_text(row) for row in found]):
+        columns.insert(-1, "grace")
+        for row, grace in zip(rows, graces, strict=True):
+            row.insert(-1, grace)
+    output.print_rows(columns, rows)
 
 
 def _labels(row: dict[str, Any]) -> str:

@@ -140,6 +140,8 @@ def _node(options: NodeOptions) -> Node:
         links=None if options.relay else replace(times_of(preset_named(options.preset)).links, relay=False),
         watchdog=options.watchdog,
         quick_takeover=options.quick_takeover,
+        grace_s=options.grace_s,
+        lossless_store=options.lossless_store,
         join_only=options.join_only,
         moved=_moved(options.moved),
     )

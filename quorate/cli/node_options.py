@@ -161,6 +161,22 @@ class NodeOptions:
             help="Let others take over as soon as this node's death is proven, before its session expires."
         ),
     ] = True
+    grace_s: Annotated[
+        float,
+        typer.Option(
+            envvar="QUORATE_GRACE_S",
+            metavar="SECONDS",
+            help="How long the node and its objects wait for the store in an outage, instead of stopping. Try 120.",
+        ),
+    ] = 0.0
+    lossless_store: Annotated[
+        bool,
+        typer.Option(
+            "--lossless-store",
+            envvar="QUORATE_LOSSLESS_STORE",
+            help="Promise that a restart or failover of PostgreSQL loses no commit. Only then does the grace outlast one.",
+        ),
+    ] = False
     metrics: Annotated[
         str | None,
         typer.Option(

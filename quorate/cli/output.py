@@ -205,7 +205,7 @@ def _facts_of_trouble(one: Mapping[str, Any]) -> list[tuple[str, Any]]:
         "failing": one["title"],
         "objects": one["names"] and ", ".join(one["names"]) + f" and {least}{others:,} more" * (others > 0),
         "on": some_names(one["nodes"]),
-        "since": one["since"] and f"{datetime.fromtimestamp(one['since'], UTC):%Y-%m-%d %H:%M:%S} UTC",
+        "since": one["since"] and _utc(one["since"]),
         "failures": one["failures"] > 1 and f"{least}{one['failures']:,}",
         "last error": one["error"] + f" at {one['where']}" * bool(one["where"]),
         "cure": one["cure"],
@@ -234,18 +234,40 @@ def _facts_of_cluster(status: Mapping[str, Any]) -> list[tuple[str, Any]]:
     ]
 
 
+def _facts_of_session(status: Mapping[str, Any]) -> list[tuple[str, Any]]:
+    left_s, wait = float(status.get("session_valid_for_s") or 0.0), status.get("last_wait")
+    session = f"valid for {left_s:.1f} s" if left_s > 0 else "none: names and singletons are unavailable"
+    if wait and wait["state"] == "waiting":
+        session = f"waits for the store since {_utc(wait['since'])}, and so do its objects"
+    facts = [("session", session)]
+    if status.get("grace_s"):
+        why_not = ", but not in effect: a node of 0.6.0 uses the database, or this node stops"
+        facts.append(("grace", grace_text(status) + why_not * (not status["grace_in_effect_s"])))
+    if wait and wait["state"] != "waiting":
+        end = "the session has resumed" if wait["state"] == "resumed" else "the session was lost"
+        facts.append(("last wait", f"{wait['waited_s']:.1f} s from {_utc(wait['since'])}; {end}"))
+    return facts
+
+
+def grace_text(node: Mapping[str, Any]) -> str:
+    """The grace of a node in words; empty if it has none."""
+    if not node.get("grace_s"):
+        return ""
+    return f"{node['grace_s']:g} s" + ", lossless store" * bool(node["lossless_store"])
+
+
+def _utc(at: float) -> str:
+    return f"{datetime.fromtimestamp(at, UTC):%Y-%m-%d %H:%M:%S} UTC"
+
+
 def _facts_of_node(status: Mapping[str, Any]) -> list[tuple[str, Any]]:
     store: Mapping[str, Any] = status.get("store") or {}
-    session_s = float(status.get("session_valid_for_s") or 0.0)
     linked = status.get("nodes") or []
     facts = [
         ("node", status.get("name")),
         ("linked to", ", ".join(linked) if linked else "nobody"),
         ("processes", status.get("processes")),
-        (
-            "session",
-            f"valid for {session_s:.1f} s" if session_s > 0 else "none: names and singletons are unavailable",
-        ),
+        *_facts_of_session(status),
     ]
     skews = {
         peer: link["skew_s"]

@@ -185,9 +185,15 @@ class NodeConfig:
         )
 
 
-def _with_grace(timing: Timing, grace_s: object, lossless: object) -> Timing:
+def _with_grace(timing: Timing, grace_s: float, lossless: bool) -> Timing:
     if timing.grace_s or timing.lossless:
         raise ConfigError("pass grace_s and lossless_store to the node itself, not in its timing")
+    require_grace(grace_s, lossless)
+    return replace(timing, grace_s=float(grace_s), lossless=lossless)
+
+
+def require_grace(grace_s: object, lossless: object) -> None:
+    """Check the arguments `grace_s` and `lossless_store`. Raises `ConfigError`."""
     if isinstance(grace_s, bool) or not isinstance(grace_s, int | float) or not 0 <= grace_s <= GRACE_LIMIT_S:
         raise ConfigError(
             f"grace_s must be a number of seconds from 0 to {GRACE_LIMIT_S}, not {grace_s!r:.100}"
@@ -195,8 +201,9 @@ def _with_grace(timing: Timing, grace_s: object, lossless: object) -> Timing:
     if not isinstance(lossless, bool):
         raise ConfigError(f"lossless_store must be True or False, not {lossless!r:.100}")
     if lossless and not grace_s:
-        raise ConfigError("lossless_store has no effect without a grace: set grace_s too, for example to 120")
-    return replace(timing, grace_s=float(grace_s), lossless=lossless)
+        raise ConfigError(
+            "lossless_store has no effect without a grace: set grace_s (--grace-s) too, for example to 120"
+        )
 
 
 def _setup(

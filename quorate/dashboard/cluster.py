@@ -7,6 +7,7 @@ from functools import cached_property
 from typing import Any
 
 from quorate.cluster_store import REPLICATED
+from quorate.monitoring.waits import LOST, RESUMED, WAITING
 from quorate.operations.ages import age_text
 from quorate.operations.engines import IN_DATABASE
 from quorate.registry.records.troubles import JOB, OWNER, START
@@ -94,6 +95,11 @@ class Cluster:
     def short_names(self) -> dict[str, str]:
         return short_names(self.nodes)
 
+    @cached_property
+    def _waits(self) -> dict[str, Mapping[str, Any]]:
+        """The present or the last wait for the store, of each node that answers."""
+        return {node: pulse["wait"] for node, pulse in sorted(self.pulses.items()) if pulse.get("wait")}
+
     def short(self, node: str) -> str:
         return self.short_names.get(node, node)
 
@@ -102,8 +108,13 @@ class Cluster:
         return " ".join(map(self.short, text.split(" ")))
 
     def state(self, node: str) -> str:
-        """One of member, cordoned, draining, isolated, suspect (it has a session, but does not work or answer) and lost."""
+        """One of member, cordoned, draining, isolated, waiting (for the store), suspect and lost.
+
+        A suspect node has a session, but does not work or answer.
+        """
         member, pulse = self.facts["members"].get(node), self.pulses.get(node)
+        if member is not None and node in self._waits and self._waits[node]["state"] == WAITING:
+            return WAITING
         if member is None and (pulse is None or not pulse["session"]):
             return "lost"
         silent = not self.in_database and self.problems.get(node, TOO_OLD) != TOO_OLD
@@ -150,6 +161,7 @@ class Cluster:
             "hostname": member.get("hostname") or None,
             "process_id": member.get("process_id") or None,
             "session_left_s": pulse.get("session_left_s"),
+            "grace_s": member.get("grace_s"),
             "behind": committed - pulse["applied"] if pulse else None,
             "skew_s": skew_s,
         }
@@ -160,7 +172,7 @@ class Cluster:
         return self.problems.get(node) if self.in_database and self.works(node) else None
 
     def works(self, node: str) -> bool:
-        return self.state(node) not in ("lost", "suspect")
+        return self.state(node) not in ("lost", "suspect", WAITING)
 
     @property
     def stalled_s(self) -> float:
@@ -182,17 +194,15 @@ class Cluster:
         """
         if not self.source["session"]:
             why = self.source["why"] or "it has no session"
+            waiting = "".join(f"{text}. " for text, _ in self._waiting(utc_offset_s))
             if self.in_database:
-                return {
-                    "level": CRITICAL,
-                    "text": f"The store cannot be used, so this may be out of date: {why}",
-                }
-            return {
-                "level": CRITICAL,
-                "text": f"No node that answers has a quorum. {self.short(self.source['node'])} says: {why}",
-            }
+                text = f"The store cannot be used, so this may be out of date: {why}"
+            else:
+                text = f"No node that answers has a quorum. {self.short(self.source['node'])} says: {why}"
+            return {"level": CRITICAL, "text": waiting + text}
         parts = [self._majority(), self._singletons(), *self._jobs(), *self._pools(), *self._failing()]
         parts += self._locks()
+        parts += self._waiting(utc_offset_s)
         parts += self._of_nodes(utc_offset_s)
         of_nodes = [(node, self.row(node)) for node in self.nodes]
         of_view = [(row["name"] or row["class"], row) for row in rows]
@@ -297,6 +307,31 @@ class Cluster:
         wait_s = max(one.get("lock_wait_s", 0.0) for one in pulses if one["session"])
         if wait_s >= LOCK_WAIT_S:
             yield f"a caller has waited {age_text(wait_s)} for a lock", True
+
+    def _waiting(self, utc_offset_s: int) -> Iterable[tuple[str, bool]]:
+        if since := {node: wait["since"] for node, wait in self._waits.items() if wait["state"] == WAITING}:
+            at = time_of(min(since.values()), self.now, utc_offset_s)
+            yield f"{self.listed(since)} waiting for the store since {at}", False
+
+    def waits_as_events(self) -> list[dict[str, Any]]:
+        """The last wait for the store of each node, in the form of `event`, and the latest first."""
+        ends = {
+            WAITING: "its objects wait too",
+            RESUMED: "its session has resumed, and its objects continue",
+            LOST: "its session was lost, so its objects have stopped",
+        }
+        return [
+            {
+                "at": wait["since"],
+                "kind": wait["state"],
+                "text": f"{self.short(node)} has waited {wait['waited_s']:.0f} s for the store",
+                "reason": ends[wait["state"]],
+                "names": [],
+                "count": 0,
+                "partitions": 0,
+            }
+            for node, wait in sorted(self._waits.items(), key=lambda one: -one[1]["since"])
+        ]
 
     def _failing(self) -> Iterable[tuple[str, bool]]:
         """The troubles that the counts of singletons and jobs do not show."""

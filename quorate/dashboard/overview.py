@@ -272,7 +272,7 @@ class Overview:
     async def _view_now(self, cluster: Cluster, query: Query) -> Document:
         events = [cluster.event(one, self._shown(one["names"])) for one in cluster.facts["events"]]
         of_states = await self._parked(cluster).events()
-        events = list(heapq.merge(of_states, events, key=lambda one: -one["at"]))
+        events = list(heapq.merge(of_states, events, cluster.waits_as_events(), key=lambda one: -one["at"]))
         nodes = [cluster.summary(node) for node in cluster.nodes[:ASKED_LIMIT]]
         counts = {"census": cluster.facts["census"], "jobs": cluster.jobs, "entities": cluster.entities}
         return counts | {

@@ -329,6 +329,7 @@ class Drawing:
         return party["hostname"] or self._node(party["node"])
 
     def _nodes(self, data: Row) -> Iterable[RenderableType]:
+        grace = (">grace", lambda row: f"{row['grace_s']:g} s" if row["grace_s"] else None)
         yield self._table(
             data["rows"],
             ("*node", lambda row: self._node(row["node"])),
@@ -341,6 +342,7 @@ class Drawing:
             (">behind", _figure("behind")),
             (">skew", _figure("skew_s", _seconds)),
             (">session", lambda row: _seconds(row["session_left_s"])),
+            *([grace] if any(row["grace_s"] for row in data["rows"]) else []),
         )
         if data["total"] > len(data["rows"]):
             yield text(_range(data), "dim")

@@ -4,9 +4,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from quorate.consensus import Store, Timing
+from quorate.consensus import Session, Store, Timing
 from quorate.consensus.engines.kinds import is_replica
 from quorate.consensus.engines.sql.store import SqlStore
+from quorate.consensus.node_session import NodeSession
 from quorate.registry import Singletons
 from quorate.registry.states.layout import Layout
 from quorate.registry.states.records import LAYOUT
@@ -21,6 +22,7 @@ class Health:
 
     If a node is not `live`, restart its process. That never depends on other nodes, or on a database that is merely away.
     The node has failed, or its database keeps refusing its password, or its SQLite file is gone.
+    A node that waits for the store during its grace is live, but not ready.
 
     It is `ready` while it has a session, its copy of the store is current, and it is neither draining nor isolated, whichever node
     leads. With `states="voters"`, a node that keeps the log also needs a current replica of the states. With
@@ -59,7 +61,7 @@ def health_of(
     if store is None or store.status().role == "stopped":
         why = "the node is not open"
     elif not store.session.valid():
-        why = why_no_session()
+        why = _how_long_waited(store.session) + why_no_session()
     elif singletons is None:
         why = "the node is still starting"
     elif singletons.draining:
@@ -78,6 +80,13 @@ def health_of(
     if not why and states is not None:
         why = states.why_not_current()
     return Health(live=True, ready=not why, why=why)
+
+
+def _how_long_waited(session: Session) -> str:
+    """The beginning of the reason, if the node waits for the store."""
+    if not isinstance(session, NodeSession) or (waited_s := session.waited_s()) is None:
+        return ""
+    return f"the node waits for the store ({waited_s:.0f} s of its grace of {session.grace_s:g} s): "
 
 
 def _why_behind(store: Store, timing: Timing) -> str:

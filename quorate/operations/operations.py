@@ -11,6 +11,7 @@ from quorate.consensus.engines.sql.store import SqlStore
 from quorate.core import ConfigError, Links, Pid, ProcessNode
 from quorate.members import Member
 from quorate.monitoring.job_census import JobCensus
+from quorate.monitoring.waits import Waits, terms_by_node
 from quorate.outage import MAJORITY_LOST
 from quorate.registry import DrainReport, Registry, Where
 from quorate.registry.records.keys import WANTS, encode_name
@@ -84,9 +85,9 @@ class Operations:
         node.admin.add("processes", self._processes)
         node.admin.add("process", self._process)
 
-    def open(self, links: Links) -> None:
+    def open(self, links: Links, waits: Waits) -> None:
         """The node has all its parts now."""
-        self._reports = Reports(self._node, self._parts, links)
+        self._reports = Reports(self._node, self._parts, links, waits)
         self._outbox = OutboxOperations(self._node, self._parts.singletons, self.entities.identity)
         self._stories = StoryOperations(self._node, self._parts.singletons, self.entities.identity)
         self._jobs = JobCensus(
@@ -147,12 +148,16 @@ class Operations:
         from . import inspection
 
         store, leader = self._parts.store, self._parts.store.status().leader
+        terms = terms_by_node(store)
         if store.status().engine not in REPLICATED:
-            return [inspection.member(member, leader) for member in self._parts.members()]
+            return [inspection.member(one, leader) | terms.get(one.node, {}) for one in self._parts.members()]
         if not is_replica(store) or leader not in (None, self._node.name):
             return self._led_by(leader)
         listed = {member.node: member for member in self._parts.members()}
-        found = [asdict(member) | inspection.labels(listed.get(member.node)) for member in store.members()]
+        found = [
+            asdict(one) | inspection.labels(listed.get(one.node)) | terms.get(one.node, {})
+            for one in store.members()
+        ]
         return found if leader else {"members": found, "problem": self._no_leader()}
 
     async def _change_voters(self, args: Any) -> object:

@@ -20,6 +20,7 @@ from quorate.core.links.heartbeat import SILENCE
 from quorate.core.processes.proxy import Proxy
 from quorate.core.values.packing import unpack
 from quorate.monitoring.health import Health
+from quorate.monitoring.waits import Waits, terms_by_node
 from quorate.pools.status import PoolStatus
 from quorate.registry import Jobs, Registry, Singletons
 from quorate.registry.records.keys import decode_name
@@ -73,8 +74,9 @@ def name_operations(node: ProcessNode, parts: Reporting) -> "NameOperations":
 class Reports:
     """Adds the operations whose names begin with "page." to an open node."""
 
-    def __init__(self, node: ProcessNode, parts: Reporting, links: Links) -> None:
+    def __init__(self, node: ProcessNode, parts: Reporting, links: Links, waits: Waits) -> None:
         self._links = links
+        self._waits = waits
         self._node = node
         self._parts = parts
         self._survey = survey = parts.singletons.survey
@@ -143,6 +145,7 @@ class Reports:
             "keys": status.keys,
             "session": status.session if left_s else 0,
             "session_left_s": left_s,
+            "wait": self._waits.last(),  # 0.6.0 has none
             "voters": status.voters,
             "searches": True,  # earlier versions know neither jobs nor entities
             "pools": count_pools(self._survey.directory.members.values()),
@@ -172,6 +175,7 @@ class Reports:
     async def _cluster(self) -> dict[str, Any]:
         """The members other than runners, the counts of singletons, and the last events."""
         census = await self._survey.census()
+        terms = terms_by_node(self._parts.store)
         members = {
             one.node: {
                 "weight": one.weight if one.exports else 0,
@@ -183,6 +187,7 @@ class Reports:
                 "zone": one.labels.zone,
                 "hostname": one.hostname,
                 "process_id": one.process_id,
+                **terms.get(one.node, {}),
             }
             for one in self._survey.directory.members.values()
             if not is_runner(one)

@@ -231,6 +231,10 @@ class StoreClient(ABC):
         await self._barrier(timeout_s)
         return self._machine.sessions()
 
+    def peek_sessions(self) -> list[SessionInfo]:
+        """The sessions in this node's copy, sorted by id."""
+        return self._machine.sessions()
+
     def age_s(self) -> float:
         return self._freshness.age_s(self._clock.monotonic())
 

@@ -225,6 +225,10 @@ class EtcdStore:
         found = await self._mirror.range(RECORDS + SESSIONS, self._deadline(timeout_s))
         return sorted(infos_of(found), key=lambda info: info.id)
 
+    def peek_sessions(self) -> list[SessionInfo]:
+        """The sessions in this node's copy, sorted by id."""
+        return sorted(infos_of(self._mirror.records.range(SESSIONS)), key=lambda info: info.id)
+
     def age_s(self) -> float:
         self._freshness.applied(self._mirror.revision)
         return self._freshness.age_s(self._clock.monotonic())

@@ -601,11 +601,15 @@ class RaftStore(StoreClient):
             return False
         if not self._told_of_disk and not self._keeper.session.valid():
             self._told_of_disk = True
+            is_lost = not self._keeper.session.id
             log.error(
-                "%s: the disk does not respond, so this node has lost its session, with its names and singletons. It "
-                "gets a new session when the disk responds. If that takes more than %.0f s, the node stops",
+                "%s: the disk does not respond, so this node %s when the disk responds. If that takes more than %.0f s, "
+                "the node stops",
                 self._name,
-                SYNC_LIMIT_S,
+                "has lost its session, with its names and singletons. It gets a new session"
+                if is_lost
+                else "cannot renew its session. It tries again",
+                SYNC_LIMIT_S + self._timing.grace_s,
             )
         return True
 

@@ -7,7 +7,7 @@ import { number } from "./format.js";
 export const ROWS = 25;
 const COLOURS = 8;
 const LEVELS = {
-  ok: ["running", "joined", "started", "leads"],
+  ok: ["running", "joined", "started", "leads", "resumed"],
   warning: ["draining", "isolated", "moving", "starting", "waiting", "unknown", "uncertain", "stopped"],
   critical: ["lost", "failing", "failed"],
 };

@@ -184,6 +184,7 @@ function nodes(page, data) {
     ["Behind", measured("behind", number), "num"],
     ["Clock skew", measured("skew_s", seconds), "num"],
     ["Session left", (row) => seconds(row.session_left_s), "num"],
+    ...(data.rows.some((row) => row.grace_s) ? [["Grace", (row) => (row.grace_s ? `${row.grace_s} s` : "–"), "num"]] : []),
     ["Memory", (row) => bytes(row.memory_bytes), "num"],
     ...(page.settings.actions ? [["", cordon, "num"]] : []),
   ];

@@ -115,6 +115,8 @@ CASES: list[tuple[dict[str, str], list[str]]] = [
     ({"quorate_replica_running": "0x60"}, ["ReplicaDown"]),
     ({"quorate_ownership_changes_total": "0+1x60"}, ["SingletonsKeepMoving"]),
     ({"quorate_session_losses_total": "0x57 1 2 3"}, ["SessionsLost"]),
+    ({"quorate_session_resumptions_total": "0x57 1 2 3"}, ["KeepsWaiting"]),
+    ({"quorate_session_resumptions_total": "0x50 1x9"}, []),  # one outage
     ({"quorate_store_term": "3+1x60"}, ["FrequentElections"]),
     ({"quorate_loop_delay_seconds": "0 0.4 " * 31}, ["LoopSlow"]),
     ({"quorate_log_fsync_p99_seconds": "0.3x60"}, ["DiskSlow"]),
