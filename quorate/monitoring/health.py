@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from quorate.consensus import Session, Store, Timing
-from quorate.consensus.engines.kinds import is_replica
+from quorate.consensus.engines.kinds import is_etcd, is_replica
 from quorate.consensus.engines.sql.store import SqlStore
 from quorate.consensus.node_session import NodeSession
 from quorate.registry import Singletons
@@ -21,7 +21,7 @@ class Health:
     """The health of a node. `why` says what is wrong, and is empty if the node is ready. See `docs/monitoring.md`.
 
     If a node is not `live`, restart its process. That never depends on other nodes, or on a database that is merely away.
-    The node has failed, or its database keeps refusing its password, or its SQLite file is gone.
+    The node has failed, or its database or etcd keeps refusing its password, or its SQLite file is gone.
     A node that waits for the store during its grace is live, but not ready.
 
     It is `ready` while it has a session, its copy of the store is current, and it is neither draining nor isolated, whichever node
@@ -46,7 +46,7 @@ def health_of(
     """Judge a node by its parts. `store` is None until it is open, and `singletons` until the whole node is."""
     if failure is not None:
         return Health(live=False, ready=False, why=str(failure))
-    if isinstance(store, SqlStore) and (why := store.why_restart()):
+    if (isinstance(store, SqlStore) or is_etcd(store)) and (why := store.why_restart()):
         return Health(live=False, ready=False, why=why)
     if singletons is not None and (why := singletons.why_restart()):
         return Health(live=False, ready=False, why=why)

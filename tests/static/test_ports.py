@@ -38,7 +38,7 @@ REAL_RUNTIME = {
     "quorate/pools/keeper.py",
     "quorate/pools/subprocess.py",
     "jepsen_like/marks.py",  # it reads the library's source
-    "consensus/engines/etcd/connection.py",  # etcd runs outside, too
+    "consensus/engines/etcd/channels.py",  # etcd runs outside, too
     "consensus/engines/sql/postgres.py",
     "consensus/engines/sql/postgres_connector.py",
     "consensus/engines/sql/postgres_line.py",

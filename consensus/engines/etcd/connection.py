@@ -2,6 +2,10 @@
 
 Revisions, and so fences, never fall. So if etcd has gone back to an older state, a connection carries out nothing more.
 
+A faulty member may look like that too: etcd has had stale reads (its issue 20418), and watches that begin too early (20221). So an odd
+reply only raises a *doubt*. Until that is resolved, no request starts and no reply counts. Writes resolve it, because they pass
+through etcd's log: they must find the same cluster, no lower revision, and the last write that this node has seen.
+
 The messages and stubs are those that the package `aetcd` has generated from etcd's definitions. The channels are ours,
 because its client has no TLS, and its watches end with their member.
 """
@@ -10,7 +14,8 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Any, Final
+from math import inf
+from typing import Any, Final, NamedTuple
 from weakref import WeakSet
 
 import grpc
@@ -29,7 +34,8 @@ from quorate.core import Clock, ConfigError, TooLarge, sleep, timeout
 from quorate.core.runtime.hurry import busy_hurry, patience, subtask
 from quorate.core.runtime.untraced import untraced_context
 
-from .address import EtcdAddress
+from .address import RECORDS, EtcdAddress
+from .channels import Channels
 from .threaded import ThreadedStream, reply_of
 
 log = logging.getLogger("quorate.consensus")
@@ -39,19 +45,10 @@ Request = Any  # the generated classes have no types
 Ended = tuple[Any, Any]  # the task of an attempt, and its reply or error
 
 PAUSE_S: Final = 0.05  # before another member is tried
+REREAD_S: Final = 1.0  # between two looks at the files of the certificates, while members fail
+REFUSED_S: Final = 30.0  # for so long etcd must keep refusing the login before the node asks for a restart
+NEVER: Final = RECORDS + b"never"  # after the prefix: a key that does not exist
 _NOWHERE: Final = "unix:/dev/null"
-_OPTIONS: Final = [
-    # etcd closes connections that ask more often than every 5 s, or while there are no calls.
-    ("grpc.keepalive_time_ms", 6000),
-    ("grpc.keepalive_timeout_ms", 5000),
-    ("grpc.http2.max_pings_without_data", 0),
-    ("grpc.http2.bdp_probe", 0),  # its pings count, too
-    ("grpc.initial_reconnect_backoff_ms", 100),
-    ("grpc.min_reconnect_backoff_ms", 100),
-    ("grpc.max_reconnect_backoff_ms", 1000),
-    ("grpc.max_receive_message_length", -1),
-    ("grpc.use_local_subchannel_pool", 1),  # two nodes in a process share nothing
-]
 # Texts of errors after which a write has certainly not happened, and never will.
 _NOT_SENT = (
     "failed to connect",
@@ -64,6 +61,7 @@ _NOT_SENT = (
 # A member that is being added refuses all requests. The code is UNAVAILABLE up to etcd 3.5, and then FAILED_PRECONDITION.
 _LEARNER = ("not supported for learner",)
 _NO_LOGIN = ("authentication is not enabled",)
+_LOGIN_REFUSED = ("invalid user id or password", "user name is empty")
 _TOO_LARGE = ("request is too large", "message larger than max", "too many operations")
 _LOGIN_AGAIN = (
     "invalid auth token",
@@ -88,6 +86,17 @@ class Compacted(StoreError):
     """etcd has removed the old state for which a request asked."""
 
 
+class _Doubt(NamedTuple):
+    """What etcd must still have: the highest revision and the last write (or None) that were known before an odd reply."""
+
+    revision: int
+    write: Any
+
+
+class _OddReply(Exception):
+    """An attempt's reply has raised a doubt."""
+
+
 class Connection:
     """One node's requests to etcd. A reply is late after `attempt_s`. Requests begin with member number `first`."""
 
@@ -103,17 +112,15 @@ class Connection:
         self._address = address
         self._clock = clock
         self.attempt_s = attempt_s
-        self._credentials = credentials = _credentials(address) if address.tls else None
-        self._channels = [
-            grpc.aio.insecure_channel(member, options=_OPTIONS)
-            if credentials is None
-            else grpc.aio.secure_channel(member, credentials, options=_OPTIONS)
-            for member in address.members
-        ]
-        self._threaded: dict[str, grpc.Channel] = {}  # by member, once the loop has been busy
-        self._current = first % len(self._channels)
+        self._channels = Channels(address)
+        self._retired: list[Channels] = []  # with older certificates, until their calls have ended
+        self._reread_at = -inf
+        self._current = first % len(address.members)
         self._token: str | None = None  # None before a login; empty while etcd has authentication off
-        self._logins = [asyncio.Lock() for _ in self._channels]  # by member, because one may be frozen
+        self._logins = [asyncio.Lock() for _ in address.members]  # by member, because one may be frozen
+        self._refused_since = inf  # the first of the refusals of the login since the last reply
+        self._doubt: _Doubt | None = None
+        self._resolving = asyncio.Lock()
         self._origin: int | None = None
         self._cluster = 0  # the id of etcd's cluster
         self._reported: set[str] = set()
@@ -124,6 +131,8 @@ class Connection:
         self.seal = ""  # known as soon as there was a reply
         self.problem = ""  # the last one, for messages
         self.lost_changes = ""  # how it was noticed that etcd has gone back to an older state
+        self.why_restart = ""  # set while etcd keeps refusing the login, which only a new address can change
+        self.last_write: Any = None  # a recent one that the node's copy has, as etcd sent it
         self.term = 0  # the highest term of etcd that was seen in a reply
         self.revision = 0  # the highest revision of etcd that was seen
 
@@ -147,6 +156,13 @@ class Connection:
         except OutcomeUnknown as error:
             raise NoQuorum(str(error)) from error
 
+    async def inquire(self, call: Callable[[Any], Any], request: Request, deadline: float) -> Any:
+        """Like `read`, but the caller judges the reply and reports a refusal. It is also sent during a doubt."""
+        try:
+            return await self.write(call, request, deadline, report=False, judged=False)
+        except OutcomeUnknown as error:
+            raise NoQuorum(str(error)) from error
+
     async def write(
         self,
         call: Callable[[Any], Any],
@@ -155,10 +171,11 @@ class Connection:
         *,
         report: bool = True,
         large: bool = False,
+        judged: bool = True,
     ) -> Any:
         """Send a request that has the same effect however often it arrives. `report`: log what an operator has to repair.
 
-        If its reply may be `large`, a member that is working on it gets no second copy.
+        If its reply may be `large`, a member that is working on it gets no second copy. For `judged`, see `inquire`.
 
         Raises `NoQuorum` if it has certainly not arrived, `OutcomeUnknown` if it may have, and what `error_of` returns.
         """
@@ -167,13 +184,21 @@ class Connection:
         ended = asyncio.Queue[Ended]()
         try:
             while True:
+                if judged and self._doubt is not None:
+                    try:
+                        await self.resolve_doubt(deadline)
+                    except StoreError as error:
+                        if (sent or attempts) and not self.lost_changes:
+                            raise OutcomeUnknown(f"it may have happened, but {cause_of(error)}") from error
+                        raise
                 left_s = deadline - self._clock.monotonic()
                 if left_s <= 0:
                     text = f"etcd at {', '.join(self._address.members)} did not reply in time"
                     raise OutcomeUnknown(text) if sent or attempts else NoQuorum(text)
                 asked = self._current
                 if not large or asked not in attempts.values():
-                    started = subtask(self._attempt(call, request, left_s, ended), context=untraced_context())
+                    sending = self._attempt(call, request, left_s, judged, ended)
+                    started = subtask(sending, context=untraced_context())
                     attempts[started] = asked
                     self._attempts.add(started)
                 within_s = min(left_s, self.attempt_s)
@@ -185,9 +210,13 @@ class Connection:
                     continue
                 asked = attempts.pop(attempt)
                 if not isinstance(outcome, BaseException):
-                    return outcome
+                    if not judged or (self._doubt is None and not self.lost_changes):
+                        return outcome
+                    outcome = _OddReply()
                 try:
                     raise outcome
+                except _OddReply:
+                    sent = True
                 except TimeoutError as error:  # no token yet
                     self.leave(asked, error)
                 except StoreError as error:
@@ -213,12 +242,17 @@ class Connection:
                     attempt.cancel()
 
     async def _attempt(
-        self, call: Callable[[Any], Any], request: Request, timeout_s: float, ended: asyncio.Queue[Ended]
+        self,
+        call: Callable[[Any], Any],
+        request: Request,
+        timeout_s: float,
+        judged: bool,
+        ended: asyncio.Queue[Ended],
     ) -> None:
         """It reports its end itself, which saves a turn of the loop."""
         task = asyncio.current_task()
         try:
-            ended.put_nowait((task, await self._send(call, request, timeout_s)))
+            ended.put_nowait((task, await self._send(call, request, timeout_s, judged)))
         except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 -- `write` raises it
             ended.put_nowait((task, error))
 
@@ -227,12 +261,13 @@ class Connection:
         self.check()
         await self._log_in(None, self.attempt_s)
         if threaded and (hurry := busy_hurry()):
-            return ThreadedStream(hurry, call(self._threaded_channel()), self._metadata())
+            return ThreadedStream(hurry, call(self._channels.threaded(self._current)), self._metadata())
         # In its first step, a stream starts a task that waits for its end. gRPC does not return that task.
         loop = asyncio.get_running_loop()
         others: set[asyncio.Task[Any]] = set()
         loop.call_soon(lambda: others.update(asyncio.all_tasks()))
-        stream = untraced_context().run(call(self._channels[self._current]), metadata=self._metadata())
+        stream = untraced_context().run(call(self._channels.plain(self._current)), metadata=self._metadata())
+        self._channels.calls.add(stream)
         loop.call_soon(lambda: self._stream_ends.update(asyncio.all_tasks() - others))
         return stream
 
@@ -242,7 +277,28 @@ class Connection:
             reason = "too late" if isinstance(error, TimeoutError) else error.details()
             self.problem = f"etcd at {self.member} did not reply: {reason}"
             log.debug("%s", self.problem)
-            self._current = (asked + 1) % len(self._channels)
+            self._current = (asked + 1) % len(self._address.members)
+            self._reread_certificates()
+
+    def _reread_certificates(self) -> None:
+        """Make new channels if the files have changed. An open connection outlasts its certificates, so a failure is early enough."""
+        now = self._clock.monotonic()
+        if self.closing or now < self._reread_at + REREAD_S:
+            return
+        self._reread_at = now
+        try:
+            if self._channels.are_outdated():
+                old, self._channels = self._channels, Channels(self._address)
+                self._retired.append(old)
+                log.info("the certificates for etcd have changed, and were read again")
+        except ConfigError as error:
+            self._log_once(logging.WARNING, f"{error}. This node keeps the earlier ones")
+
+    async def _close_retired(self) -> None:
+        for channels in [one for one in self._retired if one.are_idle()]:
+            await channels.close()
+            with suppress(ValueError):  # another attempt was faster
+                self._retired.remove(channels)
 
     @property
     def number(self) -> int:
@@ -262,6 +318,64 @@ class Connection:
         self.lost_changes = self.lost_changes or how
         self.check()
 
+    def doubt(self, how: str) -> None:
+        """A reply looks as if etcd had gone back to an older state. Rely on none until `resolve_doubt` has returned."""
+        if self._doubt is None:
+            log.info("checking whether etcd has lost changes: %s", how)
+            self.problem = f"etcd may have lost changes, and has not yet shown otherwise: {how}"
+            self._current = (self._current + 1) % len(self._address.members)
+        self._doubt = _Doubt(self.revision, self.last_write)
+
+    async def resolve_doubt(self, deadline: float) -> None:
+        """Return when there is no doubt. Raises `NoQuorum` at the deadline, and a `StoreError` if etcd has lost changes."""
+        try:
+            while self._doubt is not None:
+                async with (
+                    timeout(self._clock, max(0.0, deadline - self._clock.monotonic())),
+                    self._resolving,
+                ):
+                    await self._examine(deadline)
+            self.check()
+        except TimeoutError:
+            raise NoQuorum(self.problem) from None
+        except StoreError as error:
+            self.report(error)
+            raise
+
+    async def _examine(self, deadline: float) -> None:
+        """Resolve the present doubt. One that is raised meanwhile needs later writes."""
+        if (doubt := self._doubt) is None:
+            return
+        try:
+            missing = await self._what_is_missing(doubt, deadline)
+        except NoQuorum:  # possibly early, if one copy of a request was refused
+            await sleep(self._clock, PAUSE_S)
+            return
+        self.lost_changes = self.lost_changes or missing
+        if self._doubt is doubt or missing:
+            self._doubt = None
+
+    async def _what_is_missing(self, doubt: _Doubt, deadline: float) -> str:
+        """Ask by writes that change nothing. Returns "" if etcd has everything. Raises `StoreError`s."""
+
+        async def through_log(*reads: Any) -> Any:
+            nothing = rpc.DeleteRangeRequest(key=self._address.prefix + NEVER)
+            request = rpc.TxnRequest(success=[*reads, rpc.RequestOp(request_delete_range=nothing)])
+            return await self.inquire(lambda channel: rpc.KVStub(channel).Txn, request, deadline)
+
+        how = self._how_odd((await through_log()).header, doubt.revision)
+        if how or doubt.write is None:
+            return how
+        revision = doubt.write.mod_revision
+        read = rpc.RangeRequest(key=doubt.write.key, revision=revision)
+        try:
+            found = await through_log(rpc.RequestOp(request_range=read))
+        except Compacted:
+            return f"a reply was older than its revision {revision}, which it has compacted since"
+        if list(found.responses[0].response_range.kvs) != [doubt.write]:
+            return f"what was written at its revision {revision} is missing"
+        return ""
+
     async def wait_for_replies(self) -> None:
         """Wait until no request is under way, or they are late."""
         with suppress(TimeoutError):
@@ -279,16 +393,19 @@ class Connection:
         await self.wait_for_replies()
         for attempt in list(self._attempts):
             attempt.cancel()
-        while self._threaded:
-            self._threaded.popitem()[1].close()
-        await asyncio.gather(*(channel.close() for channel in self._channels))
+        for channels in (*self._retired, self._channels):
+            await channels.close()
         await asyncio.gather(*self._stream_ends, return_exceptions=True)
         async with grpc.aio.insecure_channel(_NOWHERE) as channel:
             with suppress(grpc.aio.AioRpcError):
                 await untraced_context().run(channel.unary_unary("/quorate/Close"), b"", timeout=0)
 
-    async def _send(self, call: Callable[[Any], Any], request: Request, timeout_s: float) -> Any:
+    async def _send(
+        self, call: Callable[[Any], Any], request: Request, timeout_s: float, judged: bool
+    ) -> Any:
         self.check()
+        if self._retired:
+            await self._close_retired()
         if self._origin is None:
             key = self._address.prefix + ORIGIN
             found = await self._sent_as_user(
@@ -306,11 +423,31 @@ class Connection:
             self._origin = origin
         known = self.revision  # at this moment, because replies may overtake each other
         reply = await self._sent_as_user(call, request, timeout_s)
-        self._learn(reply.header, known)
+        if judged and not self.accepts(reply.header, known):
+            raise _OddReply
         self.check()
         return reply
 
     async def _sent_as_user(self, call: Callable[[Any], Any], request: Request, timeout_s: float) -> Any:
+        try:
+            reply = await self._sent_with_token(call, request, timeout_s)
+        except grpc.aio.AioRpcError as error:
+            if _means(error, _LOGIN_REFUSED):
+                self._login_refused(error)
+            raise
+        self._refused_since, self.why_restart = inf, ""
+        return reply
+
+    def _login_refused(self, error: grpc.aio.AioRpcError) -> None:
+        now = self._clock.monotonic()
+        self._refused_since = min(self._refused_since, now)
+        if now - self._refused_since >= REFUSED_S:
+            self.why_restart = (
+                f"etcd keeps refusing this node's login ({error.details()}). Correct the user and the password in the address "
+                "of the store, and restart this node"
+            )
+
+    async def _sent_with_token(self, call: Callable[[Any], Any], request: Request, timeout_s: float) -> Any:
         await self._log_in(None, timeout_s)
         token = self._token
         try:
@@ -332,41 +469,43 @@ class Connection:
                 "`quorate store raise-fences`"
             ) from None
 
-    def _learn(self, header: Any, known: int) -> None:
-        """Take the state of etcd from a reply. It must not be older than `known`, the revision when the request was sent."""
-        if self.lost_changes:
-            return
-        if header.revision < known:
-            self.lost_changes = f"its revision was {known} before, and is {header.revision} now"
-        elif self._cluster not in (0, header.cluster_id):
-            self.lost_changes = f"its cluster was {self._cluster:x} before, and is {header.cluster_id:x} now"
+    def accepts(self, header: Any, known: int = 0) -> bool:
+        """Take the state of etcd from a reply, or raise a doubt. It must not be older than `known`, the revision when it was requested."""
+        if how := self._how_odd(header, known):
+            self.doubt(how)
+            return False
         self._cluster = header.cluster_id
         self.revision, self.term = max(self.revision, header.revision), max(self.term, header.raft_term)
+        return True
+
+    def _how_odd(self, header: Any, known: int) -> str:
+        if header.revision < known:
+            return f"its revision was {known} before, and is {header.revision} now"
+        if self._cluster not in (0, header.cluster_id):
+            return f"its cluster was {self._cluster:x} before, and is {header.cluster_id:x} now"
+        return ""
 
     def report(self, error: Exception) -> None:
         """Log each error that an operator has to repair, once."""
         if type(error) in (StoreError, Overloaded):
             self.problem = str(error)
-            if self.problem not in self._reported:
-                self._reported.add(self.problem)
-                log.error("%s", error)
+            self._log_once(logging.ERROR, self.problem)
+
+    def _log_once(self, level: int, text: str) -> None:
+        if text not in self._reported:
+            self._reported.add(text)
+            log.log(level, "%s", text)
 
     def _sent(self, call: Callable[[Any], Any], request: Request, timeout_s: float) -> Awaitable[Any]:
         if busy_hurry():
-            return reply_of(call(self._threaded_channel()).future(request, timeout_s, self._metadata()))
-        sent: Awaitable[Any] = call(self._channels[self._current])(
+            return reply_of(
+                call(self._channels.threaded(self._current)).future(request, timeout_s, self._metadata())
+            )
+        sent: Awaitable[Any] = call(self._channels.plain(self._current))(
             request, timeout=timeout_s, metadata=self._metadata()
         )
+        self._channels.calls.add(sent)
         return sent
-
-    def _threaded_channel(self) -> grpc.Channel:
-        if (member := self.member) not in self._threaded:
-            self._threaded[member] = (
-                grpc.insecure_channel(member, _OPTIONS)
-                if self._credentials is None
-                else grpc.secure_channel(member, self._credentials, _OPTIONS)
-            )
-        return self._threaded[member]
 
     def _metadata(self) -> tuple[tuple[str, str], ...]:
         """With `hasleader`, a member without a leader refuses requests, instead of letting them wait."""
@@ -427,13 +566,3 @@ def _was_not_sent(error: grpc.aio.AioRpcError) -> bool:
 def _means(error: grpc.aio.AioRpcError, texts: tuple[str, ...]) -> bool:
     details = (error.details() or "").lower()
     return any(text in details for text in texts)
-
-
-def _credentials(address: EtcdAddress) -> grpc.ChannelCredentials:
-    try:
-        ca, key, cert = (
-            path.read_bytes() if path else None for path in (address.ca, address.key, address.cert)
-        )
-    except OSError as error:
-        raise ConfigError(f"cannot read the certificates for etcd: {error}") from error
-    return grpc.ssl_channel_credentials(ca, key, cert)

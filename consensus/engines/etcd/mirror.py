@@ -3,7 +3,8 @@
 The copy begins with a list of all keys, and then follows a watch. When the watch breaks, it continues on another member. If etcd
 has compacted the changes since then, the keys are listed again, and the differences are reported as events.
 
-A new watch begins with the last write that this node knows. If that write is missing, etcd was restored from a backup.
+A new watch begins with the last write that this node knows. If that write is missing, etcd may have been restored from a backup,
+and the connection finds out.
 
 Nodes write signs of life all the time. So a watch that is silent for long has broken, too: its member may be frozen.
 The watch of a slow member is late, but not silent. It moves when the requests have gone to another member.
@@ -82,9 +83,18 @@ class Mirror:
         self.keys.hide(sessions, sum(self._counts[session] for session in sessions))
 
     async def reached(self, revision: int, deadline: float) -> None:
-        """Return when the copy has everything up to this revision, at which a key was written. Raises `OutcomeUnknown`."""
-        if revision <= self.revision:
-            return
+        """Return when the copy has everything up to this revision, at which a key was written, and etcd is not in doubt.
+
+        Raises `OutcomeUnknown`.
+        """
+        if revision > self.revision:
+            await self._wait_for(revision, deadline)
+        try:
+            await self._connection.resolve_doubt(deadline)
+        except StoreError as error:
+            raise OutcomeUnknown(f"it was written, but {error}") from error
+
+    async def _wait_for(self, revision: int, deadline: float) -> None:
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiting[future] = Wanted(revision, self._clock.monotonic())
         try:
@@ -154,10 +164,11 @@ class Mirror:
         )
         self.keys.unhide()
         self._reach(revision)
-        self._last_write = None
+        self._last_write = self._connection.last_write = None
 
     async def _follow(self) -> bool:
         """Follow the changes after the copy's revision. Returns False if etcd has forgotten them."""
+        await self._connection.resolve_doubt(self._clock.monotonic() + LIST_S)
         threaded = busy_hurry() is not None
         stream = await self._connection.stream(
             lambda channel: rpc.WatchStub(channel).Watch, threaded=threaded
@@ -176,15 +187,18 @@ class Mirror:
             while True:
                 if response is grpc.aio.EOF:  # pyright: ignore[reportAttributeAccessIssue]  # its stubs lack it
                     return True
-                self._connection.revision = max(self._connection.revision, response.header.revision)
                 if response.canceled:
                     log.debug("etcd has ended a watch: %s", response.cancel_reason or "it was compacted")
                     return not response.compact_revision
-                if response.events:
-                    if known is not None:
-                        self._require_known(known, response.events)
-                        known = None
-                    await self._receive(response.events, complete=not response.fragment)
+                if not self._connection.accepts(response.header):
+                    return True
+                # After a snapshot, a member may send older events (https://github.com/etcd-io/etcd/issues/20221).
+                if events := [raw for raw in response.events if raw.kv.mod_revision >= start]:
+                    if known is not None and _first_write(events) != known:
+                        self._connection.doubt(f"a watch lacks the write of revision {known.mod_revision}")
+                        return True
+                    known = None
+                    await self._receive(events, complete=not response.fragment)
                     lacking = [wanted for wanted in self._waiting.values() if wanted.revision > self.revision]
                     if len({wanted.revision for wanted in lacking}) > BEHIND:
                         return True  # a new watch gets all that was missed in few messages, instead of one by one
@@ -202,11 +216,6 @@ class Mirror:
         late_before = self._clock.monotonic() - self._connection.attempt_s
         return any(wanted.since < late_before for wanted in lacking)
 
-    def _require_known(self, write: Any, events: Sequence[Any]) -> None:
-        """Raise a `StoreError` if these events do not begin with a write that etcd had reported earlier."""
-        if next((raw.kv for raw in events if raw.type != DELETE), None) != write:
-            self._connection.went_back(f"what was written at its revision {write.mod_revision} is missing")
-
     async def _receive(self, events: Sequence[Any], *, complete: bool) -> None:
         """Bring the copy up to date with events from etcd. Unless they are complete, more of the last revision follow."""
         found: dict[bytes | None, list[Event]] = {KEYS: [], RECORDS: [], None: []}
@@ -216,7 +225,7 @@ class Mirror:
             if not deleted and (
                 self._last_write is None or raw.kv.mod_revision > self._last_write.mod_revision
             ):
-                self._last_write = raw.kv
+                self._last_write = self._connection.last_write = raw.kv
             if item.mod_revision > self.revision:
                 found[kind].append(Event(item.key, item.mod_revision, None if deleted else item, None))
         await self._take(found[RECORDS], found[KEYS])
@@ -258,6 +267,10 @@ class Mirror:
         for future, wanted in list(self._waiting.items()):
             if wanted.revision <= self.revision and not future.done():
                 future.set_result(None)
+
+
+def _first_write(events: Sequence[Any]) -> Any:
+    return next((raw.kv for raw in events if raw.type != DELETE), None)
 
 
 async def _difference(

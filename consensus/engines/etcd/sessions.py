@@ -16,14 +16,15 @@ which is later. So the lease has ended before the mark is written, and no renewa
 do the clocks of etcd, unless its leader was paused for almost a day.
 
 A restore brings ended sessions back, and may lack keys that their holders rely on. So a renewal also requires that the sign is no older
-than the holder's last confirmed one. A session resumes only when the node's copy has reached that renewal, and so any seal.
+than the holder's last confirmed one, and that its last transaction is still there. A session resumes only when the node's copy has
+reached that renewal, and so any seal, and while etcd is not in doubt (`connection.py`).
 """
 
 import logging
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 import grpc
 from aetcd import rpc
@@ -40,7 +41,7 @@ from quorate.core import Clock, DecodeError, pack, timeout, unpack
 from .address import RECORDS
 from .connection import Connection
 from .mirror import Mirror
-from .transactions import SESSIONS, changed_after, put, session_key, unchanged
+from .transactions import SESSIONS, changed_after, overwrite, put, session_key, unchanged
 
 log = logging.getLogger("quorate.consensus")
 
@@ -90,16 +91,23 @@ class Sessions:
                 return Outcome(Status.DONE, self._mirror.revision), sent_at
         raise AssertionError("sessions in etcd last long enough for busy nodes, and are never prolonged")
 
-    async def renew(self, session: int, deadline: float) -> int | None:
-        """Write this node's sign of life. Returns its revision, or None if the session is over. Raises `StoreError`s."""
+    async def renew(self, session: int, kept: Sequence[Any], deadline: float) -> int | None:
+        """Write this node's sign of life. Returns its revision, or None if the session is over. Raises `StoreError`s.
+
+        `kept` are the conditions of `Transactions.kept`.
+        """
         sign = self._prefix + sign_key(session)
         is_alive = rpc.Compare(result=rpc.Compare.EQUAL, target=rpc.Compare.VALUE, key=sign, value=ALIVE)
         request = rpc.TxnRequest(
-            compare=[is_alive, changed_after(sign, self._signed - 1)], success=[put(sign, ALIVE, session)]
+            compare=[is_alive, changed_after(sign, self._signed - 1), *kept], success=[overwrite(sign, ALIVE)]
         )
+        known = self._connection.revision
         done = await self._connection.write(lambda channel: rpc.KVStub(channel).Txn, request, deadline)
         if not done.succeeded:
             return None
+        if done.header.revision <= known:  # the copy would seem to have this renewal already
+            self._connection.doubt(f"its revision {known} was used twice")
+            raise OutcomeUnknown("the reply to a renewal was odd")
         if session == self._opened:
             self._signed = max(self._signed, done.header.revision)
         return int(done.header.revision + self._connection.origin)

@@ -53,6 +53,7 @@ from quorate.core.runtime.hurry import Hurry
 from .address import KEYS, RECORDS, EtcdAddress
 from .connection import Compacted, Connection
 from .groups import Groups
+from .lease_cost import warn_of_lease_cost
 from .mirror import Mirror
 from .sessions import Sessions, infos_of, session_of
 from .transactions import SESSIONS, Transactions, Txn, exists, put, session_key, unchanged
@@ -121,7 +122,10 @@ class EtcdStore:
             keep_alive=self._keep_alive,
             exists=self._sessions.exists,
         )
+        self._keeper.session.subscribe_pauses(lambda *_: self._look_for_leader())
         self._tasks.start(self._follow())
+        if address.user or address.cert:
+            self._tasks.start(self._check_login(address.user))
         self._tick()
 
     # The port
@@ -246,8 +250,8 @@ class EtcdStore:
         return self.session.valid() and self._sessions.is_unproven(session)
 
     def leads(self) -> bool:
-        item = self._mirror.records.get(LEADER)
-        return item is not None and item.session == self.session.id != NO_SESSION
+        item = self._leader_record()
+        return item is not None and item.session == self.session.id
 
     def subscribe_leader(self, callback: Callable[[str | None], None]) -> Watch:
         return self._leader_subscribers.add(callback)
@@ -284,6 +288,10 @@ class EtcdStore:
     def why_no_majority(self) -> str | None:
         """The last problem with etcd, as a text for users; None if there was none."""
         return self._connection.problem or None
+
+    def why_restart(self) -> str:
+        """The present problem that only a restart can cure, or ""."""
+        return self._connection.why_restart
 
     def status(self) -> StoreStatus:
         """See the port. `voters` are the members of etcd that this node knows."""
@@ -402,9 +410,13 @@ class EtcdStore:
             self._watches.dispatch(keys)
         self._look_for_leader()
 
+    def _leader_record(self) -> KeyValue | None:
+        """A node without a session, or with one in jeopardy, may be cut off, so it knows no leader."""
+        session = self._keeper.session
+        return self._mirror.records.get(LEADER) if session.id and not session.is_paused else None
+
     def _look_for_leader(self) -> None:
-        """A node without a session may be cut off, so it knows no leader."""
-        item = self._mirror.records.get(LEADER) if self.session.id else None
+        item = self._leader_record()
         leader = item.value.decode(errors="replace") if item is not None else None
         if leader != self._leader:
             self._leader = leader
@@ -462,6 +474,13 @@ class EtcdStore:
             self._freshness.confirmed(sent_at, outcome.revision)
         return outcome, sent_at
 
+    async def _check_login(self, user: str) -> None:
+        """As soon as this node has a session, warn if its login makes etcd slow."""
+        while True:
+            with suppress(NoQuorum):
+                await self._until_session(self._deadline(None))
+                return await warn_of_lease_cost(self._connection, user, self._deadline(None))
+
     def _awaits_reply(self) -> bool:
         return self._keeper.awaits_reply()
 
@@ -473,10 +492,9 @@ class EtcdStore:
     async def _renew(self, number: int, session: int, sent_at: float) -> None:
         deadline = sent_at + self._timing.session_ttl_s
         try:
-            revision = await self._sessions.renew(session, deadline)
+            revision = await self._sessions.renew(session, self._transactions.kept(session), deadline)
             if revision is not None and session == self.session.id and not self.session.valid():
                 await self._mirror.reached(revision, deadline)
-                self._connection.check()
         except StoreError as error:
             log.debug("session %d was not renewed: %s", session, error)
             if isinstance(error, NoQuorum):

@@ -92,10 +92,19 @@ def put(key: bytes, value: bytes, session: int) -> Any:
     return rpc.RequestOp(request_put=rpc.PutRequest(key=key, value=value, lease=session))
 
 
+def overwrite(key: bytes, value: bytes) -> Any:
+    """The operation that writes an existing key (in full), which keeps its session. It is cheaper than `put` (`lease_cost.py`)."""
+    return rpc.RequestOp(request_put=rpc.PutRequest(key=key, value=value, ignore_lease=True))
+
+
 @dataclass(slots=True)
 class _Receipt:
     key: bytes
     revision: int = 0  # at its last use
+
+    def written(self, value: bytes, session: int) -> Any:
+        """The operation that writes it, if it is unchanged."""
+        return overwrite(self.key, value) if self.revision else put(self.key, value, session)
 
 
 class Transactions:
@@ -108,7 +117,14 @@ class Transactions:
         self._prefix = prefix
         self._session = 0
         self._free: list[_Receipt] = []  # receipts of this session that are not in use
+        self._latest = _Receipt(b"")  # a copy of the one with the highest revision
         self._count = 0
+
+    def kept(self, session: int) -> list[Any]:
+        """The conditions that etcd still has all transactions of this session whose results were returned."""
+        if session != self._session or not self._latest.revision:
+            return []
+        return [changed_after(self._latest.key, self._latest.revision - 1)]
 
     async def run(self, txn: Txn, session: int, deadline: float, *, urgent: bool) -> TxnResult:
         """Run a transaction under this node's session.
@@ -116,7 +132,7 @@ class Transactions:
         Raises `NoQuorum` and `SessionLost` if nothing happened, `OutcomeUnknown`, `TooLarge` and `Overloaded`.
         """
         if session != self._session:
-            self._session, self._free = session, []
+            self._session, self._free, self._latest = session, [], _Receipt(b"")
         if self._free:
             receipt = self._free.pop()
         else:
@@ -126,6 +142,8 @@ class Transactions:
         finally:
             if session == self._session:
                 self._free.append(receipt)
+                if receipt.revision > self._latest.revision:
+                    self._latest = _Receipt(receipt.key, receipt.revision)
 
     async def _run(
         self, txn: Txn, receipt: _Receipt, session: int, deadline: float, urgent: bool
@@ -134,8 +152,8 @@ class Transactions:
         then, else_ = b"then %d" % self._count, b"else %d" % self._count
         inner = rpc.TxnRequest(
             compare=[self._compare(compare) for compare in txn.if_],
-            success=[*self._operations(txn.then, session, receipt), put(receipt.key, then, session)],
-            failure=[*self._operations(txn.else_, session, receipt), put(receipt.key, else_, session)],
+            success=[*self._operations(txn.then, session, receipt), receipt.written(then, session)],
+            failure=[*self._operations(txn.else_, session, receipt), receipt.written(else_, session)],
         )
         ops = (*txn.then, *txn.else_)
         writes = {op.key for op in ops if not isinstance(op, Get)}

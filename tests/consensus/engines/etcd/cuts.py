@@ -1,4 +1,4 @@
-"""The cases of the conformance suite in which a node is cut off, on a real etcd.
+"""The cases of the conformance suite in which a node is cut off, on a real etcd: without a grace, and with one.
 
     python -m tests.consensus.engines.etcd.cuts
 
@@ -9,8 +9,9 @@ import asyncio
 import sys
 import tempfile
 import traceback
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 
 from quorate.consensus import Store, Timing
@@ -24,11 +25,17 @@ from .members import Members
 
 
 class CutCluster(EtcdCluster):
-    """Each node reaches etcd through a network of its own."""
+    """Each node reaches etcd through a network of its own. `timings` are those of the first nodes; the others have `lan`."""
 
-    def __init__(self, members: Members, ways: dict[str, tuple[FaultyNetwork, Forward]]) -> None:
+    def __init__(
+        self, members: Members, ways: dict[str, tuple[FaultyNetwork, Forward]], timings: Sequence[Timing]
+    ) -> None:
         self.ways = ways
+        self.timings = dict(zip(ways, timings, strict=False))
         super().__init__(members, len(ways), Timing.lan())
+
+    def timing_for(self, name: str) -> Timing:
+        return self.timings.get(name, self.preset)
 
     def address_for(self, name: str) -> str:
         return f"etcd://127.0.0.1:{self.ways[name][1].port}/test"
@@ -41,7 +48,7 @@ class CutCluster(EtcdCluster):
 
 
 @asynccontextmanager
-async def start(nodes: int) -> AsyncIterator[CutCluster]:
+async def start(nodes: int, *timings: Timing) -> AsyncIterator[CutCluster]:
     async with AsyncExitStack() as stack:
         members = await stack.enter_async_context(
             Members(Path(stack.enter_context(tempfile.TemporaryDirectory())), 1)
@@ -51,23 +58,31 @@ async def start(nodes: int) -> AsyncIterator[CutCluster]:
             network = FaultyNetwork(RealNetwork(), RealClock())
             forward = await stack.enter_async_context(Forward(network, "127.0.0.1", members.client_ports[0]))
             ways[f"n{number}"] = network, forward
-        cluster = CutCluster(members, ways)
+        cluster = CutCluster(members, ways, timings)
         for store in cluster.stores:
             stack.push_async_callback(store.close)
             stack.push_async_callback(cluster.heal, store)
         yield cluster
 
 
+def start_with_grace(nodes: int) -> AbstractAsyncContextManager[CutCluster]:
+    return start(nodes, *[replace(Timing.lan(), grace_s=120.0)] * nodes)
+
+
 ENGINE = Engine("etcd", start, frozenset({CUT}))
+WITH_GRACE = Engine("etcd with a grace", start_with_grace, frozenset({CUT}))
 LEFT_OUT = {"a_node_that_has_lost_a_session_gets_one_that_lasts_longer": "all sessions in etcd are that long"}
+LEFT_OUT_WITH_GRACE = LEFT_OUT | {
+    "a_node_that_is_cut_off_knows_that_its_session_is_over_before_anybody_acts_on_it": "it waits instead; see test_grace.py"
+}
 
 
-async def holds(case: Case) -> bool:
-    if case.name in LEFT_OUT:
-        print(f"left out {case.name}: {LEFT_OUT[case.name]}")
+async def holds(case: Case, engine: Engine, left_out: Mapping[str, str]) -> bool:
+    if case.name in left_out:
+        print(f"left out {case.name}: {left_out[case.name]}")
         return True
     try:
-        await case.run(ENGINE)
+        await case.run(engine)
     except BaseException:
         if (task := asyncio.current_task()) is not None and task.cancelling():
             raise
@@ -78,7 +93,11 @@ async def holds(case: Case) -> bool:
 
 
 async def main() -> int:
-    return 0 if all([await holds(case) for case in suite(ENGINE) if CUT in case.needs]) else 1
+    results = []
+    for engine, left_out in ((ENGINE, LEFT_OUT), (WITH_GRACE, LEFT_OUT_WITH_GRACE)):
+        print(f"{engine.name}:")
+        results += [await holds(case, engine, left_out) for case in suite(engine) if CUT in case.needs]
+    return 0 if all(results) else 1
 
 
 if __name__ == "__main__":

@@ -43,6 +43,9 @@ class EtcdCluster(Cluster):
     def address_for(self, name: str) -> str:
         return self.members.address
 
+    def timing_for(self, name: str) -> Timing:
+        return self.preset
+
     def start(self, name: str) -> EtcdStore:
         creation = self.creations[name] = self.creations.get(name, 0) + 1
         store = EtcdStore(
@@ -50,7 +53,7 @@ class EtcdCluster(Cluster):
             address=EtcdAddress.parse(self.address_for(name)),
             clock=RealClock(),
             entropy=self.entropy,
-            timing=self.preset,
+            timing=self.timing_for(name),
         )
         self.names[store] = name
         return store

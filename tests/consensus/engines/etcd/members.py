@@ -14,7 +14,7 @@ class Members:
 
     def __init__(self, folder: Path, count: int, *options: str, scheme: str = "http") -> None:
         self._scheme = scheme
-        self._folder = folder
+        self.folder = folder
         self._options = options
         ports = free_ports(2 * count)
         self.client_ports, self._peer_ports = ports[:count], ports[count:]
@@ -46,7 +46,7 @@ class Members:
         peer = f"http://127.0.0.1:{self._peer_ports[number]}"
         client = f"{self._scheme}://127.0.0.1:{self.client_ports[number]}"
         self._processes[number] = await asyncio.create_subprocess_exec(
-            "etcd", "--name", f"m{number}", "--data-dir", str(self._folder / f"m{number}"),
+            "etcd", "--name", f"m{number}", "--data-dir", str(self.folder / f"m{number}"),
             "--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer,
             "--listen-client-urls", client, "--advertise-client-urls", client,
             "--initial-cluster", cluster, "--log-level", "error", *self._options, *options,

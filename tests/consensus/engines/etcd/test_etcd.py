@@ -501,7 +501,7 @@ def test_only_the_nodes_decide_when_a_session_ends(tmp_path: Path) -> None:
             sessions, deadline = other._sessions, other._deadline(None)
             # A node that has missed a renewal ends nothing.
             (old,) = (item for item in other._mirror.records.range(SIGNS) if item.key == sign_key(session))
-            await store._sessions.renew(session, deadline)
+            await store._sessions.renew(session, [], deadline)
             await sessions.end(session, old.mod_revision, deadline)
             assert await store.get(b"own") is not None
             # Where a node has decided that a session is over, there is no way back.
@@ -517,7 +517,7 @@ def test_only_the_nodes_decide_when_a_session_ends(tmp_path: Path) -> None:
             await cluster.suspend(store)
             await cluster.until(decided.is_set)
             assert not store.session.valid()
-            assert await store._sessions.renew(session, store._deadline(None)) is None
+            assert await store._sessions.renew(session, [], store._deadline(None)) is None
             held.set()
             await cluster.until(lambda: other.peek(b"own").value is None)
             await cluster.resume(store)
@@ -745,7 +745,7 @@ def test_a_record_that_no_node_has_written_does_no_harm(tmp_path: Path, key: byt
                 call = partial(lambda method, channel: getattr(rpc.KVStub(channel), method), method)
                 await store._connection.write(call, request, RealClock().monotonic() + 30)
                 await store.txn([], [Put(b"k", b"")])
-                assert store._sessions.silent(RealClock().monotonic()) == []
+                assert store._sessions.silent(RealClock().monotonic(), store._keeper.downtime) == []
                 assert [info.id for info in await store.sessions()] == [store.session.id]
 
     run(main())
