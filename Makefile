@@ -125,9 +125,10 @@ jepsen-ci: $(READY) ## real processes under faults, in five minutes
 fuzz: $(READY)   ## hostile bytes against a node, for ten minutes; SECONDS=3600 for more, SEED=n to replay
 	@$(BIN)/python -m tests.fuzz --seconds $(SECONDS) $(if $(SEED),--seed $(SEED))
 
-etcd: $(READY)   ## a campaign on a real etcd: nodes are cut off, and its members fail for 20 minutes
+etcd: $(READY)   ## a campaign on a real etcd: nodes are cut off, and its members fail for 20 minutes, and for 10 with a grace
 	@$(BIN)/python -m tests.consensus.engines.etcd.cuts
 	@$(BIN)/python -m tests.consensus.engines.etcd.trouble --minutes 20
+	@$(BIN)/python -m tests.consensus.engines.etcd.trouble --minutes 10 --grace 15
 
 restores: $(READY) ## a campaign on a real PostgreSQL: `bank` keeps its sum through restores and lossy failovers, with and without `states`
 	@$(BIN)/python -m tests.troubles.restores --seed $(or $(SEED),1)

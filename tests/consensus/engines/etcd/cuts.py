@@ -9,8 +9,8 @@ import asyncio
 import sys
 import tempfile
 import traceback
-from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -65,38 +65,45 @@ async def start(nodes: int, *timings: Timing) -> AsyncIterator[CutCluster]:
         yield cluster
 
 
-def start_with_grace(nodes: int) -> AbstractAsyncContextManager[CutCluster]:
-    return start(nodes, *[replace(Timing.lan(), grace_s=120.0)] * nodes)
+def with_grace(grace_s: float) -> Engine:
+    timing = replace(Timing.lan(), grace_s=grace_s)
+    return Engine(
+        f"a grace of {grace_s:g} s", lambda nodes: start(nodes, *[timing] * nodes), frozenset({CUT})
+    )
 
 
-ENGINE = Engine("etcd", start, frozenset({CUT}))
-WITH_GRACE = Engine("etcd with a grace", start_with_grace, frozenset({CUT}))
+ENGINE = Engine("no grace", start, frozenset({CUT}))
 LEFT_OUT = {"a_node_that_has_lost_a_session_gets_one_that_lasts_longer": "all sessions in etcd are that long"}
-LEFT_OUT_WITH_GRACE = LEFT_OUT | {
-    "a_node_that_is_cut_off_knows_that_its_session_is_over_before_anybody_acts_on_it": "it waits instead; see test_grace.py"
+SHORT_GRACE_S = 0.2  # it is over before other nodes can end the session
+# These expect a node to report its loss while it is still cut off. With a long grace, it waits instead (`test_grace.py`).
+REPORT_LOSS = {
+    "a_node_that_is_cut_off_knows_that_its_session_is_over_before_anybody_acts_on_it",
+    "a_change_of_leader_ends_no_session_but_that_of_the_one_who_is_gone",
+    "who_cancelled_is_not_told_of_sessions",
 }
 
 
-async def holds(case: Case, engine: Engine, left_out: Mapping[str, str]) -> bool:
-    if case.name in left_out:
-        print(f"left out {case.name}: {left_out[case.name]}")
+async def holds(case: Case, engine: Engine) -> bool:
+    if case.name in LEFT_OUT:
+        print(f"left out {case.name}: {LEFT_OUT[case.name]}")
         return True
     try:
         await case.run(engine)
     except BaseException:
         if (task := asyncio.current_task()) is not None and task.cancelling():
             raise
-        print(f"FAILED {case.name}\n{traceback.format_exc()}")
+        print(f"FAILED {case.name}, with {engine.name}\n{traceback.format_exc()}")
         return False
-    print(f"ok     {case.name}")
+    print(f"ok     {case.name}, with {engine.name}")
     return True
 
 
 async def main() -> int:
     results = []
-    for engine, left_out in ((ENGINE, LEFT_OUT), (WITH_GRACE, LEFT_OUT_WITH_GRACE)):
-        print(f"{engine.name}:")
-        results += [await holds(case, engine, left_out) for case in suite(engine) if CUT in case.needs]
+    for case in suite(ENGINE):
+        if CUT in case.needs:
+            grace_s = SHORT_GRACE_S if case.name in REPORT_LOSS else 120.0
+            results += [await holds(case, ENGINE), await holds(case, with_grace(grace_s))]
     return 0 if all(results) else 1
 
 

@@ -5,6 +5,10 @@
 Members of etcd are killed, paused and started again, and nodes are cut off from some members or from all. Meanwhile, clients
 on three nodes read, write, and compare and set registers, and the nodes compete for locks that belong to their sessions. Exit
 code 1: a register was not linearizable, a lock had two owners at the same time, or a node did not work after the repair.
+
+With `--grace`, all nodes but one have a grace, and the whole of etcd, or one node, is also away for up to twice that time. A lock counts
+as held while its session waits, if that resumes. So nobody else may have had it in between.
+A run in which no session has resumed fails, too.
 """
 
 import argparse
@@ -15,11 +19,12 @@ import tempfile
 import time
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
+from dataclasses import replace
 from pathlib import Path
 
 from quorate.consensus import Compare, OutcomeUnknown, Put, StoreError, Timing, absent
 from quorate.consensus.engines.etcd.address import EtcdAddress
-from quorate.consensus.engines.etcd.store import EtcdStore
+from quorate.consensus.engines.etcd.store import SESSION_S, EtcdStore
 from quorate.consensus.session_keeper import Holder
 from quorate.core import RealClock, RealEntropy, RealNetwork
 from quorate.jepsen_like.checkers import check_claims
@@ -37,14 +42,16 @@ NOTHING = -1
 EPOCH_S = 10.0  # how long the clients use the same registers, so that the history of each stays short
 PAUSE_S = 0.03  # between two operations of a client
 FAULTS = ("kill", "pause", "isolate", "cut", "reset")
+LONG_FAULTS = ("outage", "long cut")  # of runs with a grace
 
 
 class Trouble:
     """One run. `History` gets the time of this machine's clock, which all nodes share."""
 
-    def __init__(self, seed: int, kinds: Sequence[str] = FAULTS) -> None:
+    def __init__(self, seed: int, kinds: Sequence[str] = FAULTS, grace_s: float = 0.0) -> None:
         self.rng = random.Random(seed)
-        self.kinds = kinds
+        self.kinds = [*kinds, *LONG_FAULTS] if grace_s else kinds
+        self.grace_s = grace_s
         self.clock = RealClock()
         self.began_s = self.clock.monotonic()
         self.history = History(origin_s=self.began_s)
@@ -71,6 +78,10 @@ class Trouble:
             problems = await self._probe()
             self.over = True
             await asyncio.gather(*tasks)
+        if self.grace_s:
+            sessions = [store._keeper.session for store in self.stores]
+            print(f"resumed, by node: {[one.resumptions for one in sessions]}")
+            problems += [] if any(one.resumptions for one in sessions) else ["no session has resumed"]
         registers = check_linearizable(self.history, "cas-register", initial=NOTHING).verdict
         for verdict in (registers, check_claims(self.history)):
             print(f"{verdict.outcome}: {verdict.summary}")
@@ -90,7 +101,7 @@ class Trouble:
             address=EtcdAddress.parse(f"etcd://{hosts}/trouble"),
             clock=self.clock,
             entropy=RealEntropy(),
-            timing=Timing.lan(),
+            timing=replace(Timing.lan(), grace_s=self.grace_s if number else 0.0),
         )
         stack.push_async_callback(store.close)
         self.stores.append(store)
@@ -115,11 +126,31 @@ class Trouble:
                 network.cut("127.0.0.1", self.members.client_ports[member])
             case "reset":
                 network.reset_all()
+            case "long cut":
+                network.isolate()
+                await asyncio.sleep(self.rng.uniform(SESSION_S, 2 * self.grace_s))
+            case "outage":
+                await self._outage()
         await asyncio.sleep(self.rng.uniform(0.1, 5.0))
         if self.rng.random() < 0.7:
             network.heal()
         while self.down and (len(self.down) > 1 or self.rng.random() < 0.6):
             await self._restart(min(self.down))
+
+    async def _outage(self) -> None:
+        """All members are frozen or killed, for longer than a lease."""
+        running, freezes = sorted({*range(NODES)} - self.down), self.rng.random() < 0.5
+        for member in running:
+            if freezes:
+                self.members.pause(member)
+            else:
+                await self.members.kill(member)
+        await asyncio.sleep(self.rng.uniform(SESSION_S, 2 * self.grace_s))
+        for member in running:
+            if freezes:
+                self.members.resume(member)
+            else:
+                await self.members.start(member)
 
     async def _restart(self, member: int) -> None:
         self.down.remove(member)
@@ -201,8 +232,10 @@ class Trouble:
             self.history.note(self.clock.monotonic(), f"{name}/{lock}", "held", key, claim)
             # This process may be too busy to notice the end in time, so record when the session was known to end.
             until = self.clock.monotonic()
-            while store.session.id == session and store.session.valid() and not self.over:
-                until = self.clock.monotonic() + store.session.valid_for_s()
+            while store.session.id == session and not self.over:
+                now = self.clock.monotonic()
+                if left_s := store.session.valid_for_s():
+                    until = now + left_s
                 await asyncio.sleep(PAUSE_S)
             until = min(until, self.clock.monotonic())
             self.history.note(until, f"{name}/{lock}", "released", key, claim)
@@ -219,8 +252,9 @@ def main() -> int:
     parser.add_argument(
         "--faults", nargs="+", choices=FAULTS, default=FAULTS, metavar="FAULT", help=", ".join(FAULTS)
     )
+    parser.add_argument("--grace", type=float, default=0.0, metavar="SECONDS")
     options = parser.parse_args()
-    trouble = Trouble(options.seed, options.faults)
+    trouble = Trouble(options.seed, options.faults, options.grace)
     with tempfile.TemporaryDirectory() as folder:
         problems = asyncio.run(trouble.run(Path(folder), 60 * options.minutes))
     print(f"{trouble.faults} faults in {options.minutes:g} minutes, seed {options.seed}", *problems, sep="\n")
