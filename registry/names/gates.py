@@ -78,21 +78,11 @@ class Gates:
             gate.is_closed = True
             cell.begin_exit(ClaimLost(claim.name, claim.fence))
 
-    def advise_against_exit(self, cell: Cell, name: object) -> None:
-        """A process with a gate registers with `on_lost="exit"`. If it is an object, that undoes its grace."""
+    def is_waiting_object(self, cell: Cell) -> bool:
+        """Whether this is an object on a node with a grace. It waits anyway, and to exit for a name would undo that."""
         group, session = cell.context.get(DEPENDENTS), self._session
-        if (
-            group is not None
-            and group.pid == cell.pid
-            and isinstance(session, NodeSession)
-            and session.grace_s
-        ):
-            self._kernel.limited_log.warning(
-                '%s registers itself as %r with on_lost="exit", so an outage of the store restarts it despite the grace. Without '
-                'reconcile(), that drops its unsaved changes. Pass on_lost="pause" [advice]',
-                cell.describe(),
-                name,
-            )
+        is_object = cell.gate is not None and group is not None and group.pid == cell.pid
+        return is_object and isinstance(session, NodeSession) and session.grace_s > 0
 
     def _warn_of_no_grace(self, claim: Claim) -> None:
         """No error, because a cluster gets its grace node by node."""

@@ -346,8 +346,8 @@ class Registry:
         address, cell = self._address(name, scope), local_cell(self._kernel, process)
         if on_lost == "pause":
             _check_pause(address[0], cell)
-        elif cell.gate is not None and on_lost == "exit" and address[0] == "strong":
-            self._strong.gates.advise_against_exit(cell, term_of(name))
+        elif on_lost == "exit" and address[0] == "strong" and self._strong.gates.is_waiting_object(cell):
+            on_lost = "pause"
         if address[0] == "strong" and (resolve_conflict is not None or merge is not None):
             raise ConfigError(
                 'resolve_conflict and merge are for scope="available"; a strong name has no conflicts'

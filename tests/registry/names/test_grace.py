@@ -410,15 +410,14 @@ async def test_a_pausing_owner_can_be_replaced(sim: Simulation) -> None:
 @pytest.mark.parametrize("for_child", [False, True])
 @pytest.mark.parametrize("on_lost", ["pause", "exit"])
 @with_grace()
-async def test_an_object_keeps_its_memory_and_only_a_name_that_pauses(
-    sim: Simulation, on_lost: str, for_child: bool, caplog: pytest.LogCaptureFixture
+async def test_an_object_keeps_its_memory_and_its_own_name_but_a_child_has_to_ask(
+    sim: Simulation, on_lost: str, for_child: bool
 ) -> None:
     keeper = await sim.start("n1", sim.node("n1").singleton(Name(Keeper, "keeper")))
     fence = await sim.start("n1", keeper.call(Keeper.take, on_lost, for_child=for_child))
     await outage(sim)
-    assert await fence_of(sim, "x") == (fence if on_lost == "pause" else 0)
+    assert await fence_of(sim, "x") == (fence if on_lost == "pause" or not for_child else 0)
     assert await sim.start("n1", keeper.call(Keeper.read)) == ["taken"]
-    assert ("despite the grace" in caplog.text) == (on_lost == "exit" and not for_child)
 
 
 @with_grace()
