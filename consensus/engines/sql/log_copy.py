@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
+from math import inf
 
 from quorate.consensus.engines.client.applier import Applied, Applier
 from quorate.consensus.errors import StoreStopped
@@ -31,6 +32,8 @@ class LogCopy:
         self.n, self.era, self.mark = n, era, mark
         self.weight = 0
         self.kept_sessions = False  # at the first row of `era`, as far as this copy has seen
+        self.kept_at = -inf  # when it has last applied such a row
+        self._clock = clock
         self.longest_ttl_s = max((one.ttl_s for one in self.machine.sessions()), default=0.0)
         self._on_applied: Callable[[Sequence[Applied]], None] = lambda applied: None
         self._on_swept: Callable[[Sequence[Event]], None] = lambda events: None
@@ -69,7 +72,9 @@ class LogCopy:
                 waiting = []
             if row.era != self.era:
                 self.kept_sessions = commands == [KEEP]
-            if commands != [KEEP]:
+            if commands == [KEEP]:
+                self.kept_at = self._clock.monotonic()
+            else:
                 if row.era != self.era:
                     waiting.append(encode(ExpireSessions.of(self.machine.sessions())))
                 waiting += commands

@@ -14,6 +14,7 @@ from itertools import count
 from math import inf
 
 from quorate.consensus.capabilities import Capabilities
+from quorate.consensus.downtime import RETURN_S
 from quorate.consensus.engines.client.applier import Applied
 from quorate.consensus.engines.client.leader_client import Reply
 from quorate.consensus.engines.client.protocol import (
@@ -416,6 +417,10 @@ class SqlStore(StoreClient):
             self._leader = leader
             self._leader_subscribers.tell(leader)
 
+    def _awaits_holders(self, copy: LogCopy) -> bool:
+        """Whether an era has just kept the sessions. A holder resumes only if the log still continues its copy (`eras.py`)."""
+        return self._clock.monotonic() < copy.kept_at + RETURN_S
+
     def _compact_if_due(self) -> None:
         copy, before = self._follower.copy, self._follower.snapshot
 
@@ -425,7 +430,12 @@ class SqlStore(StoreClient):
             self._hinted()
 
         due = copy.weight >= max(self._replay_bytes, before.size_bytes)
-        if due and self.leads() and (self._compacting is None or self._compacting.done()):
+        if (
+            due
+            and self.leads()
+            and not self._awaits_holders(copy)
+            and (self._compacting is None or self._compacting.done())
+        ):
             copy.weight = 0
             self._compacting = self._tasks.start(compact(snapshots.capture(copy)))
 

@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 from quorate.consensus import Timing
+from quorate.consensus.downtime import RETURN_S
 from quorate.consensus.engines.sql.rows import batch_of
 from quorate.consensus.state.commands import CloseSession, ExpireSessions, OpenSession, encode
 from tests.consensus.conformance.keys import put
@@ -149,6 +150,24 @@ async def test_with_the_promise_a_restart_keeps_the_sessions_even_if_a_new_node_
     later = c.start("later")
     await c.until(later.session.valid)
     assert [one.resumption > 0 for one in await c.do(later.sessions())] == [True, True, False, False]
+
+
+@on(2, timing=PROMISE, snapshot_after_bytes=1000)
+async def test_a_burst_of_writes_after_a_restart_leaves_the_log_for_a_node_that_returns_later(c):
+    (leader, late), before = c.stores, sessions(c)
+    await c.cut(late)
+    c.server.restart()
+    await c.until(lambda: leader.session.resumptions)
+    for _ in range(20):
+        await put(c, leader, b"key")
+    await heal(c)
+    await until_valid(c)
+    assert sessions(c) == before
+    first = min(c.server.tables.log)
+    await c.pass_time(RETURN_S)
+    for _ in range(20):
+        await put(c, leader, b"key")
+    assert min(c.server.tables.log) > first
 
 
 @on(2, timing=PROMISE)
