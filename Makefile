@@ -13,6 +13,7 @@ long nightly: WORKERS = $(shell expr $$(getconf _NPROCESSORS_ONLN) \* 2)
 SEEDS ?= 1..100
 SECONDS ?= 600
 REAL_WORKLOADS ?= registry singletons handoff groups messages store
+GRACE_WORKLOADS ?= registry singletons
 NETWORKS ?= proxy netns
 REAL = $(BIN)/quorate jepsen run --seed $(or $(SEED),1)
 # CI stops at the first failure, because pytest names it only at the end, which a time limit may cut off.
@@ -110,11 +111,16 @@ sim: $(READY)    ## a campaign: all workloads under all faults, which must reach
 explore: $(READY) ## every order of events in the pure machines, up to a large bound
 	@$(BIN)/python -m tests.explore
 
-jepsen: $(READY) ## for every night: real processes under all faults, on both networks, and the controls; 80 minutes
+jepsen: $(READY) ## for every night: real processes under all faults, on both networks, and the controls; 90 minutes
 	@failed=0; for workload in $(REAL_WORKLOADS); do for network in $(NETWORKS); do \
 	  $(REAL) --workload $$workload --network $$network --time 300 --each-kind --report build/jepsen/$$workload-$$network || failed=1; \
 	done; done; \
 	$(REAL) --workload store --spares 2 --faults voter,kill,partition --each-kind --report build/jepsen/voters || failed=1; \
+	for workload in $(GRACE_WORKLOADS); do \
+	  $(REAL) --workload $$workload --grace-s 5 --time 120 --faults partition,pause-all,pause-one,kill-one --report build/jepsen/$$workload-grace || failed=1; \
+	  $(REAL) --workload $$workload --grace-s 8 --time 120 --store postgresql --lossless-store --faults database,pause-one \
+	    --report build/jepsen/$$workload-grace-postgresql || failed=1; \
+	done; \
 	$(BIN)/python -m tests.jepsen_like.real.controls || failed=1; exit $$failed
 
 jepsen-ci: $(READY) ## real processes under faults, in five minutes

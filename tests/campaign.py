@@ -145,6 +145,8 @@ def conclude(results: Results, marks: Mapping[str, str], *, all_required: bool) 
         print(verdict)
     outcomes = ", ".join(f"{tally.outcomes[name]:,} {name}" for name in ("valid", "invalid", "unknown"))
     print(f"{tally.runs:,} runs: {outcomes}; {len(marks) - len(missed)} of {len(marks)} marks reached")
+    if tally.resumptions:
+        print(f"{tally.resumptions:,} resumptions of nodes that had waited for the store")
     return tally.outcome == "valid" and not (all_required and missed)
 
 

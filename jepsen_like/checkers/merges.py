@@ -19,7 +19,16 @@ PARKED_S = 2.0  # after `hand_over` without a lease, until a working disk has th
 LEFT_S = 10.0  # the same with a lease, which may end before the store has taken the state
 LEASE_S = 2.7  # with the preset "lan"; after a lost end of the log, no new owner starts sooner
 READ_S = 2.0  # at most, from the moment that a read shows until its note
-CUTS = ("partition", "link", "database", "pause", "kill", "crash", "disk")  # the last four, of the majority
+CUTS = (
+    "partition",
+    "link",
+    "database",
+    "expiry",
+    "pause",
+    "kill",
+    "crash",
+    "disk",
+)  # the last four, of the majority
 BROKEN_DISKS = ("disk-full", "disk-hang", "disk-stall", "disk-sync-error", "disk-write-error")
 LOST_DISKS = ("directory", "rot")
 DELAYS = ("disk", "pause", "cpu", "busy")  # of the way from `hand_over` to the disk

@@ -498,6 +498,7 @@ def _database(name: str, doc: str, says: str = "", takes: Takes = "none", **more
 DATABASE = "database"
 LOSSY = ("database-failover", "database-failover-cut")
 """The kinds that lose acknowledged writes."""
+LATE_EXPIRY = "expiry-late"
 _DELAY = "the most seconds that are added to each way"
 _LAG = "seconds by which the standby lags"
 
@@ -570,6 +571,16 @@ _DATABASE = (
         amount_is=_LAG,
         shortest=0.5,
     ),
+    Kind(
+        LATE_EXPIRY,
+        "expiry",
+        "a node returns to the database while its expiry is under way; not part of `all`",
+        "{nodes} refused by the database, and back before the others' writes arrive; then it cannot read",
+        shortest=2.7,
+        longest=3.2,
+        min_nodes=2,
+        in_all=False,
+    ),
 )
 
 
@@ -619,7 +630,7 @@ SIM_KINDS: dict[str, Kind] = KINDS | {kind.name: kind for kind in _DATABASE}
 
 ALL_KINDS: dict[str, Kind] = {
     kind.name: kind
-    for group in dict.fromkeys([*GROUPS, *(kind.group for kind in _REAL), DATABASE])
+    for group in dict.fromkeys([*GROUPS, *(kind.group for kind in (*_REAL, *_DATABASE))])
     for kind in (*SIM_KINDS.values(), *_REAL)
     if kind.group == group
 }

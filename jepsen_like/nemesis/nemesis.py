@@ -32,7 +32,7 @@ from quorate.jepsen_like.simulation import Simulation
 from .fault import OWN_WORK, OWNER, Fault
 from .injectors.clocks import Rate, WallClock
 from .injectors.context import FaultContext, Inapplicable
-from .injectors.database import TROUBLES, DatabaseTrouble, NewServer
+from .injectors.database import TROUBLES, DatabaseTrouble, LateExpiry, NewServer
 from .injectors.disks import BrokenDisk, SlowDisk
 from .injectors.hostile import Hostile
 from .injectors.injector import LOOK_S, FaultInjector
@@ -281,6 +281,7 @@ def _table() -> dict[str, type[FaultInjector]]:
         "busy": BusyLoop,
         "peer": Hostile,
         DATABASE: NewServer,
+        "expiry": LateExpiry,
     }
     by_name: dict[str, type[FaultInjector]] = {
         "partition-swizzle": Swizzle,

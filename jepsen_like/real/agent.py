@@ -47,6 +47,7 @@ from quorate.jepsen_like.sightings import ask_counts, counter_of
 from quorate.jepsen_like.simulation import Stream
 from quorate.jepsen_like.workloads import find_workload
 from quorate.node import Node
+from quorate.registry.grace import subscribe_pauses
 
 from .hosts.clocks import repair_sleep
 from .hosts.disks import allow_tracing
@@ -69,6 +70,7 @@ DRAIN_S = 10.0
 EXPORTS_S = 5.0  # for a program that has just started to announce its exports
 SNAPSHOT_AFTER_BYTES = 64_000  # so that a run of a minute has snapshots
 LINE_LIMIT_BYTES = 1 << 28
+RESUMED = "resumed"  # a note
 STORE_VARIABLE = "QUORATE_JEPSEN_STORE"  # has the address, whose password must not be in a command line
 
 
@@ -92,6 +94,8 @@ class Setup:
     attached: bool = False  # the cluster is the user's, and so are the cookie and the TLS files
     store: str = "raft"  # the engine
     only_calls: bool = False  # it leaves all singletons to the program
+    grace_s: float = 0.0
+    lossless_store: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -233,12 +237,19 @@ class Agent:
                 tls=resolve_tls(env=os.environ) if setup.attached else None,
                 listen_host=setup.listen_host,
                 preset=setup.preset,
+                grace_s=setup.grace_s,
+                lossless_store=setup.lossless_store,
                 weight=0.0 if setup.only_calls else 1.0,
                 exports=self._workload.exports_at(self._context, setup.node, setup.boot),
                 version=self._workload.version_at(self._context, setup.node, setup.boot),
                 **self._store_options(),
             )
             await node.open()
+            subscribe_pauses(node.store.session, self._pause_changed)
+
+    def _pause_changed(self, session: int, paused: bool) -> None:
+        if not paused:
+            self._context.note("witness", RESUMED, self._setup.node)
 
     def _store_options(self) -> dict[str, Any]:
         """Return the arguments of `Node` that say how it takes part in the store."""

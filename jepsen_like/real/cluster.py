@@ -233,6 +233,8 @@ class RealCluster:
             data_dir=data_dir,
             listen_host=host,
             preset=spec.preset,
+            grace_s=spec.grace_s,
+            lossless_store=spec.lossless_store,
             path=list(sys.path),
             writes=self.writes,
             only_calls=self._program_owns(),

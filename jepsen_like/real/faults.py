@@ -27,6 +27,7 @@ from .networks import find_network
 from .spec import RealSpec
 
 SHORTEST, LONGEST = 0.3, 2.0  # the duration of a fault, in session lifetimes
+OUTAGES = ("partition", "pause", "database")  # the groups whose faults may also last twice the grace
 HANG = 4.0  # that of a disk that hangs
 GAP = 0.2, 1.0  # between two faults of a lane
 DATABASE_GAP = 3.0, 7.0  # each fault of that lane ends all sessions, so the nodes need time to work again
@@ -223,7 +224,8 @@ def _endless(rng: Stream, kinds: Sequence[str], spec: RealSpec, timing: Timing) 
 def drawn(rng: Stream, kind: str, spec: RealSpec, timing: Timing) -> Fault:
     """Return a random fault of a kind."""
     lifetime_s = timing.session_ttl_s
-    for_s = lifetime_s * (HANG if kind.startswith("disk-hang") else rng.uniform(SHORTEST, LONGEST))
+    longest = max(LONGEST, 2.0 * spec.grace_s / lifetime_s) if ALL_KINDS[kind].group in OUTAGES else LONGEST
+    for_s = lifetime_s * (HANG if kind.startswith("disk-hang") else rng.uniform(SHORTEST, longest))
     gap_s = lifetime_s * rng.uniform(*(DATABASE_GAP if lane_of(kind) == "database" else GAP))
     fault = draw_fault(rng, ALL_KINDS[kind], spec.names, timing, gap_s, spec.fault_time_s or for_s)
     if kind.startswith("clock-"):

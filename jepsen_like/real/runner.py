@@ -29,6 +29,7 @@ from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.jepsen_like.workloads import carry_out, no_surprises
 from quorate.presets import Preset, times_of
 
+from .agent import RESUMED
 from .attach.cluster import AttachedCluster
 from .cluster import RealCluster
 from .errors import CallFailed, HarnessError
@@ -221,11 +222,13 @@ class RealRun:
         if spec.require_hooks:
             verdicts.append(coverage.verdict())
         injected = Counter(fault.kind for fault in faults)
-        figures = {
+        figures: dict[str, object] = {
             "starts": sum(machine.boots for machine in cluster.machines.values()),
             "kinds": len(injected),
             "kinds_without_a_turn": [kind for kind in self.choice.kinds if kind not in injected],
         }
+        if spec.grace_s:
+            figures |= {"grace_s": spec.grace_s, "resumptions": len(history.notes(RESUMED))}
         return RunRecord(
             workload=spec.workload,
             seed=spec.seed,

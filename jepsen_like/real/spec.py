@@ -4,6 +4,7 @@ import shlex
 from dataclasses import dataclass, field, fields
 from pathlib import Path
 
+from quorate.configuration.config import require_grace
 from quorate.core import ConfigError
 from quorate.core.errors import cited
 from quorate.jepsen_like.runs.spec import require_fault_length
@@ -27,6 +28,7 @@ class RealSpec:
     `attach` is the file of a cluster that already runs. It decides `nodes` and `network`.
     `store` is the name of an engine, whose servers the harness starts itself.
     `fault_time_s` is the length of each fault. With `require_hooks`, a hook that never ran makes the run unknown.
+    `grace_s` and `lossless_store` are those of each `Node`. Some faults then last for up to twice the grace.
     """
 
     workload: str = "registry"
@@ -45,6 +47,8 @@ class RealSpec:
     store: str = "raft"
     fault_time_s: float | None = None
     require_hooks: bool = False
+    grace_s: float = 0.0
+    lossless_store: bool = False
     attachment: Attachment | None = field(default=None, init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
@@ -52,6 +56,7 @@ class RealSpec:
         if self.require_hooks and not self.is_users:
             raise ConfigError("--require-hooks is for your own workload: add --workload module:Class")
         self._check_store()
+        self._check_grace()
         if self.attach:
             self._attach()
         elif self.network == "attach":
@@ -83,10 +88,21 @@ class RealSpec:
         require_engine(self.store)
         if self.store == "raft":
             return
-        if self.attach or self.node_command or find_workload(self.workload).command is not Workload.command:
+        if self._tests_another_program():
             raise ConfigError("--store is for the harness's own nodes, but this run tests another program")
         if self.spares:
             raise ConfigError(f"a run with --store {self.store} changes no voters: leave out --spares")
+
+    def _check_grace(self) -> None:
+        require_grace(self.grace_s, self.lossless_store)
+        if self.grace_s and self._tests_another_program():
+            raise ConfigError("--grace-s is for the harness's own nodes, but this run tests another program")
+
+    def _tests_another_program(self) -> bool:
+        return (
+            bool(self.attach or self.node_command)
+            or find_workload(self.workload).command is not Workload.command
+        )
 
     def _attach(self) -> None:
         if self.network not in ("auto", "attach") or self.spares or self.node_command:
@@ -129,7 +145,8 @@ class RealSpec:
         for place, one in enumerate(fields(self)):
             value = getattr(self, one.name)
             if one.init and (place < 6 or value != one.default):
-                option = "--" + one.name.removesuffix("_s").replace("_", "-")
+                name = one.name if one.name == "grace_s" else one.name.removesuffix("_s")
+                option = "--" + name.replace("_", "-")
                 text = f"{value:g}" if isinstance(value, float) else str(value)
                 parts += [option] if value is True else [option, text]
         return shlex.join(parts)

@@ -191,7 +191,8 @@ def quiet() -> Iterator[None]:
 class Tally:
     """The totals of many runs. `faults` counts the injected faults by kind, and `proven` those with evidence.
 
-    `repeated` counts the runs that needed other faults: see `run`. `goals` and `coverage` are those of all runs together.
+    `repeated` counts the runs that needed other faults: see `run`. `resumptions` counts how often a node that waited for the store went on.
+    `goals` and `coverage` are those of all runs together.
     With `require_hooks`, a hook that never ran makes the outcome unknown.
     """
 
@@ -206,6 +207,7 @@ class Tally:
     goals: Goals = field(default_factory=Goals)
     coverage: Coverage | None = None
     require_hooks: bool = False
+    resumptions: int = 0
 
     def add(self, run: RunSummary, goals: Iterable[GoalEvent] = ()) -> None:
         self.goals.add(*goals)
@@ -220,6 +222,7 @@ class Tally:
             self.operations.setdefault(f, Counter()).update(counts)
         self.simulated_s += run.figures.get("simulated_s", 0.0)
         self.messages += run.figures.get("messages", 0)
+        self.resumptions += run.figures.get("resumptions", 0)
         self.repeated += "attempt" in run.figures or "aim" in run.figures
 
     def missed(self) -> tuple[Verdict, ...]:
@@ -258,6 +261,7 @@ class Tally:
             "simulated_s": round(self.simulated_s, 3),
             "messages": self.messages,
             "repeated": self.repeated,
+            **({"resumptions": self.resumptions} if self.resumptions else {}),
             **({} if self.coverage is None else {"coverage": asdict(self.coverage)}),
             **({"goals": asdict(self.goals.verdict())} if self.goals else {}),
         }

@@ -25,6 +25,7 @@ from quorate.presets import Preset, times_of
 from .bridges import BridgeProbe
 from .checking import Checked, check_run, told
 from .driver import Body, Run, drive
+from .graces import GraceProbe
 from .isolations import IsolationProbe
 from .majority import MajorityProbe
 from .shares import EXPORTS, Deploys, has_deploys
@@ -71,6 +72,7 @@ class _WorkloadBody(Body):
         self._majority: MajorityProbe | None = None
         self._bridges: BridgeProbe | None = None
         self._isolations: IsolationProbe | None = None
+        self._grace: GraceProbe | None = None
         self._moves: StateMoves | None = None
         self._deploys: Deploys | None = None
 
@@ -83,13 +85,15 @@ class _WorkloadBody(Body):
             workload.enter(context, name)
         await workload.begin(context)
         # The library's own workloads record their owners in the history.
-        run.watch(partial(workload.witness, context), WITNESS_S, owners=":" in spec.workload)
+        run.watch(partial(self._witness, context), WITNESS_S, owners=":" in spec.workload)
         clients = asyncio.create_task(carry_out(context, workload, spec.operations), name="clients")
         faults = run.inject()
         times = times_of(Preset(spec.preset))
         self._bridges = BridgeProbe(sim, times.links)
         self._isolations = IsolationProbe(sim, times.timing, times.links)
         self._majority = MajorityProbe(sim, run.nemesis, times.timing, self._bridges, self._isolations)
+        if spec.grace is not None and spec.grace.seconds:
+            self._grace = GraceProbe(sim, spec.grace, times.timing)
         probing = asyncio.create_task(self._majority.run(), name="majority")
         moving = None
         if workload.moves_states:
@@ -111,6 +115,8 @@ class _WorkloadBody(Body):
         await run.nemesis.heal_all()
         await faults
         await _within(sim, LATE_S, clients)
+        if self._grace is not None:
+            self._grace.finish()
         if deploying is not None:
             await _within(sim, LATE_S, deploying)
         await workload.settle(context)
@@ -122,6 +128,11 @@ class _WorkloadBody(Body):
             await self._bursts.finish()
         if self._deploys is not None:
             await self._deploys.measure()
+
+    def _witness(self, context: RunContext) -> None:
+        self._workload.witness(context)
+        if self._grace is not None:
+            self._grace.look()
 
     def _happened(self, context: RunContext, event: SimEvent) -> None:
         if event.kind == "ready":
@@ -149,8 +160,15 @@ class _WorkloadBody(Body):
                 verdicts += self._deploys.verdicts()
             if self._bursts is not None and run.error is None:
                 verdicts += self._bursts.verdicts(run.history)
+            grace = None if self._grace is None else self._grace.verdict(run.history, run.faults)
+            if self._grace is not None:
+                verdicts += self._grace.outlived()
+            if grace is not None:
+                verdicts.append(grace)
             if self.spec.plan:
-                verdicts.append(check_evidence(run.history, run.faults, ok_in_faults_min=SERVED_MIN))
+                # If all faults are outages, nobody can be served during them. The resumptions are the proof.
+                served_min = SERVED_MIN if grace is None else 0
+                verdicts.append(check_evidence(run.history, run.faults, ok_in_faults_min=served_min))
         return verdicts, windows
 
     def proves_nothing(self, record: RunRecord) -> bool:

@@ -9,15 +9,16 @@ import json
 import math
 import shlex
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from typing import Any, Literal, get_args
 
 from quorate.cluster_store import REPLICATED, core_of, require_packages
 from quorate.core import ConfigError, QuorateError
 from quorate.core.values.passwords import without_password
 from quorate.jepsen_like.json_values import read_json
-from quorate.jepsen_like.nemesis import KINDS, Fault, PlanError, dump_plan, parse_plan, plan, select
+from quorate.jepsen_like.nemesis import KINDS, Fault, Plan, PlanError, dump_plan, parse_plan, plan, select
 from quorate.jepsen_like.nemesis.kinds import LOSSY, SIM_KINDS
+from quorate.jepsen_like.nemesis.outages import Grace, with_outages
 from quorate.jepsen_like.nemesis.owner_plans import COVERED, THEMES, owner_plan
 from quorate.jepsen_like.observers import has_own_work
 from quorate.jepsen_like.simulation import Stream
@@ -30,6 +31,17 @@ TIME_S = 20.0
 AFTER_S = 4.0  # how long clients go on after the heal
 SNAPSHOTS = (1_000, 4_000, 64_000, 16 << 20)
 SQL_SNAPSHOTS = (1_000, 4_000, 32_000)  # so that nearly every run compacts its log
+WITH_GRACE = (
+    "registry",
+    "singletons",
+    "handoff",
+    "durable",
+    "entities",
+    "partitioned",
+    "keyed",
+    "jobs",
+    "bank",
+)
 AIMS = ("cluster", "owners", "both")
 NEED_KEEPERS = (
     "disk",
@@ -66,6 +78,8 @@ class RunSpec:
 
     `aim` says what random faults test: the "cluster" (`planning.py`), the "owners" (`owner_plans.py`), or "both", where every tenth
     seed tests the cluster. The default is "both" for a user's workload, and otherwise "cluster". `fault_s` is the length of random faults.
+
+    Most seeds of the workloads in `WITH_GRACE` draw a `grace` with their random faults, and get outages for it (`outages.py`).
     """
 
     workload: str = "registry"
@@ -86,6 +100,7 @@ class RunSpec:
     watchdog: bool = False
     aim: str = ""
     fault_s: float | None = None
+    grace: Grace | None = None
 
     def __post_init__(self) -> None:
         require_fault_length(self.fault_s)
@@ -128,9 +143,10 @@ class RunSpec:
         snapshot_after_bytes = knobs.choice(SQL_SNAPSHOTS if self.store == SQL else SNAPSHOTS)
         workload = find_workload(self.workload)
         untouched = (*workload.fatal, *workload.untouched)
+        graced = replace(self, grace=self.grace or self._drawn_grace())
         return replace(
-            self,
-            plan=self.random_faults(
+            graced,
+            plan=graced.random_faults(
                 untouched,
                 lossy=workload.excuses_losses,
                 moments=workload.moments,
@@ -146,13 +162,19 @@ class RunSpec:
             ),
         )
 
+    def _drawn_grace(self) -> Grace:
+        if self.plan is not None or self.faults == "none" or self.workload not in WITH_GRACE:
+            return Grace()
+        timing = times_of(Preset(self.preset)).timing
+        return Grace.draw(Stream(self.seed, "grace"), self.names, timing, database=self.store == SQL)
+
     def attempted(self, figures: Mapping[str, Any]) -> "RunSpec":
         """Return the spec with the `attempt` and the `aim` that the run with these figures ended with."""
         return replace(self, attempt=figures.get("attempt", self.attempt), aim=figures.get("aim", self.aim))
 
     def command(self) -> str:
         """Return the command that repeats exactly this run, or "" if it does not follow from the seed alone."""
-        decided = (self.plan, self.operations, self.order, self.snapshot_after_bytes)
+        decided = (self.plan, self.operations, self.order, self.snapshot_after_bytes, self.grace)
         if any(each is not None for each in decided):
             return ""
         parts = ["quorate", "jepsen", "sim", "--workload", self.workload, "--nodes", str(self.nodes)]
@@ -200,6 +222,8 @@ class RunSpec:
         }
         if self.plan is not None:
             record["plan"] = json.loads(dump_plan(self.plan))
+        if self.grace is not None:
+            record["grace"] = asdict(self.grace)
         if self.operations is not None:
             record["operations"] = [operation.as_json() for operation in self.operations]
         return json.dumps(record, indent=1) + "\n"
@@ -213,6 +237,8 @@ class RunSpec:
                 record.setdefault("aim", "cluster")  # the only one before runs saved it
             if "plan" in record:
                 record["plan"] = parse_plan(json.dumps(record["plan"]))
+            if "grace" in record:
+                record["grace"] = _saved_grace(record["grace"])
             if "operations" in record:
                 record["operations"] = tuple(PlannedOp.from_json(each) for each in record["operations"])
                 for each in record["operations"]:
@@ -266,15 +292,31 @@ class RunSpec:
             long_cuts_at=long_cuts_at,
             fault_s=self.fault_s,
         )
-        if not self.aims_at_owners:
-            return general
+        faults = self._at_owners(general, kinds, moments, exports) if self.aims_at_owners else general
+        if self.grace is None or not self.grace.seconds or self.fault_s is not None:
+            return faults
+        return with_outages(
+            Stream(self.seed, f"outages {self.attempt}"),
+            faults,
+            self.grace,
+            nodes=self.names,
+            kinds=kinds,
+            time_s=self.time_s,
+            timing=timing,
+            database=self.store == SQL,
+        )
+
+    def _at_owners(
+        self, general: Plan, kinds: Sequence[str], moments: Sequence[str], exports: Sequence[object]
+    ) -> Plan:
+        """Return faults of owners in place of the `general` ones, if the kinds allow any."""
         at_owners = owner_plan(
             Stream(self.seed, "owners"),
             self.seed if self.aim == "owners" else self.seed % (len(THEMES) + 1),
             nodes=self.names,
             kinds=kinds,
             time_s=self.time_s,
-            timing=timing,
+            timing=times_of(Preset(self.preset)).timing,
             fault_s=self.fault_s,
             own_work=has_own_work(exports),
         )
@@ -310,6 +352,13 @@ def _saved_fields(text: str) -> dict[str, Any]:
                 raise ValueError(f"order must be fifo, seeded or null, not {record['order']!r:.40}")
             return record
     raise ValueError("expected one JSON object, as --shrink saves it")
+
+
+def _saved_grace(record: object) -> Grace:
+    match record:
+        case {"seconds": int() | float() as seconds, "nodes": [*nodes], "lossless": bool(lossless)}:
+            return Grace(seconds, tuple(map(str, nodes)), lossless)
+    raise TypeError(f"grace must be an object with seconds, nodes and lossless, not {record!r:.40}")
 
 
 def _check_types(record: Mapping[str, Any]) -> None:

@@ -363,8 +363,11 @@ class Simulation:
         self._tell("crashed", name)
 
     def configure(self, name: str, **settings: Any) -> None:
-        """Set arguments of `quorate.Node` for the later starts of one node: `sim.configure("n1", version="2", zone="b")`."""
-        self._own_settings[self._machine(name).name].update(settings)
+        """Set arguments of `quorate.Node` for the later starts of one node: `sim.configure("n1", version="2", zone="b")`.
+
+        Before `async with`, they also apply to its first start.
+        """
+        self._own_settings[name if name in self.names else self._machine(name).name].update(settings)
 
     def restart(self, name: str) -> None:
         """Start the node's process, unless it runs. `await sim.up(name)` waits until the node is open."""

@@ -7,7 +7,8 @@ What must hold:
 
 - The history is linearizable as a registry. A name has one owner, and each owner's fence is higher than all before. A
   name becomes free only when it is unregistered or released, its owner dies or was told that it is replaced, or its node may have lost
-  its session.
+  its lease. With `on_lost="pause"`, which some owners use if their node has a grace, it must have lost its session.
+- A claim is invalid without a lease, and stays so after the gap unless it pauses. The process of one that pauses takes no step in the gap.
 - The history of the singletons is linearizable, with the first state that each has got.
 - No two owners hold a name at the same time, as observed on their own nodes. A lock is held for as long as its block runs.
 - A block that has lost its lock does not go on past an `await`, and ends with `ClaimLost`.
@@ -21,10 +22,12 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from quorate.consensus import NoQuorum
-from quorate.core import Pid, Process, timeout
+from quorate.consensus import NoQuorum, OutcomeUnknown
+from quorate.consensus.node_session import NodeSession
+from quorate.core import Pid, Process, sleep, timeout
 from quorate.jepsen_like.checkers import check_claims, check_liveness
 from quorate.jepsen_like.checkers.handovers import check_handovers
+from quorate.jepsen_like.history import Op
 from quorate.jepsen_like.linear import check_linearizable
 from quorate.jepsen_like.linear.singletons import SINGLETON_FUNCTIONS
 from quorate.jepsen_like.record import Window
@@ -32,6 +35,7 @@ from quorate.jepsen_like.simulation import SimEvent, Stream
 from quorate.jepsen_like.verdict import Verdict
 from quorate.node import Node
 from quorate.registry import Claim, ClaimLost, Entry, NameTaken, NotLocal, Registry
+from quorate.registry.grace import resumptions, subscribe_pauses
 from quorate.registry.names.registration import key_of
 from quorate.registry.names.survey import NameSurvey
 
@@ -60,7 +64,8 @@ SETTLE_S = 30.0
 CONTESTED = 2  # further names. Replacers would take the others from a failing node before its session ends
 HANDOVERS = 0.5  # operations on those and on the lock, for each plain one
 ON_ROOMS, RELEASES = 0.4, 0.1  # likewise
-STEP_S = 0.1  # between two steps of a lock's block
+STEP_S = 0.1  # between two steps of a lock's block, or of an owner that pauses
+PAUSING = 0.4  # of the plain registrations on a node with a grace
 
 
 async def owner(self: Process) -> None:
@@ -105,22 +110,36 @@ def _draw_release(stream: Stream) -> tuple[str, str, dict[str, Any]]:
 
 @dataclass(slots=True)
 class Seat:
-    """One start of a node, and the holder of its session. `epoch` counts the sessions that it has lost."""
+    """One start of a node, and the holders of its names. `epoch` counts the leases that have ended, and `sessions` the lost sessions."""
 
     node: Node
     name: str
     epoch: int = 0
+    sessions: int = 0
+    waits: bool = False  # for the store
     gone: bool = False
     paused_until: float | None = None  # when its session ends, by its own clock, if the pause lasts that long
     labels: dict[Pid, str] = field(default_factory=dict)  # of its processes, in the history
     dying: set[Pid] = field(default_factory=set)  # processes that were sent an exit signal
     waiting: set[Pid] = field(default_factory=set)  # standbys whose calls have not returned
     withdrawn: set[Pid] = field(default_factory=set)  # processes that live on, and must not get their name
+    pausing: dict[Pid, Claim | None] = field(default_factory=dict)  # processes with on_lost="pause"
+    stretches: dict[Claim, int] = field(default_factory=dict)  # the session's resumptions when first seen
     locking: Counter[str] = field(default_factory=Counter)  # the calls of `lock` in progress, by key
 
     @property
     def holder(self) -> str:
         return f"{self.name}#{self.node.creation}.{self.epoch}"
+
+    @property
+    def pausing_holder(self) -> str:
+        """That of the names which last as long as the session."""
+        return f"{self.name}#{self.node.creation}.s{self.sessions}"
+
+    @property
+    def has_grace(self) -> bool:
+        session = self.node.store.session
+        return isinstance(session, NodeSession) and session.grace_s > 0
 
     def label(self, pid: Pid) -> str:
         """Also for the process that stands for a lock's block."""
@@ -143,6 +162,8 @@ class RegistryWorkload(Workload):
         self._leases: dict[
             str, tuple[str, float]
         ] = {}  # by node: the holder, and until when its session lasts
+        self._pausing: dict[str, str] = {}  # by node: its `pausing_holder`, once that has a process
+        self._doubts: dict[str, Op] = {}  # by node: the expiry of that holder, while the node waits
         self._over: set[str] = set()  # holders whose sessions may be over
         self._held: dict[tuple[str, int, str], float] = {}  # by key, fence and owner: when last seen
         self._withdrawn: set[str] = set()  # the pids in `Seat.withdrawn`
@@ -194,7 +215,9 @@ class RegistryWorkload(Workload):
     async def _register(
         self, context: RunContext, seat: Seat, process: int, key: str, how: dict[str, Any]
     ) -> bool:
-        pid = self._spawn(context, seat)
+        is_plain = not how and "contested/" not in key
+        pauses = is_plain and seat.has_grace and context.stream.chance(PAUSING)
+        pid = self._spawn_pausing(context, seat) if pauses else self._spawn(context, seat)
         label = seat.labels[pid]
         options = {name: how[name] for name in ("replace", "wait_s") if name in how}
         waits = "wait_s" in how
@@ -209,7 +232,9 @@ class RegistryWorkload(Workload):
                 seat.waiting.add(pid)
             try:
                 async with timeout(seat.node.runtime.clock, how.get("cancel_s")):
-                    claim = await register(seat.node.registry, key, pid, on_lost=on_lost, **options)
+                    claim = await register(
+                        seat.node.registry, key, pid, on_lost="pause" if pauses else on_lost, **options
+                    )
             except NameTaken as taken:
                 if options:
                     self._withdraw(context, seat, pid)
@@ -225,7 +250,13 @@ class RegistryWorkload(Workload):
                 raise
             except ClaimLost as lost:
                 self._lost(context, label, lost)
+                if pauses:
+                    self._not_won(context, key, label, lost.fence)
                 return "info", {"error": "ClaimLost", "fence": lost.fence}
+            except OutcomeUnknown:
+                if pauses:
+                    self._not_won(context, key, label, None)
+                raise
             except NotLocal:
                 return "info", {"error": "NotLocal"}  # the process lost its claim during the call
             except TimeoutError:
@@ -233,6 +264,8 @@ class RegistryWorkload(Workload):
                 return "fail", {"error": "cancelled"}
             finally:
                 seat.waiting.discard(pid)
+            if pauses:
+                seat.pausing[pid] = claim
             self._sees(context, seat, claim)
             return "ok", {"owner": label, "fence": claim.fence}
 
@@ -242,6 +275,10 @@ class RegistryWorkload(Workload):
                 process, "whereis", key, None, lambda: self._whereis(context, seat, key, pid)
             )
         return certain
+
+    def _not_won(self, context: RunContext, key: str, label: str, fence: int | None) -> None:
+        """The call has given no claim. A node removes a registration that is confirmed while it waits, even one that would pause."""
+        context.invoke(f"not won/{label}", "unregister", key, {"owner": label, "fence": fence})
 
     def _lost(self, context: RunContext, label: str, lost: ClaimLost) -> None:
         if lost.owner is not None:
@@ -324,6 +361,24 @@ class RegistryWorkload(Workload):
         context.tell(self._spawned, str(pid), seat.labels[pid])
         return pid
 
+    def _spawn_pausing(self, context: RunContext, seat: Seat) -> Pid:
+        async def work(process: Process) -> None:
+            """Act as the owner after each `await`. A real process can be paused between its gate and its look at the lease."""
+            while True:
+                await sleep(seat.node.runtime.clock, STEP_S)
+                claim = seat.pausing[process.pid]
+                if claim is not None and claim.kept() and not claim.valid() and not context.real:
+                    note_wrong(context, f"the process of {claim} has taken a step without a lease")
+
+        pid = seat.node.spawn(work)
+        seat.pausing[pid] = None
+        seat.labels[pid] = f"{seat.pausing_holder}:{pid.serial}"
+        context.tell(self._spawned, str(pid), seat.labels[pid])
+        context.tell(self._pauses, seat.name, seat.pausing_holder)
+        if seat.waits:
+            context.tell(self._doubt, seat.name, context.now)
+        return pid
+
     def _spawned(self, context: RunContext, pid: str, label: str) -> None:
         self._labels[pid] = label
 
@@ -391,9 +446,20 @@ class RegistryWorkload(Workload):
 
         def changed(session: int, opened: bool) -> None:
             if not opened:
+                if not seat.waits:
+                    self._expire(context, seat)
+                seat.waits, seat.sessions = False, seat.sessions + 1
+                context.tell(self._session_lost, node)
+
+        def waits(session: int, paused: bool) -> None:
+            seat.waits = paused
+            if paused:
                 self._expire(context, seat)
+            else:
+                context.tell(self._resumed, node)
 
         here.store.session.subscribe(changed)
+        subscribe_pauses(here.store.session, waits)
 
         def act() -> None:
             """Observe as an owner would act. After a pause, this timer is the first callback to run."""
@@ -412,6 +478,7 @@ class RegistryWorkload(Workload):
         seat = self._seats.get(event.node)  # only a simulation has the seats here
         if event.kind in ("killed", "crashed", "failed", "refused", "stopped"):
             self._expired(context, event.node, event.at_s)
+            self._session_lost(context, event.node)
             if seat is not None:
                 seat.gone = True
         elif seat is not None and event.kind == "paused" and context.ready(event.node):
@@ -431,7 +498,7 @@ class RegistryWorkload(Workload):
             self._leases[node] = holder, until_s
 
     def _expired(self, context: RunContext, node: str, at_s: float) -> None:
-        """Record that the session may be over, and with it all names registered under it.
+        """Record that the lease may be over, and with it the names registered under it.
 
         A real process may notice that much later, for example after a pause. Then the last end that it reported counts.
         """
@@ -440,6 +507,27 @@ class RegistryWorkload(Workload):
             self._over.add(holder)
             since_s = min(at_s, until_s) if context.real else at_s
             context.invoke(f"session/{holder}", "expire", None, {"holder": holder}, at_s=since_s)
+            self._doubt(context, node, since_s)
+
+    def _pauses(self, context: RunContext, node: str, holder: str) -> None:
+        self._pausing[node] = holder
+
+    def _doubt(self, context: RunContext, node: str, at_s: float) -> None:
+        """The store may end the session from now on, and with it the names that pause."""
+        if node in self._pausing and node not in self._doubts:
+            holder = self._pausing[node]
+            self._doubts[node] = context.invoke(
+                f"session/{holder}", "expire", None, {"holder": holder}, at_s=at_s
+            )
+
+    def _resumed(self, context: RunContext, node: str) -> None:
+        """The store has not done that."""
+        if node in self._doubts:
+            context.complete(self._doubts.pop(node), "fail")
+
+    def _session_lost(self, context: RunContext, node: str) -> None:
+        self._pausing.pop(node, None)
+        self._doubts.pop(node, None)
 
     # -- witness -------------------------------------------------------------------------------------------
 
@@ -459,10 +547,21 @@ class RegistryWorkload(Workload):
         if claim.valid():
             key, label = str(claim.name), seat.label(claim.pid)
             context.tell(self._seen, seat.name, key, claim.fence, label, now_s)
+            self._check_lease(context, seat, claim)
             if claim.pid in seat.withdrawn or (claim.pid not in seat.labels and not seat.locking[key]):
                 note_wrong(context, f"{label} holds {key!r} after its call gave up")
                 seat.withdrawn.discard(claim.pid)  # so that it is reported once
                 seat.labels[claim.pid] = label
+
+    def _check_lease(self, context: RunContext, seat: Seat, claim: Claim) -> None:
+        """The claim has just been valid."""
+        session = seat.node.store.session
+        stretch = resumptions(session)
+        if seat.stretches.setdefault(claim, stretch) != stretch and claim.pid not in seat.pausing:
+            seat.stretches[claim] = stretch  # so that it is reported once
+            note_wrong(context, f"{claim} was lost with its lease, and is valid again")
+        if not context.real and not session.valid():
+            note_wrong(context, f"{claim} has no lease")
 
     def _seen(self, context: RunContext, node: str, key: str, fence: int, label: str, at_s: float) -> None:
         if (key, fence, label) not in self._held:

@@ -6,7 +6,8 @@ change in its memory while a call is in progress.
 
 What must hold: at the end every acknowledged id is in its ledger exactly once, ids of unknown outcome at most once, and
 failed ones never. No effect of a lower fence comes after one of a higher fence; that would show two owners at the same
-time, or an owner that acts after its lease. After the heal every node reaches every ledger, and all agree on its owner.
+time, or an owner that acts after its lease. In a simulation, no step runs without a lease, even if the owner keeps its
+ownership through a grace. After the heal every node reaches every ledger, and all agree on its owner.
 """
 
 import asyncio
@@ -22,9 +23,10 @@ from quorate.jepsen_like.checkers import check_effects, check_fences, check_live
 from quorate.jepsen_like.history import Completion, History
 from quorate.jepsen_like.record import Window
 from quorate.jepsen_like.simulation import Stream
-from quorate.jepsen_like.verdict import Verdict
+from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.node import Node
 from quorate.registry import Name, Singleton, SingletonError, SingletonStatus
+from quorate.registry.grace import resumptions
 
 from .base import (
     PlannedOp,
@@ -44,6 +46,7 @@ from .lulls import SLEEPER, with_lulls
 T = TypeVar("T")
 
 KEYS = tuple(f"ledger/{number}" for number in range(2))
+UNLEASED = "unleased"
 STEPS = 8
 BACKGROUND_S = 0.2
 MIDWAY_S = 0.03  # between the halves of a change, so that faults strike there
@@ -62,7 +65,7 @@ class Ledger(Singleton[list[int]]):
 
     def __init__(self) -> None:
         self._ids: list[int] = []
-        self._overtaken = False
+        self._overtaken: int | None = None  # the session's resumptions when that last happened
 
     def take_over(self, state: list[int] | None) -> None:
         self._ids = state or []
@@ -111,13 +114,18 @@ class Ledger(Singleton[list[int]]):
         outcome: Completion = "fail" if context.real and self._lease_has_just_ended() else "ok"
         value = {"fence": self.fence, "owner": f"{here}#{self.pid.creation}", "what": what}
         context.note("world", "effect", str(self.name), value, type_=outcome, at_s=now_s)
+        if not context.real and not self._has_lease():
+            context.note("world", UNLEASED, str(self.name), f"{what!r} on {here}")
+
+    def _has_lease(self) -> bool:
+        return self.node.store.session.valid()
 
     def _lease_has_just_ended(self) -> bool:
-        """Return True the first time that this is called without a session."""
-        node = self.context.node(self.context.short(self.pid.node))
-        if self._overtaken or node.store.session.valid():
+        """Return True the first time that this is called in a gap of the lease."""
+        stretch = resumptions(self.node.store.session)
+        if self._overtaken == stretch or self._has_lease():
             return False
-        self._overtaken = True
+        self._overtaken = stretch
         return True
 
 
@@ -265,6 +273,7 @@ class SingletonsWorkload(Workload):
         verdicts = [
             check_effects(history, {str(op.key): op.value for op in history.notes("final")}),
             check_fences(history),
+            *_check_leases(history),
             check_liveness(history, limit_s=READY_S),
             check_views(history),
             no_surprises(context, len(history)),
@@ -273,3 +282,12 @@ class SingletonsWorkload(Workload):
 
     def check_so_far(self, history: History) -> list[Verdict]:
         return [check_fences(history)]
+
+
+def _check_leases(history: History) -> list[Verdict]:
+    """Return a verdict if a step has run without a lease. Real runs cannot tell."""
+    problems = [
+        f"{op.key}: the step {op.value} ran without a lease (entry {op.index})"
+        for op in history.notes(UNLEASED)
+    ]
+    return [judge("leases", problems, len(problems), "steps of owners without a lease")] if problems else []

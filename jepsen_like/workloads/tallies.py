@@ -250,7 +250,7 @@ class Tally(Drawn):
     def _cause_of_stop(self) -> str | None:
         """Return why the object has to hand over, as far as its node shows that."""
         node, idle_after_s = self.node, self.shape.idle_after_s
-        if not node.store.session.valid() or node.store.session.id != self._session:
+        if node.store.session.id != self._session:
             return "lease"
         status = node.singletons.status_of(self.around.owned_as(node, self.name))
         if status is None or status.assigned != node.name or status.phase != "running":

@@ -9,6 +9,7 @@ from quorate.jepsen_like.runs.spec import RunSpec
 
 from . import convoy_plants as convoy
 from . import custody_plants as custody
+from . import grace_plants as grace
 from . import merge_plants as merges
 from . import outbox_plants as outbox
 from . import pool_plants as pools
@@ -478,6 +479,25 @@ _ALL = (
         "singletons",
         faults="database-restart-cut,database-failover-cut",
         store="sql",
+    ),
+    _by_default(
+        "keepalive-resumes",
+        "on SQL, a confirmed keepalive resumes a session, although its expiry may be under way",
+        grace.keepalive_resumes,
+        "singletons",
+        store="sql",
+    ),
+    _by_default(
+        "gate-opens-before-the-confirmation",
+        "the objects of a node that waits for the store go on when it asks to resume",
+        grace.gate_opens_before_the_confirmation,
+        "singletons",
+    ),
+    _by_default(
+        "lost-claim-returns",
+        "a claim that does not pause is valid again when its node's session resumes",
+        grace.lost_claim_returns,
+        "registry",
     ),
 )
 

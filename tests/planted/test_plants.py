@@ -68,6 +68,7 @@ from tests.support import ManualClock, SeededEntropy, run
 from . import (
     convoy_plants,
     custody_plants,
+    grace_plants,
     merge_plants,
     outbox_plants,
     pool_plants,
@@ -670,6 +671,9 @@ RIGHT: dict[str, Callable[[], bool]] = {
     "lost-down": the_loss_of_a_link_is_told_to_monitors,
     "era-not-checked": a_new_server_takes_no_write_for_a_while,
     "era-opened-without-the-wait": a_new_server_takes_no_write_for_a_while,
+    "keepalive-resumes": grace_plants.only_the_log_resumes_a_session,
+    "gate-opens-before-the-confirmation": grace_plants.an_object_waits_for_the_confirmation,
+    "lost-claim-returns": grace_plants.a_claim_stays_lost,
 }
 
 

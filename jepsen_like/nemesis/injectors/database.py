@@ -1,7 +1,7 @@
 """Faults of the database that keeps the log: away, slow, in doubt, not writable, or replaced by another server."""
 
 from quorate.jepsen_like.losses import LOG_LOST
-from quorate.jepsen_like.simulation.database import TroubleKind
+from quorate.jepsen_like.simulation.database import Trouble, TroubleKind
 
 from .injector import FaultInjector
 
@@ -19,6 +19,10 @@ TROUBLES: dict[str, TroubleKind] = {
     "database-full": "full",
 }
 LATE_SHARE = 0.15  # of the statements, so that others overtake them
+AWAY, BACK = (
+    0.45,
+    0.7,
+)  # of a late expiry: when the node is admitted again, and when the expiry arrives at the latest
 
 
 class DatabaseTrouble(FaultInjector):
@@ -39,6 +43,42 @@ class DatabaseTrouble(FaultInjector):
 
     def undo(self) -> None:
         self._trouble.end()
+
+
+class LateExpiry(FaultInjector):
+    """Refuses a node until the others want to end its session, and holds their writes until it has a lease again.
+
+    From then on, it cannot read, and so does not learn what those writes have done. That concerns all nodes.
+    """
+
+    def aim(self) -> tuple[str, ...]:
+        (self._victim,) = self.context.pick(self.wanted(), 1, self.fits)
+        return self.sim.names
+
+    def inject(self) -> None:
+        others = [name for name in self.nodes if name != self._victim]
+        self._refusal = self.sim.database.trouble("refusing", nodes=[self._victim])
+        self._hold = self.sim.database.trouble("silent", nodes=others, calls=["append"])
+        self._troubles: list[Trouble] = [self._refusal, self._hold]
+
+    def act(self) -> None:
+        sim, passed_s = self.sim, self.sim.now - self.began_s
+        if passed_s < AWAY * self.fault.for_s or self._hold.over:
+            return
+        self._refusal.end()
+        is_back = sim.ready(self._victim) and sim.node(self._victim).store.status().session
+        if is_back or passed_s >= BACK * self.fault.for_s:
+            self._troubles.append(sim.database.trouble("silent", nodes=[self._victim], calls=["read"]))
+            self._hold.end()
+
+    def observe(self) -> None:
+        self.evidence = sum(trouble.hits for trouble in self._troubles)
+        self.detail = f"{self._victim} was refused {self._refusal.hits} times, and {self._hold.hits} writes of others held"
+        self.possible = self.evidence > 0
+
+    def undo(self) -> None:
+        for trouble in self._troubles:
+            trouble.end()
 
 
 class NewServer(FaultInjector):

@@ -96,6 +96,20 @@ def run(
     json: JsonOption = False,
     fault_time_s: FaultTimeOption = None,
     require_hooks: RequireHooksOption = False,
+    grace_s: Annotated[
+        float,
+        typer.Option(
+            help="The grace of the nodes. Cuts, pauses and outages then last up to twice as long.",
+            metavar="SECONDS",
+        ),
+    ] = 0.0,
+    lossless_store: Annotated[
+        bool,
+        typer.Option(
+            "--lossless-store",
+            help="Promise the nodes that the database loses no commit. A failover breaks that.",
+        ),
+    ] = False,
 ) -> None:
     """Run a workload on real processes of this computer under faults, and check what its clients saw.
 
@@ -135,6 +149,8 @@ def run(
         store,
         fault_time_s,
         require_hooks,
+        grace_s,
+        lossless_store,
     )
     if spec.nodes != nodes and was_given(context, "nodes"):
         raise NoVerdict(f"{attach} has {spec.nodes} nodes, not {nodes}: leave out --nodes")

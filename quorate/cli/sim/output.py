@@ -193,6 +193,8 @@ def print_sum(people: Console, tally: Tally, took_s: float) -> None:
             f"{_rate(tally.simulated_s, took_s)} s/s, {_rate(tally.runs, took_s)} seeds/s"
         )
     )
+    if tally.resumptions:
+        people.print(Text(f"{count(tally.resumptions, 'resumption')} of nodes that had waited for the store"))
     if tally.repeated:
         people.print(
             Text(
