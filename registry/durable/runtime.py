@@ -59,6 +59,7 @@ class DurableRuntime(Runtime):
         "conversion",
         "description",
         "dormant",
+        "found_state",
         "journal",
         "kept",
         "mail",
@@ -76,7 +77,7 @@ class DurableRuntime(Runtime):
             self.cell: ServerCell = server._quorate_cell
             self._name, self.pid = server.name, self.cell.pid
         self.journal = self.mail = self.reminders = None
-        self.dormant = False
+        self.dormant = self.found_state = False
         self.model: ModelView | None = None
         self.stored: StoredState | None = None  # in place of a model
         self.kept: KeptReplies | None = None
@@ -138,6 +139,7 @@ class DurableRuntime(Runtime):
         policy = PlainJournal if schema is None else ModelJournal
         journal = policy(keeper.states(self.fence), keeper.key, kernel.codec, kernel.clock, self)
         await journal.load()
+        self.found_state = journal.parts.has_content()
         if self.listener is not None:
             journal.listener = self.listener
             journal.listener.loaded(journal.parts)

@@ -133,6 +133,7 @@ class Runtime:
     mail: "Mail | None" = None
     reminders: "StateReminders | RowReminders | None" = None
     dormant = False  # see `outbox/mail.py`
+    found_state = False  # in the state store, at its start
 
     def __init__(self, server: Any, keeper: HostServices | None) -> None:
         self.server: Any = server

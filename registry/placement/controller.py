@@ -18,13 +18,15 @@ from quorate.core.runtime.window import Window
 from quorate.registry.records.capabilities import EXODUS
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import is_partition
-from quorate.registry.records.singleton_records import Guarded, assignment, is_on_demand
+from quorate.registry.records.members import Member
+from quorate.registry.records.singleton_records import Guarded, SingletonSpec, assignment, is_on_demand
 from quorate.registry.records.txn_groups import TxnGroups
 from quorate.registry.routing.transport import SingletonTransport
 
 from .choice import PlacementInput
 from .exclusions import Exclusions, while_held_back
 from .placement import Assign, Planner
+from .versions import version_order
 
 log = logging.getLogger("quorate.registry")
 
@@ -113,6 +115,7 @@ class Controller:
         self._clock = node.runtime.clock
         self._planner = Planner(self._to_plan, max_moves=max_moves, settle_s=settle_s)
         self._exclusions = Exclusions()
+        self._retriers: dict[bytes, Member] = {}  # by the shard that each asks for
         self._takeovers = Takeovers(self._applies)
         self._behind = True  # the planner has missed changes, because this node did not lead
         self._running = False
@@ -192,7 +195,7 @@ class Controller:
             name=name,
             key=want.key,
             kind=want.kind,
-            pin=want.pin,
+            pin=want.pin or self._retrier(name, want),
             want_revision=want.revision,
             assigned=node,
             assigned_revision=revision,
@@ -203,6 +206,17 @@ class Controller:
             partition=is_partition(name),
             version=directory.last_version(name),
         )
+
+    def _retrier(self, name: bytes, want: SingletonSpec) -> str | None:
+        """A node that asks for this shard, to try its class again (`singletons/comparison.py`)."""
+        asker, own = self._retriers.get(name), self._directory.owners.get(name)
+        if asker is None or own is None or (owner := self._directory.members.get(own.node)) is None:
+            return None
+        is_limited = asker.max_singletons is not None and not is_partition(name)
+        if is_limited or owner.cordoned or want.apart is not None or want.kind in asker.immovable:
+            return None
+        is_newer = version_order(asker.labels.version) > version_order(owner.labels.version)
+        return asker.node if is_newer else None
 
     def _alive(self, starts: Iterable[tuple[str, int]]) -> tuple[str, ...]:
         """The nodes that have not started again since."""
@@ -228,6 +242,8 @@ class Controller:
                 if self._behind:
                     self._behind = False
                     self._takeovers.clear()
+                    members = self._directory.members.values()
+                    self._retriers = {name: one for one in members for name in one.starts.retries}
                     self._planner.members_changed(self._directory.members, self._directory.wants, now)
                     for name in self._directory.places.keys() - self._directory.wants.keys():
                         self._clear_if_removed(name)

@@ -77,6 +77,15 @@ ANYWHERE = Where()
 
 
 @dataclass(frozen=True, slots=True)
+class Starts:
+    """How nodes tell bad keys from a broken node (`singletons/comparison.py`). A key is a class and a fingerprint."""
+
+    failing: frozenset[tuple[str, int]] = frozenset()  # on this node
+    passed: frozenset[tuple[str, int]] = frozenset()  # fail on another node, and have then started well here
+    retries: frozenset[bytes] = frozenset()  # shards that this node asks for, to try their class again
+
+
+@dataclass(frozen=True, slots=True)
 class Member:
     """A node whose session is alive. `host` is its process that runs singletons, `exports` the classes it can run.
 
@@ -106,7 +115,7 @@ class Member:
 
     `class_versions`: the exported `Durable` classes that have a `state_version`, with that.
 
-    `unfit`: the classes whose objects do not start on this node (`shards/fitness.py`).
+    `unfit`: the classes whose objects do not start on this node (`shards/fitness.py`). `starts` has the evidence.
 
     `state_forms`: the exported classes, each with a text that differs if another class could not use its stored state. A plain `Singleton`
     without a `state_version` is left out. `ran_without_older`: the deploy of its version of the application has ended (`placement/deploy_end.py`).
@@ -144,6 +153,7 @@ class Member:
     max_singletons: int | None = None
     immovable: frozenset[str] = frozenset()
     revision: int = field(default=0, compare=False)  # of its record
+    starts: Starts = field(default=Starts(), kw_only=True)
 
     def can(self, capability: str) -> bool:
         return capability in self.capabilities
@@ -164,6 +174,7 @@ class Member:
             other,
             nothing_before=self.nothing_before,
             since=self.since,
+            starts=replace(self.starts, retries=other.starts.retries),
             labels=self.labels,
             has_states=self.has_states,
             ran_without_older=self.ran_without_older,
@@ -197,6 +208,32 @@ def member_key(node: str) -> bytes:
     return MEMBERS + node.encode()
 
 
+def _encode_fitness(member: Member) -> list[object]:
+    starts = member.starts
+    if not member.unfit and starts == Starts():
+        return []
+    failing, passed = ([list(key) for key in sorted(keys)] for keys in (starts.failing, starts.passed))
+    return [sorted(member.unfit), failing, passed, sorted(starts.retries)]
+
+
+def _decode_fitness(data: object) -> tuple[frozenset[str], Starts]:
+    match data:
+        case [list(unfit), list(failing), list(passed), list(retries), *_]:
+            names = frozenset(name for name in retries if type(name) is bytes)
+            starts = Starts(_decode_keys(failing), _decode_keys(passed), names)
+            return frozenset(map(str, unfit)), starts
+    return frozenset(), Starts()
+
+
+def _decode_keys(data: list[object]) -> frozenset[tuple[str, int]]:
+    keys = set()
+    for one in data:
+        match one:
+            case [str(kind), int(fingerprint)]:
+                keys.add((kind, fingerprint))
+    return frozenset(keys)
+
+
 def encode_member(codec: Codec, member: Member) -> bytes:
     exports = sorted(member.exports)
     weight = float(member.weight)
@@ -206,7 +243,7 @@ def encode_member(codec: Codec, member: Member) -> bytes:
     later += [member.states_version, member.library, member.has_states, member.may_hand_over]
     later += [member.isolated, sorted(member.keeps)]
     later += [member.passes_on, sorted(member.capabilities), member.hostname, member.process_id]
-    later += [dict(sorted(member.class_versions)), sorted(member.unfit)]
+    later += [dict(sorted(member.class_versions)), _encode_fitness(member)]
     later += [dict(sorted(member.state_forms)), member.ran_without_older]
     later += [member.max_singletons, sorted(member.immovable)]
     return codec.encode([member.node, member.creation, member.host, weight, member.draining, exports, *later])
@@ -239,7 +276,7 @@ def decode_member(codec: Codec, item: KeyValue) -> Member:
             cordoned, stopping = more[6:7] == [True], more[7:8] == [True]
             keeps = more[13] if len(more) > 13 and isinstance(more[13], list) else []
             versions = more[18] if len(more) > 18 and isinstance(more[18], dict) else {}
-            unfit = more[19] if len(more) > 19 and isinstance(more[19], list) else []
+            unfit, starts = _decode_fitness(more[19] if len(more) > 19 else None)
             forms = more[20] if len(more) > 20 and isinstance(more[20], dict) else {}
             immovable = more[23] if len(more) > 23 and isinstance(more[23], list) else []
             if len(more) > 15 and isinstance(more[15], list):
@@ -270,11 +307,12 @@ def decode_member(codec: Codec, item: KeyValue) -> Member:
                 more[16] if len(more) > 16 and type(more[16]) is str else "",
                 more[17] if len(more) > 17 and type(more[17]) is int else 0,
                 frozenset((str(kind), one) for kind, one in versions.items() if type(one) is int),
-                frozenset(map(str, unfit)),
+                unfit,
                 frozenset((str(kind), str(form)) for kind, form in forms.items()),
                 more[21:22] == [True],
                 more[22] if len(more) > 22 and type(more[22]) is int else None,
                 frozenset(map(str, immovable)),
                 item.mod_revision,
+                starts=starts,
             )
     raise DecodeError(f"{item.key!r} does not hold a member record")

@@ -139,6 +139,7 @@ class Activation:
         "dormant",
         "error",
         "fence",
+        "found_state",
         "has_former_state",
         "is_fresh",
         "key",
@@ -159,6 +160,7 @@ class Activation:
         self.runtime: Runtime | None = None
         self.control: ProcessControl | None = None
         self.error: object = None
+        self.found_state = False  # in the state store. It is set at the end
         self.dormant = False  # see `outbox/mail.py`
         self.is_fresh = (
             True  # it began with a saved state, no message has begun, and only a merge can be next
@@ -717,6 +719,7 @@ class Activation:
             self._watch.cancel()
             self._watch = None
         if self.runtime is not None:
+            self.found_state = self.runtime.found_state
             self.runtime.close()
         self.runtime = None  # which refers to it, so only the garbage collector could free both
         self.shard.gone(self)

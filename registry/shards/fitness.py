@@ -1,112 +1,175 @@
 """Decides what cannot work on this node, for example because a mount or a secret is missing. Pure.
 
-The objects of a partition cannot move by themselves, and bad keys must not move their neighbours. So a class is *unfit* here only if
-`TRIES` different keys have failed, none has started well in between, and none runs. A key that fails elsewhere too does not count.
-The member record lists such a class, and its shards go to other nodes.
+The objects of a partition cannot move by themselves, so a whole class leaves a node that is *unfit* for it. But users send unknown
+ids all day, and those fail anywhere. So a failed start counts in only two cases:
 
-Nothing may come back to prove a verdict wrong. So each ends by itself, after the delays of `placement/exclusions.py`.
+* The key is *known* to start: it has a saved state, or has started well here.
+* The class has never started well here. Such a node has no healthy object to lose, so the class may leave it *on trial*, as if
+  the node had not joined yet. `singletons/comparison.py` limits the number of such nodes.
+
+A verdict needs `TRIES` such keys, no good start in between, and no object of the class that runs here. Nothing may come back to
+prove it wrong, so it ends by itself, after the delays of `placement/exclusions.py`.
+
+A *regression* is the finding that an older version starts what fails here. Only a good start ends it, because a stopped deploy
+must not go on by itself. Until then, any one failed start renews the verdict.
 """
 
-from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections import Counter, OrderedDict, defaultdict
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from itertools import islice
 
 from quorate.core import backoff_s
+from quorate.hashing import hash64
 from quorate.registry.placement.exclusions import FIRST_S, FORGET_S, LONGEST_S, TRIES
+from quorate.registry.records.members import Starts
 
-KEYS_LIMIT = 1000  # of a class, that are remembered as bad
+STARTED_LIMIT = 1000  # keys of a class that are remembered as known
+FAILED_LIMIT = 16  # known keys of a class that are remembered as failed, and as many others
 LOOKED_AT = 100  # singletons that have failed here
 
 
-@dataclass(slots=True)
-class _Verdict:
-    count: int = 0
-    until: float = float("-inf")
-
-    def begin(self, now: float) -> None:
-        if now > self.until + FORGET_S:
-            self.count = 0
-        self.until = now + backoff_s(self.count, FIRST_S, LONGEST_S)
-        self.count += 1
+def fingerprint(kind: str, key: bytes) -> int:
+    """Stands for an object in member records."""
+    return hash64(kind.encode() + b"/" + key)
 
 
 @dataclass(slots=True)
-class _Class(_Verdict):
-    keys: set[bytes] = field(default_factory=set)  # that have failed since the last verdict
-    grounds: frozenset[bytes] = frozenset()  # the keys that led to that
-    bad: set[bytes] = field(default_factory=set)  # that fail elsewhere too
+class _Class:
+    started: OrderedDict[bytes, None] = field(default_factory=OrderedDict)  # well; the latest is at the end
+    known: set[int] = field(default_factory=set)  # that have failed since the last verdict or good start
+    unknown: set[int] = field(default_factory=set)  # likewise
+    refused: set[int] = field(default_factory=set)  # that have a saved state, until a good start
+    grounds: frozenset[int] = frozenset()  # the keys of the last verdict, until a good start
+    is_trial: bool = False  # too few of those are known
+    verdicts: int = 0  # in a row
+    until: float = float("-inf")  # the end of the last
+
+    def failing(self) -> frozenset[int]:
+        keys = self.known | self.unknown
+        return self.grounds | keys if len(keys) >= TRIES else self.grounds
 
 
 @dataclass(slots=True)
-class _Singleton(_Verdict):
-    tries: int = 0
+class Regression:
+    what: str  # in words
+    shard: bytes = b""  # with which this node tries the class again
 
 
 class Fitness:
     """A class is given by the name that the store has for it. `running` counts its entities and partitioned singletons on this node."""
 
     def __init__(self) -> None:
-        self.running: Counter[type] = Counter()
+        self.running: Counter[str] = Counter()
+        self.regressions: dict[str, Regression] = {}  # by class
         self._starting: set[object] = set()
-        self._classes: dict[str, _Class] = {}
-        self._singletons: dict[bytes, _Singleton] = {}  # the latest to fail is at the end
+        self._classes: defaultdict[str, _Class] = defaultdict(_Class)
+        self._singletons: dict[bytes, int] = {}  # their failed starts; the latest to fail is at the end
+        self._watched: frozenset[tuple[str, int]] = frozenset()  # the keys that fail on other nodes
+        self._passed: set[tuple[str, int]] = set()  # those of them that have started well here since
+
+    # What happens on this node
 
     def starts(self, activation: object) -> None:
         self._starting.add(activation)
 
-    def began(self, activation: object, cls: type) -> None:
+    def began(self, activation: object, kind: str) -> None:
         if activation in self._starting:
             self._starting.remove(activation)
-            self.running[cls] += 1
+            self.running[kind] += 1
 
-    def gone(self, activation: object, cls: type) -> None:
+    def gone(self, activation: object, kind: str) -> None:
         if activation in self._starting:
             self._starting.remove(activation)
         else:
-            self.running[cls] -= 1
+            self.running[kind] -= 1
 
-    def failed(self, kind: str, key: bytes, others: int, now: float) -> bool:
-        """An object has failed to start, while `others` of its class run. Returns whether that makes the class unfit."""
-        one = self._classes.setdefault(kind, _Class())
-        if now < one.until or key in one.bad:
-            return False
-        if len(one.keys) < TRIES:
-            one.keys.add(key)
-        if others or len(one.keys) < TRIES:
-            return False
-        one.begin(now)
-        one.grounds, one.keys = frozenset(one.keys), set()
-        return True
+    def failed(self, kind: str, key: bytes, now: float, *, has_state: bool) -> None:
+        one = self._classes[kind]
+        if has_state and len(one.refused) < TRIES:
+            one.refused.add(fingerprint(kind, key))
+        is_known = has_state or key in one.started or kind in self.regressions
+        keys = one.known if is_known else one.unknown
+        if now >= one.until and (is_known or not one.started) and len(keys) < FAILED_LIMIT:
+            keys.add(fingerprint(kind, key))
 
     def started_well(self, kind: str, key: bytes, now: float) -> None:
-        if (one := self._classes.get(kind)) is not None:
-            one.keys.clear()
-            one.bad.discard(key)
-            one.until = min(one.until, now)
-
-    def fail_elsewhere(self, kind: str, keys: Iterable[bytes], now: float) -> None:
-        """These keys of an unfit class do not start on another node either."""
         one = self._classes[kind]
-        if excused := one.grounds.intersection(keys):
-            if len(one.bad) >= KEYS_LIMIT:
-                one.bad.clear()
-            one.bad |= excused
-            one.until = now
+        one.started[key] = None
+        one.started.move_to_end(key)
+        if len(one.started) > STARTED_LIMIT:
+            one.started.popitem(last=False)
+        if one.known or one.unknown or one.grounds:
+            one.refused.clear()
+            one.known.clear()
+            one.unknown.clear()
+            one.grounds = frozenset()
+            self.end_verdict(kind, now)
+        self.end_regression(kind)
+        if self._watched and (entry := (kind, fingerprint(kind, key))) in self._watched:
+            self._passed.add(entry)
 
-    def unfit(self, now: float) -> dict[str, frozenset[bytes]]:
-        """The classes, each with the keys that have made it unfit."""
-        return {kind: one.grounds for kind, one in self._classes.items() if now < one.until}
-
-    def singleton_failed(self, name: bytes, now: float) -> None:
-        one = self._singletons[name] = self._singletons.pop(name, _Singleton())
-        one.tries += 1
-        if one.tries >= TRIES and now >= one.until:
-            one.begin(now)
+    def singleton_failed(self, name: bytes) -> None:
+        self._singletons[name] = self._singletons.pop(name, 0) + 1
 
     def forget_singleton(self, name: bytes) -> None:
         self._singletons.pop(name, None)
 
-    def unfit_singletons(self, now: float) -> Iterator[bytes]:
+    def failing_singletons(self) -> list[bytes]:
         latest = islice(reversed(self._singletons.items()), LOOKED_AT)
-        return (name for name, one in latest if now < one.until)
+        return [name for name, tries in latest if tries >= TRIES]
+
+    # Verdicts
+
+    def suspects(self) -> list[str]:
+        """The classes of which some keys have failed."""
+        return [kind for kind, one in self._classes.items() if one.known or one.failing()]
+
+    def judge(self, kind: str, now: float, *, allows_trial: bool) -> bool:
+        """Begin a verdict that is due, or end a trial that is no longer allowed. Returns whether one has begun."""
+        one = self._classes[kind]
+        if one.is_trial and not allows_trial:
+            self.end_verdict(kind, now)
+        needed = 1 if kind in self.regressions else TRIES
+        keys, is_trial = one.known | one.unknown, len(one.known) < needed
+        if self.running[kind] or len(keys) < needed or (is_trial and not allows_trial):
+            return False
+        if now > one.until + FORGET_S:
+            one.verdicts = 0
+        one.until = now + backoff_s(one.verdicts, FIRST_S, LONGEST_S)
+        one.verdicts += 1
+        one.grounds, one.is_trial = frozenset(keys), is_trial
+        one.known.clear()
+        one.unknown.clear()
+        return True
+
+    def end_verdict(self, kind: str, now: float) -> None:
+        one = self._classes[kind]
+        one.until = min(one.until, now)
+
+    def end_regression(self, kind: str) -> None:
+        self.regressions.pop(kind, None)
+
+    def unfit(self, now: float) -> Iterator[str]:
+        return (kind for kind, one in self._classes.items() if now < one.until)
+
+    def refuses_saved_states(self, kind: str) -> bool:
+        """Whether several objects with a saved state have failed, and none of the class runs here, or has ever started well."""
+        one = self._classes[kind]
+        return len(one.refused) >= TRIES and not one.started and not self.running[kind]
+
+    # What the nodes tell each other
+
+    def watch(self, failing_elsewhere: frozenset[tuple[str, int]]) -> None:
+        self._watched = failing_elsewhere
+        self._passed &= failing_elsewhere
+
+    def report(self, now: float) -> Starts:
+        """It is empty while no node has a suspect, so that a healthy cluster writes nothing."""
+        unfit = set(self.unfit(now))
+        retries = (one.shard for kind, one in self.regressions.items() if kind not in unfit)
+        return Starts(
+            failing=frozenset((kind, key) for kind, one in self._classes.items() for key in one.failing()),
+            passed=frozenset(self._passed),
+            retries=frozenset(filter(None, retries)),
+        )

@@ -193,17 +193,17 @@ class Residents(Keys):
         self._began_at.setdefault(key, self._site.now())
         failing = self._failing.get(key)
         if not (self.shard.description.runs or (failing is not None and failing.after_start)):
-            self._started_well(key)  # otherwise its own work may fail again
-        elif failing is None:
+            self._end_failures(key)  # otherwise its own work may fail again
+        may_fail = self.shard.may_fail_soon(key)
+        if not may_fail:
             self.shard.started_well(key)
-        if failing is not None or self._has_record(key):
+        if may_fail or failing is not None or self._has_record(key):
             self._site.clock.call_later(STEADY_S, self._is_steady, activation)
 
     def _has_record(self, key: bytes) -> bool:
         return self._site.store.peek(FAILURES + key).value is not None
 
-    def _started_well(self, key: bytes) -> None:
-        self.shard.started_well(key)
+    def _end_failures(self, key: bytes) -> None:
         if (failing := self._failing.get(key)) is not None:
             failing.tries, failing.error = 0, ""
         if self._has_record(key):
@@ -212,7 +212,8 @@ class Residents(Keys):
     def _is_steady(self, activation: Activation) -> None:
         if self.shard.active.get(activation.key) is activation:
             self._forget_failures(activation.key)
-            self._started_well(activation.key)
+            self._end_failures(activation.key)
+            self.shard.started_well(activation.key)
 
     def gone(self, activation: Activation) -> None:
         """One that has crashed, or has failed to start, is started again after a delay."""

@@ -26,6 +26,7 @@ from quorate.core import (
     CalleeExited,
     Caller,
     EncodeError,
+    GenServer,
     MailboxFull,
     Pid,
     ProcessControl,
@@ -43,7 +44,7 @@ from quorate.registry.due.delivery import Deliveries, Due
 from quorate.registry.due.reminder import Reminder
 from quorate.registry.due.waker import WAKE, Wake, Waker
 from quorate.registry.errors import ClaimLost, StaleFence, StateUnavailable
-from quorate.registry.logs import failure_text, log_about
+from quorate.registry.logs import log_about
 from quorate.registry.objects.runtime import runtime_of
 from quorate.registry.objects.singleton import Singleton
 from quorate.registry.records.keys import STORED, decode_name
@@ -172,6 +173,7 @@ class Shard:
         "__weakref__",
         "_chained",
         "_change",
+        "_class_name",
         "_finishing",
         "_intake",
         "_jobs_held",
@@ -226,6 +228,7 @@ class Shard:
         self.lasts_s = lease.lasts_s  # bound once, for all activations
         self.kind = kind
         self.description = description_of(kind)
+        self._class_name = lease.site.class_of(lease.name)
         self.factory = lease.site.node.exports.factory_of(kind)
         self.policy = policy
         self.active: dict[bytes, Activation] = {}
@@ -897,7 +900,7 @@ class Shard:
         return one, one.start()
 
     def began(self, one: Activation) -> None:
-        self.site.fitness.began(one, self.kind)
+        self.site.fitness.began(one, self._class_name)
         self.states.began(one)
         self.keys.began(one)
         if self._intake is not None and self._intake.risky:
@@ -910,22 +913,27 @@ class Shard:
 
     def start_failed(self, one: Activation) -> None:
         """Count an entity or a partitioned singleton against this node, unless a failure of the cluster explains its error."""
-        site, kind, error = self.site, self.site.class_of(self.lease.name), one.error
+        error = one.error
         if not isinstance(error, BaseException) or isinstance(
             error, ClaimLost | StaleFence | StateUnavailable | StoreError
         ):
             return
-        if site.fitness.failed(kind, one.key, site.fitness.running[self.kind], site.now()):
-            text = "several objects of %s do not start on %s, so other nodes run that class for a while, if they can: %s"
-            one.log.error(text, kind, site.node.name, failure_text(error))
+        has_state = one.found_state or self.states.last(one) is not None
+        self.site.fitness.failed(self._class_name, one.key, self.site.now(), has_state=has_state)
+
+    def may_fail_soon(self, key: bytes) -> bool:
+        """Whether an object that has just begun has work of its own, whose early error counts as a failed start."""
+        control = self.active[key].control if key in self.active else None
+        continues = self.kind.handle_continue is not GenServer.handle_continue
+        return self.description.runs or continues or (control is not None and bool(control.dependents))
 
     def started_well(self, key: bytes) -> None:
-        self.site.fitness.started_well(self.site.class_of(self.lease.name), key, self.site.now())
+        self.site.fitness.started_well(self._class_name, key, self.site.now())
 
     def gone(self, one: Activation) -> None:
         del self.active[one.key]
         if one.key:
-            self.site.fitness.gone(one, self.kind)
+            self.site.fitness.gone(one, self._class_name)
         if unbegun := sorted(one.take_unbegun(), key=lambda message: message.number):
             self.waiting[one.key] = unbegun
         if self._waker is not None:

@@ -15,8 +15,8 @@ from quorate.registry.records.members import Labels, Member, encode_member, memb
 from quorate.registry.states import buckets
 
 from .admission import Admission
+from .comparison import compare, watch_others
 from .host import Host
-from .regressions import excuse_bad_keys
 
 log = logging.getLogger("quorate.registry")
 
@@ -80,6 +80,7 @@ class MemberRecord:
         self._site.transport.submit(self.write)
 
     def members_changed(self) -> None:
+        watch_others(self._site)
         self._deploy_end.note(self._site.directory.members)
 
     def follow_exports(self) -> None:
@@ -159,6 +160,7 @@ class MemberRecord:
             has_states=self._admission.has_states(),
             may_hand_over=any(description_of(one).hands_over for one in node.exports.servers().values()),
             unfit=frozenset(self._site.fitness.unfit(self._site.now())),
+            starts=self._site.fitness.report(self._site.now()),
             isolated=self.isolated,
             keeps=self._loops_and_jobs() if self.isolated else frozenset(),
         )
@@ -184,7 +186,7 @@ class MemberRecord:
         if directory.up_to_date:
             has_objects = bool(directory.wants or directory.released_kinds)
             self._deploy_end.look(directory.members, self._site.now(), has_objects=has_objects)
-        excuse_bad_keys(self._site)
+        compare(self._site)
         self._admission.look(self._site.kinds() if self._listed else frozenset())
         self._progress.set()
         if self._listed and not self._clears_up() and not self._writing and self._unwritten():

@@ -55,11 +55,11 @@ from quorate.registry.states.sweeper import Hidden
 from quorate.registry.survey import Survey
 
 from .access import Access
+from .comparison import find_regression
 from .drain import drain, give_up
 from .first_state import FirstState
 from .member_record import MemberRecord
 from .parts import Parts
-from .regressions import find_regression
 
 S = TypeVar("S", bound=Singleton[Any])
 FOUND_AT_ONCE = 100  # references that `get` returns without a pause: about a millisecond

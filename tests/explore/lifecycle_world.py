@@ -231,7 +231,7 @@ class Home(Shard):
     is_open = over = was_durable = _quiescing = _jobs_held = _may_stay = False
     _change = _on_end = _waker = None
     lease = site = kernel = pacer = states = reports = property(lambda self: self)
-    listener = kind = None
+    listener = kind = _class_name = None
     counts = property(lambda self: Counter())  # only for reports, so no part of the searched state
     fitness = property(lambda self: Fitness())  # likewise
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
 
 import pytest
 
@@ -27,6 +28,34 @@ def model_class(kind, is_broken):
     return Model
 
 
+@dataclass
+class Basket:
+    items: int = 0
+
+
+def cart_class(is_broken):
+    class Cart(quorate.Durable[Basket], name="model"):
+        idle_after_s = 1
+
+        def take_over(self, state):
+            self.state.items += 1
+            if is_broken(self.pid.node, self.name):
+                raise LookupError("no such customer")
+
+        def where(self):
+            return self.pid.node
+
+    return Cart
+
+
+def is_unknown(node, key):
+    return isinstance(key, str)
+
+
+def unknown_ids(count):
+    return [f"unknown {number}" for number in range(count)]
+
+
 @asynccontextmanager
 async def cluster(cls, *versions, later=None):
     store = "raft" if later is None else "sql"  # a first start on Raft needs all voters
@@ -44,9 +73,9 @@ async def boot(sim, names):
         await (await sim.up(name)).ready()
 
 
-async def ask(sim, cls, kind, keys=KEYS):
+async def ask(sim, cls, kind, keys=KEYS, via="n1"):
     """The node of each key, or None."""
-    node = sim.node("n1")
+    node = sim.node(via)
 
     async def where(key):
         ref = node.entity(cls, key) if kind == "entity" else await node.singleton(quorate.Name(cls, key))
@@ -73,6 +102,7 @@ def test_a_class_leaves_a_broken_node_which_is_not_ready_if_it_is_newer(kind, ve
             await sim.run_for(5)
             assert set(await ask(sim, cls, kind)) == {"n1", "n2"}
             assert unfit(sim) == [("model", "n3")] * (kind != "singleton")
+            await sim.run_for(2)
             health = sim.node("n3").health()
             assert (health.ready, "older version '1'" in health.why) == (version == "1", version == "2")
 
@@ -94,62 +124,123 @@ def test_one_bad_key_moves_nothing(kind):
     simulate(main)
 
 
-@pytest.mark.parametrize("kind", ["singleton", "entity"])
-def test_a_newer_node_becomes_ready_again_although_nothing_returns_to_it(kind, monkeypatch):
+def test_unknown_ids_send_no_entity_to_older_code():
+    cls = cart_class(is_unknown)
+
+    async def main():
+        async with cluster(cls, "1", "1", "2") as sim:
+            await ask(sim, cls, "entity", range(100, 105))
+            assert set(await ask(sim, cls, "entity", via="n3")) == {"n3"}
+            await sim.run_for(4)
+            await ask(sim, cls, "entity", unknown_ids(5), via="n3")
+            await sim.run_for(3)
+            assert (unfit(sim), sim.node("n3").health().ready) == ([], True)
+            assert set(await ask(sim, cls, "entity", via="n3")) == {"n3"}
+
+    simulate(main)
+
+
+def test_a_canary_that_has_met_only_unknown_ids_is_ready():
+    cls = cart_class(is_unknown)
+
+    async def main():
+        async with cluster(cls, "1", "1", "2", later="n3") as sim:
+            await ask(sim, cls, "entity")
+            await boot(sim, ["n3"])
+            for _ in range(3):
+                await ask(sim, cls, "entity", unknown_ids(5), via="n3")
+                await sim.run_for(2)
+                assert None not in await ask(sim, cls, "entity")
+                assert sim.node("n3").health().ready
+
+    simulate(main)
+
+
+@pytest.mark.parametrize(("first", "nodes"), [([], 2), (KEYS, 3)])
+def test_unknown_ids_do_not_gather_a_class_on_one_node(first, nodes):
+    cls = cart_class(is_unknown)
+
+    async def main():
+        async with cluster(cls) as sim:
+            await ask(sim, cls, "entity", first)
+            await sim.run_for(4)
+            await ask(sim, cls, "entity", unknown_ids(20))
+            await sim.run_for(3)
+            assert len(set(await ask(sim, cls, "entity"))) == nodes
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("has_state", [False, True])
+def test_a_class_leaves_a_node_on_which_it_has_worked(has_state):
+    broken = []
+    cls = (cart_class if has_state else lambda fails: model_class("entity", fails))(
+        lambda node, key: node.startswith(tuple(broken))
+    )
+    cls.idle_after_s = 1
+
+    async def main():
+        async with cluster(cls) as sim:
+            assert "n3" in await ask(sim, cls, "entity")
+            await sim.run_for(4)
+            broken.append("sim@n3")
+            await ask(sim, cls, "entity")
+            await sim.run_for(2)
+            assert set(await ask(sim, cls, "entity")) == {"n1", "n2"}
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("end", ["it starts the class", "the older nodes go"])
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_broken_canary_is_not_ready_until(kind, end, monkeypatch):
     monkeypatch.setattr("quorate.registry.shards.fitness.FIRST_S", 10.0)
+    monkeypatch.setattr("quorate.registry.placement.exclusions.FIRST_S", 10.0)
     broken = ["sim@n3"]
     cls = model_class(kind, lambda node, key: node.startswith(tuple(broken)))
 
     async def main():
-        async with cluster(cls, "1", "1", "2") as sim:
+        async with cluster(cls, "1", "1", "2", later="n3") as sim:
+            await boot(sim, ["n3"])
+            await sim.run_for(2)
             await ask(sim, cls, kind)
             await sim.run_for(5)
-            assert not sim.node("n3").health().ready
+            await ask(sim, cls, kind)
+            await sim.run_for(2)
+            for _ in range(6):
+                assert not sim.node("n3").health().ready
+                await ask(sim, cls, kind)
+                await sim.run_for(3)
+            assert None not in await ask(sim, cls, kind)
             broken.clear()
-            await sim.run_for(10)
+            if end == "it starts the class":
+                for _ in range(6):
+                    await sim.run_for(5)
+                    assert None not in await ask(sim, cls, kind)
+            else:
+                await sim.stop("n1")
+                await sim.stop("n2")
+            await sim.run_for(1)
             assert sim.node("n3").health().ready
 
     simulate(main)
 
 
-@pytest.mark.parametrize("kind", [pytest.param("partitioned", marks=pytest.mark.long), "entity"])
-def test_a_node_is_fit_again_when_its_keys_fail_elsewhere_too(kind, caplog):
-    failed_there = []
-
-    def is_broken(node, key):
-        if node.startswith("sim@n3"):
-            failed_there.append(key)
-        return key in KEYS
-
-    cls = model_class(kind, is_broken)
-
-    async def main():
-        async with cluster(cls, "1", "1", "2", later="n3") as sim:
-            await ask(sim, cls, kind, range(100, 110))
-            await boot(sim, ["n3"])
-            await sim.run_for(2)
-            await ask(sim, cls, kind)
-            await sim.run_for(2)
-            await ask(sim, cls, kind, failed_there[:3])
-            await sim.run_for(20)
-            assert "several objects of model do not start on sim@n3" in caplog.text
-            assert (unfit(sim), sim.node("n3").health().ready) == ([], True)
-
-    simulate(main)
-
-
-def test_a_class_does_not_leave_for_nodes_with_another_state_version():
-    old, new = (model_class("entity", lambda node, key: key in KEYS) for _ in range(2))
-    new.state_version, new.upgrade = 1, classmethod(lambda cls, state, version: state)
+def test_a_class_does_not_leave_for_nodes_with_another_state_version_but_the_deploy_stops():
+    old, new = cart_class(is_unknown), cart_class(lambda node, key: key in KEYS)
+    new.state_version = 1
 
     async def main():
         async with cluster(old, later="n1") as sim:
+            await ask(sim, old, "entity", via="n2")
+            await sim.run_for(4)
             sim.configure("n1", version="2", exports=[new])
             await boot(sim, ["n1"])
             await ask(sim, new, "entity")
             await sim.run_for(3)
-            assert unfit(sim) == [("model", "n1")]
+            assert (unfit(sim), sim.node("n1").health().ready) == ([("model", "n1")], False)
             assert await ask(sim, new, "entity", ["good"]) == ["n1"]
+            assert sim.node("n1").health().ready
 
     simulate(main)
 
