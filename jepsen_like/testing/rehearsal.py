@@ -35,6 +35,7 @@ from quorate.registry.shards.site import Site
 
 from .mistakes import require_list
 from .outcomes import explain_error
+from .renamed_fields import RenamedFields
 from .type_names import require_same_names
 
 OLD_VERSION, NEW_VERSION = "1", "2"
@@ -92,6 +93,7 @@ class Rehearsal:
         self._seen = _Seen(
             {one.version: _exported(one.exports).servers() for one in releases.values()}, upgrade.rollback
         )
+        self._renamed = RenamedFields(_exported(exports))
         self._observers: list[_Observer] = []  # one for each process, in the order of their starts
         sim.on_event(self._happened)
         for name in filter(sim.ready, sim.names):
@@ -136,8 +138,9 @@ class Rehearsal:
         if error is not None:
             problems += seen.refused_calls.values()
         problems += dict.fromkeys(text for one in self._observers for text in one.drops())
+        problems += self._renamed.problems.values()
         problems += self._left_behind()
-        if error is not None and self.rollout.step:
+        if error is not None:
             problems.append(self._describe(error))
         return judge("deploy", problems, 1, "a deploy from version 1 to 2", doubts=doubts)
 
@@ -153,6 +156,8 @@ class Rehearsal:
 
     def _describe(self, error: BaseException) -> str:
         what = "a call was refused" if _is_raised(error, NotCallable) else "the test failed"
+        if not self.rollout.step:
+            return f"{what} before the deploy: all nodes had version {OLD_VERSION}"
         when = "after" if self.rollout.is_over else "during"
         versions = ", ".join(f"{node} had version {one}" for node, one in self.rollout.versions().items())
         return f"{what} {when} {STEPS[self.rollout.step]}: {versions}"
@@ -184,7 +189,10 @@ class Rehearsal:
             self._observe(event.node)
 
     def _observe(self, name: str) -> None:
-        self._observers.append(_Observer(name, self._sim.node(name), self._seen))
+        node = self._sim.node(name)
+        self._observers.append(_Observer(name, node, self._seen))
+        if node.version == NEW_VERSION:
+            site_of(node).codec.on_unknown_fields = self._renamed.note
 
 
 class _Seen:

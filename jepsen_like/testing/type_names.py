@@ -10,7 +10,7 @@ from quorate.registry.objects.singleton import Singleton, state_types
 
 def require_same_names(old: Exports, new: Exports) -> None:
     """Raise `ConfigError` if the versions have types with the same name in Python, and no name in common in the cluster."""
-    old_types, new_types = _types(old), _types(new)
+    old_types, new_types = types_of(old), types_of(new)
     gone = {name: kind for name, kind in old_types.items() if not _shares_a_name(kind, old_types, new_types)}
     added = dict.fromkeys(
         kind for kind in new_types.values() if not _shares_a_name(kind, new_types, old_types)
@@ -34,7 +34,7 @@ def _shares_a_name(kind: type, own: dict[str, type], other: dict[str, type]) -> 
     return any(name in other for name, one in own.items() if one is kind)
 
 
-def _types(exports: Exports) -> dict[str, type]:
+def types_of(exports: Exports) -> dict[str, type]:
     """Return the types of states and messages, by each of their names."""
     kinds: list[object] = [*exports.exported, *exports.declared_types().values()]
     for server in exports.servers().values():

@@ -646,7 +646,10 @@ class ModelState:
         if missing:
             read = {*names.values(), *paths, *map(str.encode, self._consumed)}
             self._unknown.warn_of_rename(
-                schema.model, missing, [name.decode() for name in parts.names() if name not in read]
+                schema.model,
+                missing,
+                [name.decode() for name in parts.names() if name not in read],
+                lambda name: self._layout.decode_field(parts, name.encode()),
             )
         fields = {}
         for name, own in stored.items():

@@ -92,8 +92,13 @@ class UnknownFields:
                     "dataclasses.replace() does",
                 )
 
-    def warn_of_rename(self, kind: type, missing: list[str], unknown: list[str]) -> None:
+    def warn_of_rename(
+        self, kind: type, missing: list[str], unknown: list[str], read: Callable[[str], object]
+    ) -> None:
+        """`read` returns the stored value of an unknown field."""
         if missing and unknown:
+            if self.codec.on_unknown_fields is not None:
+                self.codec.on_unknown_fields(kind, {name: read(name) for name in unknown}, missing)
             self.warn_once(
                 (kind, "rename"),
                 f"uses the defaults of {missing!r:.200}, and has stored fields that {kind.__qualname__} lacks: {unknown!r:.200}. "
@@ -150,7 +155,7 @@ class UnknownFields:
             for name in [name for name in rest if name not in shape.names]:
                 assign(loaded, shape, name, (loaded.model_extra or {}).get(name, rest.pop(name)))
         if rest or names != self.types.renames.get(type(loaded), {}):
-            self.warn_of_rename(type(loaded), missing, list(rest))
+            self.warn_of_rename(type(loaded), missing, list(rest), rest.get)
             self._keep(loaded, _Rest(PartlySet.of(rest, unset), names), shape)
         return supplied
 

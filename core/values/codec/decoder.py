@@ -76,6 +76,8 @@ class Decoder:
         monotonic: Callable[[], float] | None,
     ) -> None:
         self.limit_bytes = limit_bytes
+        # For tests. It hears of a stored value with fields that its class lacks: the class, those fields, and the absent ones.
+        self.on_unknown_fields: Callable[[type, dict[str, Any], list[str]], None] | None = None
         self._messages = messages
         self._elements_limit = elements_limit
         self._uncounted_bytes = uncounted_bytes(limit_bytes, elements_limit)
@@ -350,6 +352,9 @@ class Decoder:
                         f"a value of {name[:200]!r} has fields that {message.kind.__qualname__} lacks. Export the type that "
                         f"should read it with formerly=[{name[:200]!r}], and any other type under another name"
                     )
+                if self.on_unknown_fields is not None and not self._limited:
+                    unknown = {key: part for key, part in fields.items() if key not in names}
+                    self.on_unknown_fields(message.kind, unknown, sorted(names.difference(fields)))
                 fields = _known_fields(name, message, names, fields)
         for key, convert in message.changed.enums:
             if key in fields:

@@ -123,7 +123,7 @@ async def cast_reset(node: quorate.Node) -> None:
 
 
 def rehearse(
-    new: object, operation: Any = add, *, old: type = Counter, rollback: bool = True, repeats: bool = True
+    new: object, operation: Any = add, *, old: object = Counter, rollback: bool = True, repeats: bool = True
 ) -> Trial:
     async def body(given: Mapping[str, Any]) -> None:
         clients = given["clients"]
@@ -209,6 +209,68 @@ def test_an_added_field_is_rolled_back_under_the_old_name_but_not_after_a_move()
     assert record.coverage is not None
     assert record.coverage.version_moves["counter"].to_old == 1
     assert "has fields that Count lacks" in problems(rehearse(moved))
+
+
+@dataclass
+class RenamedCount:
+    total: int = 0
+
+
+@dataclass
+class NoCount:
+    pass
+
+
+def keeping(model: type, *, durable: bool, adds: bool = True) -> quorate.Exports:
+    """A version whose state has this model, under the name of `Count`."""
+
+    class Saved(quorate.Durable[model], name="counter"):
+        def add(self) -> None:
+            if hasattr(self.state, "value"):
+                self.state.value = int(adds)
+
+    class Handed(quorate.Singleton[model], name="counter"):
+        def take_over(self, state: Any) -> None:
+            self.count = state or model()
+
+        def hand_over(self) -> Any:
+            return self.count
+
+        def add(self) -> None:
+            if hasattr(self.count, "value"):
+                self.count.value = int(adds)
+
+    exports = quorate.Exports()
+    exports.export(model, name="Count")
+    exports.export(Saved if durable else Handed)
+    return exports
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("durable", [False, True])
+def test_a_renamed_field_fails_the_seed(durable: bool) -> None:
+    trial = rehearse(keeping(RenamedCount, durable=durable), old=keeping(Count, durable=durable))
+    assert "RenamedCount on version 2 ignores the field 'value' that version 1 has stored" in problems(trial)
+    assert "the default of 'total'" in problems(trial)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("model", "adds"), [(NoCount, True), (RenamedCount, False)])
+def test_a_field_may_be_removed_or_be_replaced_while_it_has_its_default(model: type, adds: bool) -> None:
+    trial = rehearse(keeping(model, durable=False), old=keeping(Count, durable=False, adds=adds))
+    assert trial.record.outcome == "valid"
+
+
+@pytest.mark.long
+def test_a_failed_assertion_names_the_step_of_the_deploy() -> None:
+    async def dislike_new(node: quorate.Node) -> None:
+        assert await add(node) == "1"
+
+    async def dislike_old(node: quorate.Node) -> None:
+        assert node.version == "2"
+
+    assert "the test failed during the canary" in problems(rehearse(NextCounter, dislike_new))
+    assert "the test failed before the deploy" in problems(rehearse(NextCounter, dislike_old))
 
 
 @pytest.mark.long
