@@ -50,6 +50,8 @@ HALF = "it hands over after a message was cut off"
 TAKEN_BACK = "it takes its state back"
 LAST_SAVE = "`terminate` saves a checkpoint"
 NO_SAVE = "a checkpoint is refused, because its memory does not count"
+NOT_TAKEN = "the store does not take the state"
+WITH_A_TIMER = f"{NOT_TAKEN}, and the object has a timer"
 TASKS = {
     "_retire": "the deletion ends",
     "_end_retired": "the node stops the retired object",
@@ -149,7 +151,15 @@ class Process:
     @property
     def cell(self) -> Any:
         return SimpleNamespace(
-            at_rest=lambda: self.at_rest, drop_mailbox=list, optional=None, last_message=list
+            at_rest=lambda: self.at_rest,
+            drop_mailbox=list,
+            optional=None,
+            last_message=list,
+            kernel=SimpleNamespace(uses_timers=lambda pid: self.home.trouble == WITH_A_TIMER),
+            pid=None,
+            monitors=None,
+            links=None,
+            mailbox=None,
         )
 
     def gate_open(self) -> bool:
@@ -310,9 +320,9 @@ class Home(Shard):
         self.handed = True
         if self.alone or not self.lease_valid:
             return None
-        return Ready("no majority" if self.trouble == "the store does not take the state" else None)
+        return Ready("no majority" if self.trouble in (NOT_TAKEN, WITH_A_TIMER) else None)
 
-    def carry(self, one: Activation, handed: Handed, *, stays: bool) -> bool:
+    def carry(self, one: Activation, handed: Handed) -> bool:
         return False
 
     def began(self, one: Activation) -> None:
@@ -466,7 +476,8 @@ class Life(World):
                 troubles = (
                     "hand_over raises",
                     "the state cannot be encoded",
-                    "the store does not take the state",
+                    NOT_TAKEN,
+                    WITH_A_TIMER,
                 )
             waits = name != "_retire" and name != "_end_after" and deleting
             if waits or (troubles and name != "_retire" and not (process.at_rest or process.exited)):
