@@ -11,7 +11,8 @@ of a group, by its weight. The first of these rules that applies decides:
 3. The remaining rules consider only nodes that are below their `max_singletons`, and whose version `versions.py` allows. For a singleton
    that is kept apart, these are the nodes with the fewest of its siblings, and among those the zones with the fewest.
 4. A new singleton goes to the first node on the ring that has less than `FACTOR` times its share; one that has lost its node,
-   to the first that has less than its share. If versions differ, the newest nodes come first, up to `NEWEST_FACTOR` times their share.
+   to the first that has less than its share. If versions differ, the newest nodes come first, up to `NEWEST_FACTOR` times their share,
+   or up to their share in a rollback.
 5. A singleton leaves a node that has more than `FACTOR` times its share, or more than its limit. A node that has less than its share
    divided by `FACTOR` at a review is filled up to its share, from nodes that have more than theirs.
 
@@ -70,6 +71,11 @@ class PlacementInput:
     version: str | None = None
 
     @property
+    def is_new(self) -> bool:
+        """Whether it has never had a node. A partition without one may only have been released."""
+        return self.assigned is None and self.owner is None and not self.partition
+
+    @property
     def on_its_way(self) -> Pair | None:
         """The move that is in progress, if any."""
         if self.owner is None or self.assigned is None or self.owner == self.assigned:
@@ -91,12 +97,12 @@ def placement_key(term: object, name: bytes) -> Key:
 class _Pool:
     """The nodes on which some singletons may run."""
 
-    def __init__(self, suitable: Sequence[Member]) -> None:
+    def __init__(self, suitable: Sequence[Member], cluster: Collection[Member]) -> None:
         able = [member for member in suitable if not member.draining and not member.cordoned]
         self.weights = {member.node: member.weight for member in able}
         self.weight = sum(self.weights.values())
         self.cordoned = [member.node for member in suitable if member.cordoned and not member.draining]
-        self.versions = Versions(suitable)
+        self.versions = Versions(suitable, cluster)
         self.mixed = self.versions.mixed
         self.limits = {one.node: one.max_singletons for one in able if one.max_singletons is not None}
         self.immovable = frozenset[str]().union(*(one.immovable for one in suitable))
@@ -238,7 +244,7 @@ class Choice:
             return holder
         if wanted.assigned not in self._members and pool.takes(wanted, wanted.owner):
             return wanted.owner  # the target of its move is gone
-        nodes = pool.versions.allowed(wanted.kind, wanted.version, wanted.owner)
+        nodes = pool.versions.allowed(wanted.kind, wanted.version, is_new=wanted.is_new)
         full = self._full(wanted, pool)
         if full or wanted.excluded:
             left_out = {*full, *wanted.excluded}
@@ -272,7 +278,7 @@ class Choice:
             return None
         load, total = _summed(pool, loads)
         total += wanted.assigned is None
-        nodes = pool.versions.allowed(wanted.kind, wanted.version, wanted.assigned)
+        nodes = pool.versions.allowed(wanted.kind, wanted.version, is_new=wanted.is_new)
         return self._arrival(wanted, pool, load, total, nodes)
 
     def relief(self, wanted: PlacementInput, loads: Sequence[Counter[str | None]]) -> str | None:
@@ -344,17 +350,18 @@ class Choice:
         """Either the newest of these nodes that have room, or the older ones.
 
         A partition is placed again after each release, and never returns from the newest nodes. So they get only those that the ring
-        gives them, or they would have all in the end.
+        gives them, or they would have all in the end. But what only a rollback lets go to older nodes goes there last.
         """
         newest = dict.fromkeys(node for node in nodes if node in pool.versions.newest)
         older = dict.fromkeys(node for node in nodes if node not in newest)
         if not newest or not older:
             return nodes
-        if wanted.assigned is None:
+        if wanted.assigned is None and pool.versions.is_older(wanted.version):
             ring = self._ring.owners(placement_key(wanted.key, wanted.name), len(self._members))
             if next(node for node in ring if node in nodes) in older:
                 return older
-        limit = NEWEST_FACTOR * total / pool.weight
+        factor = 1 if pool.versions.rolls_back(wanted.kind) else NEWEST_FACTOR
+        limit = factor * total / pool.weight
         return dict.fromkeys(node for node in newest if load(node) < limit * pool.weights[node]) or older
 
     def _departure(
@@ -439,7 +446,7 @@ class Choice:
             if any(one.takes(kind, where) and not has_no_port(one.node) for one in reached):
                 suitable = reached
             nodes = frozenset(member.node for member in suitable)
-            pool = self._shared.get(nodes) or _Pool(suitable)
+            pool = self._shared.get(nodes) or _Pool(suitable, self._members.values())
             self._pools[key] = self._shared[nodes] = pool
         return pool
 

@@ -5,8 +5,8 @@ cluster, and a rollback would end on one node. So a singleton goes to the newest
 
 * An older version has run it last, or has created it. Then that version and all later ones may get it. If the records do not say
   which version that was, as after the death of its node, it counts as the newest.
-* The deploy is being rolled back: one of the newest nodes has seen the end of its deploy (`deploy_end.py`), and all older nodes have
-  started after all the newest. A single older node may only have restarted, so it gets nothing but singletons of nodes that drain.
+* The deploy is being rolled back. That is so if it had ended (`deploy_end.py`), the newest version has lost `ROLLBACK_FROM` of its
+  nodes, and the last node to drain had that version. Even then, a singleton that a newest node creates starts on one.
 
 Neither applies to a class whose state has different forms on the nodes (`Member.state_forms`), or if a node does not state them.
 """
@@ -20,6 +20,7 @@ from quorate.registry.records.capabilities import STATE_FORMS
 from quorate.registry.records.members import Member
 from quorate.registry.records.tally import Loads
 
+ROLLBACK_FROM = 2  # nodes, because the drain of one may be maintenance
 OVERFULL = 1.5  # times its share of a class, and
 SLACK = 5  # so many more, before a node is reported
 
@@ -35,44 +36,60 @@ def version_order(version: str) -> tuple[tuple[int, int | str], ...]:
 class Versions:
     """Those of the nodes that suit some singletons. `newest` has the nodes of the highest version that take singletons.
 
-    `mixed` ignores the nodes that drain. Those of them that have another version are `replaced`.
+    `mixed` ignores the nodes that drain. Those of them that have another version are `replaced`. `cluster` has all members.
     """
 
-    def __init__(self, suitable: Sequence[Member]) -> None:
+    def __init__(self, suitable: Sequence[Member], cluster: Collection[Member]) -> None:
         self._members = suitable
+        self._cluster = cluster
         self._forms_agree: dict[str, bool] = {}  # by class
-        self._draining = {one.node for one in suitable if one.draining}
+        self._rollbacks: dict[str, bool] = {}  # by class
         self._orders = orders = {one.node: version_order(one.labels.version) for one in suitable}
         self._able = [one.node for one in suitable if not one.draining and not one.cordoned]
-        highest = max(map(orders.__getitem__, self._able), default=())
+        self._highest = highest = max(map(orders.__getitem__, self._able), default=())
         self.newest = dict.fromkeys(node for node in self._able if orders[node] == highest)
         self.mixed = any(orders[one.node] != highest for one in suitable if not one.draining)
         self.replaced = [one.node for one in suitable if one.draining and orders[one.node] != highest]
-        newer = [one for one in suitable if orders[one.node] >= highest]
-        older = [one for one in suitable if orders[one.node] < highest]
-        self._older = len(older)
-        self.rolls_back = (
-            bool(older)
-            and any(one.ran_without_older for one in newer)
-            and all(one.since for one in newer)
-            and min(one.since for one in older) > max(one.since for one in newer)
-        )
 
-    def allowed(self, kind: str, version: str | None, owner: str | None) -> Collection[str]:
-        """The nodes that may get a singleton. `version` is that of `PlacementInput`."""
+    def allowed(self, kind: str, version: str | None, *, is_new: bool) -> Collection[str]:
+        """The nodes that may get a singleton. `version` is that of `PlacementInput`; if it `is_new`, that of its creator."""
         if len(self.newest) == len(self._able) or not self._have_one_form(kind):
             return self.newest
-        if self.rolls_back and (self._older > 1 or owner in self._draining):
+        if self.rolls_back(kind) and (version is None or not is_new):
             return dict.fromkeys(self._able)
         if version is None:
             return self.newest
         lowest = version_order(version)
         return dict.fromkeys(node for node in self._able if self._orders[node] >= lowest) or self.newest
 
+    def is_older(self, version: str | None) -> bool:
+        """Whether this is known to be below the version of the `newest` nodes."""
+        return version is not None and version_order(version) < self._highest
+
+    def rolls_back(self, kind: str) -> bool:
+        """Whether the `newest` nodes of this class are being replaced by older ones."""
+        if kind not in self._rollbacks:
+            hosts = [one for one in self._cluster if one.suits(kind)]
+            newest = [one for one in hosts if version_order(one.labels.version) == self._highest]
+            older = [one for one in hosts if self.is_older(one.labels.version)]
+            ended = [deploy for one in newest if (deploy := one.ended_deploy(kind)) is not None]
+            lost = max((one.nodes for one in ended), default=0) - sum(not one.draining for one in newest)
+            self._rollbacks[kind] = lost >= ROLLBACK_FROM and is_retreat(
+                newest, older, was_retreat=any(one.retreats for one in ended)
+            )
+        return self._rollbacks[kind]
+
     def _have_one_form(self, kind: str) -> bool:
         if kind not in self._forms_agree:
             self._forms_agree[kind] = have_one_form(kind, self._members)
         return self._forms_agree[kind]
+
+
+def is_retreat(newer: Sequence[Member], older: Sequence[Member], *, was_retreat: bool) -> bool:
+    """Whether the last node to drain was a newer one. `was_retreat` is the answer from before the present drains."""
+    if any(one.draining for one in newer):
+        return True
+    return was_retreat and not any(one.draining for one in older)
 
 
 def have_one_form(kind: str, members: Sequence[Member]) -> bool:
@@ -103,7 +120,7 @@ def overfull(members: Collection[Member], table: Loads) -> Iterator[Overfull]:
         return
     for cohort, loads in table.items():
         able = {one.node: one for one in members if one.takes(cohort.kind, cohort.where)}
-        newest = Versions(list(able.values())).newest
+        newest = Versions(list(able.values()), members).newest
         if len(newest) == len(able):
             continue
         total, weight = loads.total(), sum(one.weight for one in able.values())

@@ -5,6 +5,7 @@ A node writes only its own record, in its session. When the session ends, the re
 
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field, replace
+from typing import NamedTuple
 
 from quorate.consensus import KeyValue
 from quorate.core import Codec, ConfigError, DecodeError, Pid
@@ -76,6 +77,14 @@ def _are_texts(values: Collection[object]) -> bool:
 ANYWHERE = Where()
 
 
+class EndedDeploy(NamedTuple):
+    """The deploy of a node's version of the application has ended for the class `kind`. The rest is set only beside older nodes."""
+
+    kind: str
+    nodes: int = 0  # the most that this version has had
+    retreats: bool = False  # the last node to drain had this version
+
+
 @dataclass(frozen=True, slots=True)
 class Starts:
     """How nodes tell bad keys from a broken node (`singletons/comparison.py`). A key is a class and a fingerprint."""
@@ -118,7 +127,7 @@ class Member:
     `unfit`: the classes whose objects do not start on this node (`shards/fitness.py`). `starts` has the evidence.
 
     `state_forms`: the exported classes, each with a text that differs if another class could not use its stored state. A plain `Singleton`
-    without a `state_version` is left out. `ran_without_older`: the deploy of its version of the application has ended (`placement/deploy_end.py`).
+    without a `state_version` is left out. `ended_deploys`: see `placement/deploy_end.py`.
     Both are for `placement/versions.py`.
 
     `max_singletons`: see `Node`. `immovable`: the exported classes that are not `movable`.
@@ -149,7 +158,7 @@ class Member:
     class_versions: frozenset[tuple[str, int]] = frozenset()
     unfit: frozenset[str] = frozenset()
     state_forms: frozenset[tuple[str, str]] = frozenset()
-    ran_without_older: bool = False
+    ended_deploys: frozenset[EndedDeploy] = frozenset()
     max_singletons: int | None = None
     immovable: frozenset[str] = frozenset()
     revision: int = field(default=0, compare=False)  # of its record
@@ -157,6 +166,9 @@ class Member:
 
     def can(self, capability: str) -> bool:
         return capability in self.capabilities
+
+    def ended_deploy(self, kind: str) -> EndedDeploy | None:
+        return next((one for one in self.ended_deploys if one.kind == kind), None)
 
     def is_too_old(self) -> bool:
         return not self.capabilities >= REQUIRED
@@ -177,7 +189,6 @@ class Member:
             starts=replace(self.starts, retries=other.starts.retries),
             labels=self.labels,
             has_states=self.has_states,
-            ran_without_older=self.ran_without_older,
         )
 
     def suits(self, kind: str, where: Where = ANYWHERE) -> bool:
@@ -244,9 +255,18 @@ def encode_member(codec: Codec, member: Member) -> bytes:
     later += [member.isolated, sorted(member.keeps)]
     later += [member.passes_on, sorted(member.capabilities), member.hostname, member.process_id]
     later += [dict(sorted(member.class_versions)), _encode_fitness(member)]
-    later += [dict(sorted(member.state_forms)), member.ran_without_older]
+    later += [dict(sorted(member.state_forms)), [list(one) for one in sorted(member.ended_deploys)]]
     later += [member.max_singletons, sorted(member.immovable)]
     return codec.encode([member.node, member.creation, member.host, weight, member.draining, exports, *later])
+
+
+def _ended_deploys(stored: object) -> frozenset[EndedDeploy]:
+    found = set()
+    for one in stored if isinstance(stored, list) else ():
+        match one:
+            case [str(kind), int(nodes), bool(retreats), *_]:
+                found.add(EndedDeploy(kind, nodes, retreats))
+    return frozenset(found)
 
 
 def decode_member(codec: Codec, item: KeyValue) -> Member:
@@ -309,7 +329,7 @@ def decode_member(codec: Codec, item: KeyValue) -> Member:
                 frozenset((str(kind), one) for kind, one in versions.items() if type(one) is int),
                 unfit,
                 frozenset((str(kind), str(form)) for kind, form in forms.items()),
-                more[21:22] == [True],
+                _ended_deploys(more[21] if len(more) > 21 else None),
                 more[22] if len(more) > 22 and type(more[22]) is int else None,
                 frozenset(map(str, immovable)),
                 item.mod_revision,

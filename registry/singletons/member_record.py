@@ -9,7 +9,7 @@ from quorate.consensus import Put, SessionLost, StoreError, unchanged
 from quorate.core import sleep, timeout
 from quorate.registry.description import description_of
 from quorate.registry.partitions.releases import releases_if_new
-from quorate.registry.placement.deploy_end import DeployEnd
+from quorate.registry.placement.deploy_end import DeployEnds
 from quorate.registry.placement.identities import Identities
 from quorate.registry.records.members import Labels, Member, encode_member, member_key
 from quorate.registry.states import buckets
@@ -67,7 +67,7 @@ class MemberRecord:
         self._progress = asyncio.Event()
         self._weight = weight
         self._max_singletons = max_singletons
-        self._deploy_end = DeployEnd(site.node.name, labels.version)
+        self._deploy_ends = DeployEnds(site.node.name, labels.version)
         self._labels = labels
         self._listed = listed
         self._written: tuple[int, Member] | None = None
@@ -81,7 +81,10 @@ class MemberRecord:
 
     def members_changed(self) -> None:
         watch_others(self._site)
-        self._deploy_end.note(self._site.directory.members)
+        before = self._deploy_ends.ended()
+        self._deploy_ends.note(self._site.directory.members)
+        if self._deploy_ends.ended() != before:
+            self.changed()
 
     def follow_exports(self) -> None:
         """Offer a class that was exported just now, without waiting for the next periodic `write`."""
@@ -151,7 +154,7 @@ class MemberRecord:
             state_forms=frozenset(
                 (name, form) for name, one in node.exports.servers().items() if (form := _state_form(one))
             ),
-            ran_without_older=self._deploy_end.reached,
+            ended_deploys=self._deploy_ends.ended(),
             max_singletons=self._max_singletons,
             immovable=frozenset(
                 name for name, one in node.exports.servers().items() if getattr(one, "movable", True) is False
@@ -185,7 +188,7 @@ class MemberRecord:
         directory = self._site.directory
         if directory.up_to_date:
             has_objects = bool(directory.wants or directory.released_kinds)
-            self._deploy_end.look(directory.members, self._site.now(), has_objects=has_objects)
+            self._deploy_ends.look(directory.members, self._site.now(), has_objects=has_objects)
         compare(self._site)
         self._admission.look(self._site.kinds() if self._listed else frozenset())
         self._progress.set()

@@ -286,8 +286,8 @@ MUTANTS = (
     Mutant(
         "a singleton moved to an older version in a deploy",
         "placement/choice.py",
-        "nodes = pool.versions.allowed(wanted.kind, wanted.version, wanted.owner)",
-        "nodes = pool.weights",
+        "nodes = pool.versions.allowed(wanted.kind, wanted.version, is_new=wanted.is_new)\n        full",
+        "nodes = pool.weights\n        full",
         first="placement/test_placement.py::test_a_deploy_that_starts_each_new_node_first_moves_each_singleton_once",
     ),
     Mutant(

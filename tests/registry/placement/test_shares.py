@@ -10,10 +10,11 @@ import quorate
 from quorate.jepsen_like import Simulation, simulate
 from quorate.monitoring.troubles import list_troubles
 from quorate.registry.partitions.partition_machine import PartitionMachine
-from quorate.registry.placement.deploy_end import AFTER_DRAIN_S, ALONE_S, DeployEnd
+from quorate.registry.placement.deploy_end import AFTER_DRAIN_S, ALONE_S, DeployEnds
 from quorate.registry.placement.placement import LONGEST_WAIT, SETTLE_S
+from quorate.registry.placement.versions import Versions
 from quorate.registry.records.capabilities import UNSTATED
-from quorate.registry.records.members import Labels
+from quorate.registry.records.members import EndedDeploy, Labels
 from tests.registry.placement.placement_model import World
 from tests.registry.placement.test_placement import member, running, wanted
 
@@ -36,11 +37,12 @@ def drained(newer, older, **changes):
     return world.loads()
 
 
-ALONE = {"ran_without_older": True}
+def ended(nodes=0, *, retreats=False):
+    return {"ended_deploys": frozenset({EndedDeploy("Ledger", nodes, retreats)})}
 
 
 def test_a_newer_node_that_is_full_gets_nothing_in_a_rollback_although_another_has_room():
-    members = {node: started(node, "2", since, **ALONE) for since, node in enumerate("abc", 10)}
+    members = {node: started(node, "2", since, **ended(4)) for since, node in enumerate("abc", 10)}
     world = World(members | {"d": started("d", "1", 20)})
     world.planner.members_changed(world.members, (), world.now)
     world._check = lambda actions: None  # the model knows only forward deploys
@@ -49,11 +51,11 @@ def test_a_newer_node_that_is_full_gets_nothing_in_a_rollback_although_another_h
         world.change(name, wanted(name, assigned=node, owner=node, version="2"))
     world.change_members({"a": replace(members["a"], draining=True)})
     world.finish()
-    assert world.loads() == {"b": 40, "c": 40, "d": 20}
+    assert world.loads() == {"b": 40, "c": 34, "d": 26}
 
 
 def test_a_rollback_fills_no_node_beyond_its_share():
-    assert drained(ALONE, {"c": 20}) == {"b": 36, "c": 24}
+    assert drained(ended(3), {"c": 20}) == {"b": 30, "c": 30}
 
 
 @pytest.mark.parametrize(
@@ -61,9 +63,9 @@ def test_a_rollback_fills_no_node_beyond_its_share():
     [
         ({}, {"c": 1, "d": 2}, {}),
         ({}, {"c": 20, "d": 21}, {}),  # all older nodes have restarted, one after the other
-        (ALONE, {"c": 1, "d": 21}, {}),  # they have only lost their sessions
-        (ALONE, {"c": 20}, {"state_forms": frozenset({("Ledger", "checkpoint 1")})}),
-        (ALONE, {"c": 20}, {"capabilities": UNSTATED}),
+        (ended(2), {"c": 20, "d": 21}, {}),  # only one newer node has left
+        (ended(3), {"c": 20}, {"state_forms": frozenset({("Ledger", "checkpoint 1")})}),
+        (ended(3), {"c": 20}, {"capabilities": UNSTATED}),
     ],
 )
 def test_otherwise_what_has_run_on_the_newer_version_stays_with_it(newer, older, changes):
@@ -78,17 +80,36 @@ def test_otherwise_what_has_run_on_the_newer_version_stays_with_it(newer, older,
         ([started("old", "1", 1), started("other", "1", 2, stopping=True)], [], True, ALONE_S),
         ([], [started("b", "2", 3)], False, ALONE_S),  # it has started while the older nodes were down
         ([], [], True, ALONE_S),
-        ([], [started("b", "2", 3, **ALONE)], True, 0),
+        ([], [started("b", "2", 3, **ended())], True, 0),
         ([], [], False, 0),
     ],
 )
 def test_a_deploy_ends_only_when_older_nodes_are_unlikely_to_restart(gone, peers, has_objects, wait_s):
     members = {one.node: one for one in (started("a", "2", 10), *peers)}
-    end = DeployEnd("a", "2")
-    end.note(members | {one.node: one for one in gone})
+    ends = DeployEnds("a", "2")
+    ends.note(members | {one.node: one for one in gone})
+    ends.note(members)
     for now in (0, AFTER_DRAIN_S - 1, AFTER_DRAIN_S, ALONE_S - 1, ALONE_S):
-        end.look(members, now, has_objects=has_objects)
-        assert end.reached == (now >= wait_s)
+        ends.look(members, now, has_objects=has_objects)
+        assert (EndedDeploy("Ledger") in ends.ended()) == (now >= wait_s)
+
+
+@pytest.mark.parametrize(("waited_s", "nodes"), [(ALONE_S - 1, 3), (ALONE_S, 1)])
+def test_nodes_that_left_long_before_an_older_one_came_do_not_count_for_a_rollback(waited_s, nodes):
+    members = {node: started(node, "2", since) for since, node in enumerate("abc", 10)}
+    ends, left = DeployEnds("a", "2"), {"a": members["a"]}
+    ends.note(members)
+    ends.note(left | {node: replace(members[node], draining=True) for node in "bc"})
+    ends.note(left)
+    for now in (0, waited_s):
+        ends.look(left, now, has_objects=False)
+    ends.note(left | {"old": started("old", "1", 20)})
+    assert EndedDeploy("Ledger", nodes, retreats=False) in ends.ended()
+
+
+def test_newer_nodes_that_crash_are_no_rollback():
+    members = [started("a", "2", 10, **ended(3)), started("old", "1", 20)]
+    assert list(Versions(members, members).allowed("Ledger", None, is_new=False)) == ["a"]
 
 
 def test_pairs_that_are_kept_apart_move_to_nodes_that_join():
@@ -238,11 +259,11 @@ def test_entities_that_a_newer_node_creates_in_released_partitions_start_on_newe
 
 @pytest.mark.long
 @pytest.mark.parametrize(("crashes", "is_rollback"), [(True, False), (False, True)])
-def test_the_return_of_the_last_older_node_is_a_rollback_only_after_a_drain(crashes, is_rollback):
+def test_a_rollback_soon_after_a_deploy_needs_the_last_older_node_to_have_drained(crashes, is_rollback):
     async def main():
-        async with cluster(3, Room) as sim:
+        async with cluster(4, Room) as sim:
             await boot(sim, "n1", version="1")
-            await boot(sim, "n2", "n3", version="2")
+            await boot(sim, "n2", "n3", "n4", version="2")
             await places(sim, "n2", Room, "abcdefghijkl")
             if crashes:
                 sim.crash("n1")
@@ -251,6 +272,7 @@ def test_the_return_of_the_last_older_node_is_a_rollback_only_after_a_drain(cras
             await sim.run_for(AFTER_DRAIN_S + 15)
             await boot(sim, "n1", version="1")
             await sim.stop("n3")
+            await sim.stop("n4")
             assert ("n1" in (await places(sim, "n2", Room, "abcdefghijkl")).values()) == is_rollback
 
     simulate(main)
@@ -265,20 +287,6 @@ def test_a_canary_with_a_later_state_gets_every_entity_and_the_status_names_the_
             assert set((await places(sim, "n1", Cart, range(20))).values()) == {"n3"}
             (trouble,) = troubles(sim.node("n1"))
             assert trouble["kind"] == "overfull" and "quorate cordon" in trouble["cure"]
-
-    simulate(main)
-
-
-@pytest.mark.long
-def test_nodes_tell_a_rollback_from_their_records():
-    async def main():
-        async with cluster(4, Room) as sim:
-            await boot(sim, "n1", "n2", version="2")
-            keys = [str(number) for number in range(20)]
-            await places(sim, "n1", Room, keys)
-            await boot(sim, "n3", version="1")
-            await sim.stop("n1")
-            assert Counter((await places(sim, "n2", Room, keys)).values())["n2"] <= 13
 
     simulate(main)
 
