@@ -1,8 +1,8 @@
 """Deploys in a run of a built-in workload, and the checker of the shares that the nodes get in them.
 
 One deploy runs under the faults, and the workload's own checkers judge it. Faults may leave any load on a node, so the shares
-are measured with a second canary, after the heal, on objects of its own. What must hold there: a canary gets at most twice its share
-of new entities.
+are measured in a second deploy, after the heal, on objects of its own. What must hold there: a canary gets at most twice its share
+of new entities. In a rollback that begins balanced, no node has more than 1.5 times its share of the singletons.
 """
 
 import asyncio
@@ -12,17 +12,27 @@ from typing import Any
 
 from quorate.jepsen_like.simulation import Simulation
 from quorate.jepsen_like.verdict import Verdict, judge
-from quorate.jepsen_like.workloads.deploys import CANARY, NEW, OLD, Deploy
+from quorate.jepsen_like.workloads.deploys import CANARY, NEW, OLD, ROLL, ROLLBACK, Deploy
 from quorate.jepsen_like.workloads.rollout import Release, Rollout
 from quorate.node import Node
-from quorate.registry import Singleton
+from quorate.registry import Name, Singleton
+from quorate.registry.placement.choice import FACTOR
+from quorate.registry.placement.deploy_end import AFTER_DRAIN_S
+from quorate.registry.placement.versions import ROLLBACK_FROM
 
 WORKLOADS = ("singletons", "partitioned")
 EVERY = 4  # one of so many seeds has deploys
-ENTITIES = 60
-CANARY_LIMIT = 2.0  # times a node's share
+SINGLETONS = ENTITIES = 60
+CANARY_LIMIT, ROLLBACK_LIMIT = 2.0, 1.5  # times a node's share
+SLACK = 3  # singletons by which a balanced node may exceed its share
 WAIT_S = 30.0
+MARGIN_S = 5.0
 LOOK_S = 0.1
+RESIDENTS = [f"resident/{number}" for number in range(SINGLETONS)]
+
+
+class Resident(Singleton[None], name="resident"):
+    """A singleton that only takes its place."""
 
 
 class Visitor(Singleton[None], name="visitor"):
@@ -32,7 +42,7 @@ class Visitor(Singleton[None], name="visitor"):
         return self.node.name
 
 
-EXPORTS = (Visitor,)
+EXPORTS = (Resident, Visitor)
 
 
 def has_deploys(workload: str, seed: int) -> bool:
@@ -50,18 +60,26 @@ class Deploys:
         self._measured: list[str] = []
 
     async def measure(self) -> None:
-        """Start another canary, without faults. That needs all nodes, so it is left out if one has lost its disk for good."""
+        """Deploy once more, without faults. That needs all nodes, so it is left out if one has lost its disk for good."""
         sim = self._sim
         if len(sim.names) < 2 or not await self._all_serve():
             return
+        await sim.start(sim.names[0], self._create_residents(sim.node(sim.names[0])))
         await self.rollout.take(CANARY)
         if await self._all_serve():
             await self._measure_canary()
+        await self.rollout.take(ROLL)
+        await sim.run_for(AFTER_DRAIN_S + MARGIN_S)  # until the deploy has ended
+        if len(sim.names) > ROLLBACK_FROM and await self._all_serve() and self._is_balanced():
+            await self._measure_rollback()
 
     def verdicts(self) -> list[Verdict]:
         if not self._measured:
             return []
         return [judge("shares", self._problems, len(self._measured), "; ".join(self._measured))]
+
+    async def _create_residents(self, node: Node) -> None:
+        await asyncio.gather(*(node.singleton(Name(Resident, key), timeout_s=WAIT_S) for key in RESIDENTS))
 
     async def _measure_canary(self) -> None:
         """An old node calls the entities, because one that a new node creates must stay on the new version."""
@@ -75,6 +93,29 @@ class Deploys:
     async def _visit(self, node: Node) -> Counter[str]:
         visitors = [node.entity(Visitor, number).within(WAIT_S) for number in range(ENTITIES)]
         return Counter(await asyncio.gather(*(visitor.call(Visitor.where) for visitor in visitors)))
+
+    async def _measure_rollback(self) -> None:
+        """While one node is away, the others have its share too."""
+        nodes, peak = len(self._sim.names), 0
+        rolling = asyncio.create_task(self.rollout.take(ROLLBACK), name="rollback")
+        while not rolling.done():
+            peak = max(peak, self._fullest())
+            await self._sim.run_for(LOOK_S)
+        await rolling
+        limit = max(ROLLBACK_LIMIT * SINGLETONS / nodes, SINGLETONS / (nodes - 1) + SLACK)
+        self._note(f"in the rollback, the fullest node had {peak} of {SINGLETONS} singletons", peak, limit)
+
+    def _is_balanced(self) -> bool:
+        return self._fullest() <= FACTOR * SINGLETONS / len(self._sim.names)
+
+    def _fullest(self) -> int:
+        """Return the most residents that a node has, by its own account."""
+        return max(map(self._load, filter(self._sim.ready, self._sim.names)), default=0)
+
+    def _load(self, name: str) -> int:
+        node = self._sim.node(name)
+        statuses = map(node.singletons.status_of, RESIDENTS)
+        return sum(status is not None and status.owner == node.name for status in statuses)
 
     def _note(self, text: str, load: int, limit: float) -> None:
         self._measured.append(text)

@@ -16,17 +16,18 @@ def test_a_quarter_of_the_seeds_of_two_workloads_have_deploys() -> None:
 
 
 @pytest.mark.long
-def test_a_canary_keeps_to_its_share() -> None:
+def test_a_canary_and_a_rollback_keep_to_their_shares() -> None:
     record = run(SPEC)
     assert record.outcome == "valid", [str(verdict) for verdict in record.verdicts if not verdict]
-    assert [verdict.checked for verdict in record.verdicts if verdict.checker == "shares"] == [1]
+    assert [verdict.checked for verdict in record.verdicts if verdict.checker == "shares"] == [2]
 
 
 @pytest.mark.long
 def test_a_placement_that_gives_everything_to_the_newest_nodes_is_found(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(Versions, "allowed", lambda self, *_: self.newest)
+    monkeypatch.setattr(Versions, "allowed", lambda self, *_, **__: self.newest)
     (shares,) = [verdict for verdict in run(SPEC).verdicts if verdict.checker == "shares"]
-    (canary,) = shares.problems
+    canary, rollback = shares.problems
     assert "had 60 of 60 entities, but the limit is 40" in canary
+    assert "had 60 of 60 singletons, but the limit is 33" in rollback
