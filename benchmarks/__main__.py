@@ -174,7 +174,8 @@ def _publish(wanted: Sequence[str]) -> None:
     """A run of all rows keeps no earlier figure, not even of a row that fails."""
     rows, conditions = evidence.published(chosen(wanted or evidence.ROWS)), report.conditions()
     record = evidence.Record.read() if wanted else evidence.Record(conditions)
-    record.resume(conditions)
+    if not all(row.is_simulated for row in rows):
+        record.resume(conditions)
     results, failed = _run_until_signal(rows, Size(), None)
     if results:
         record.add(results)

@@ -13,6 +13,7 @@ from typing import NamedTuple, Self
 from . import chart
 from .harness import Result, Row
 from .report import peer, rounded, with_range
+from .rows.mistakes import MISTAKES
 from .rows.placement import FORWARD
 from .site import HERE
 
@@ -93,6 +94,14 @@ LINES = (
         "A rollback of five nodes with 3,000 singletons: the fullest node, over its share",
     ),
     Line("canary", "simulated", "A canary beside four nodes: its entities, over its share"),
+    Line("calling-canary", "simulated", "The same if the canary makes calls too, after one round"),
+    Line("calling-canary", "simulated", "The same after three rounds", figure=1),
+    Line("deaths", "simulated", "Nodes that one singleton kills in 90 s"),
+    *(
+        Line("deploy-mistakes", "simulated", f"Seeds, of 20, whose rehearsal finds {what}", index)
+        for index, what in enumerate(MISTAKES.values())
+    ),
+    Line("deploy-mistakes", "simulated", "False alarms, in 80 rehearsals without a mistake", len(MISTAKES)),
     *(
         Line("balance-100", "simulated", f"100 singletons, {what}", index)
         for index, what in enumerate(FORWARD)

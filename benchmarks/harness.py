@@ -50,7 +50,10 @@ class Figure:
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """`method` is printed by `--list` and on the evidence page. A slow row has its own number of `rounds`, and no warm-up."""
+    """`method` is printed by `--list` and on the evidence page. A slow row has its own number of `rounds`, and no warm-up.
+
+    The figures of a row that `is_simulated` depend on no machine, and on no installed peer.
+    """
 
     name: str
     figures: Sequence[Figure]
@@ -59,6 +62,7 @@ class Row:
     peers: Mapping[str, Setup] = field(default_factory=dict)
     rounds: int | None = None
     limit_s: float = 900.0
+    is_simulated: bool = False
 
 
 @dataclass(frozen=True, slots=True)

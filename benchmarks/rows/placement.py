@@ -2,22 +2,28 @@
 
 import asyncio
 import logging
+import platform
+import random
 from collections import Counter
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import ClassVar
 
 import quorate
-from benchmarks.harness import Figure, Round, Row, Target
+from benchmarks.harness import Figure, Round, Row, Setup, Target
 from benchmarks.peers import release
+from benchmarks.rows.deaths import count_kills
+from benchmarks.rows.mistakes import MISTAKES, rehearse_mistakes
 from benchmarks.site import Site
 from benchmarks.worker import Host
 from quorate.jepsen_like import Simulation, simulate
 
 RELEASE = "7c7612ce"
 ENTITIES = 300
+ROUNDS = 3  # of calls to each entity, beside a canary
+SEEDS = 20
 CALM_S = 7.0  # without a start, after which balancing is over
 FIRST, SECOND = [f"a{number}" for number in range(5)], [f"b{number}" for number in range(5)]
 
@@ -137,38 +143,58 @@ async def _forward(count: int) -> list[float]:
     ]
 
 
-async def _canary(count: int) -> list[float]:
-    async def use(node: quorate.Node) -> list[str]:
-        return list(await asyncio.gather(*(node.entity(Cart, key).call(Cart.add) for key in range(count))))
-
+async def _canary(count: int, callers: Sequence[str]) -> list[float]:
+    """Returns the canary's load over its share, after the first round of calls and after the last."""
     *old, canary = FIRST
+    draw = random.Random(1)
+
+    async def add(node: quorate.Node, key: int) -> str:
+        return await node.entity(Cart, key).call(Cart.add)
+
+    async def use(names: Sequence[str]) -> list[str]:
+        calls = [(draw.choice(names), key) for key in range(count)]
+        return list(await asyncio.gather(*(sim.start(name, add(sim.node(name), key)) for name, key in calls)))
+
     async with Simulation(seed=1, nodes=FIRST, store="sql", exports=[Cart], start=False) as sim:
         await _boot(sim, old, "1")
-        await sim.start(old[0], use(sim.node(old[0])))
+        await use(old[:1])
         await _boot(sim, [canary], "2")
-        nodes: list[str] = []
-        for _ in range(3):
+        loads = []
+        for _ in range(ROUNDS):
             await sim.run_for(40)
-            nodes = await sim.start(old[0], use(sim.node(old[0])))
-        return [nodes.count(sim.node(canary).name) * len(FIRST) / count]
+            loads.append((await use(callers)).count(sim.node(canary).name) * len(FIRST) / count)
+        return [loads[0], loads[-1]]
 
 
-SCENES = {"rollback": _rollback, "canary": _canary, "forward": _forward}
+SCENES: dict[str, Callable[[int], list[float]]] = {
+    "rollback": lambda count: simulate(partial(_rollback, count)),
+    "canary": lambda count: simulate(partial(_canary, count, FIRST[:1]))[1:],
+    "calling canary": lambda count: simulate(partial(_canary, count, FIRST)),
+    "forward": lambda count: simulate(partial(_forward, count)),
+    "deaths": lambda seconds: [count_kills(seconds=seconds)],
+    "mistakes": rehearse_mistakes,
+}
 
 
 async def play(host: Host, scene: str, count: int) -> list[float]:
     logging.disable(logging.CRITICAL)
-    return await asyncio.to_thread(simulate, partial(SCENES[scene], count))  # it has a loop of its own
+    return await asyncio.to_thread(SCENES[scene], count)  # a simulation has a loop of its own
 
 
-def _row(name: str, figures: Sequence[Figure], method: str, scene: str, count: int) -> Row:
+def _setup(scene: str, count: int) -> Setup:
     async def setup(site: Site) -> Round:
         worker = await site.worker()
         return lambda: worker.run(play, scene, site.size.of(count))
 
-    return Row(name, figures, f"{method} Simulated, one seed.", setup, release.of(RELEASE, setup), rounds=1)
+    return setup
 
 
+def _row(name: str, figures: Sequence[Figure], method: str, scene: str, count: int) -> Row:
+    setup, method = _setup(scene, count), f"{method} {SIMULATED}, one seed."
+    return Row(name, figures, method, setup, release.of(RELEASE, setup), rounds=1, is_simulated=True)
+
+
+SIMULATED = f"Simulated on Python {platform.python_version()}"  # because a seed depends on it
 CHANGES = (
     "from 3 to 10 nodes, together",
     "back to 3, together",
@@ -207,6 +233,39 @@ def rows() -> list[Row]:
             f"One node of a higher version joins four. An older node calls {ENTITIES} entities, which have been idle three times since.",
             "canary",
             ENTITIES,
+        ),
+        _row(
+            "calling-canary",
+            [
+                Figure("The canary's entities, over its share, after one round", ""),
+                Figure("The same after three rounds", "", Target(most=2, absolute=True)),
+            ],
+            "As `canary`, but each call comes from any of the five nodes, as behind a load balancer. "
+            "A round calls each entity once, after all have been idle.",
+            "calling canary",
+            ENTITIES,
+        ),
+        _row(
+            "deaths",
+            [Figure("Nodes that one singleton kills in 90 s", "", Target(most=7, absolute=True))],
+            "Each start of one singleton ends its process. There are four nodes, and a dead one restarts after 5 s.",
+            "deaths",
+            90,
+        ),
+        Row(
+            "deploy-mistakes",
+            [
+                *(
+                    Figure(f"Seeds that find {what}", "", Target(least=10, absolute=True))
+                    for what in MISTAKES.values()
+                ),
+                Figure("False alarms", "", Target(most=0, absolute=True)),
+            ],
+            "`sim_test(upgrade_to=...)` on three nodes with Raft, for each application of `tests/planted/deploys`. "
+            f"A false alarm is a seed that fails the corrected application. {SIMULATED}, seeds 1 to {SEEDS}.",
+            _setup("mistakes", SEEDS),
+            rounds=1,
+            is_simulated=True,
         ),
         *(
             _row(

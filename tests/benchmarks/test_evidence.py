@@ -6,6 +6,7 @@ from xml.etree import ElementTree
 
 import pytest
 
+from benchmarks import __main__ as command
 from benchmarks.__main__ import chosen
 from benchmarks.evidence import (
     CHART,
@@ -91,6 +92,24 @@ def test_rows_are_merged_only_on_the_same_machine_and_record_the_higher_load():
     assert record.conditions == more
     with pytest.raises(SystemExit, match="measured with 2 cores"):
         record.resume(more.replace("2 cores", "8 cores"))
+
+
+def test_only_simulated_rows_are_merged_on_another_machine_and_keep_the_recorded_one(monkeypatch):
+    record = Record(CONDITIONS)
+
+    async def run(rows, size, against):
+        return [Result(row, one, {OURS: [6]}, None) for row in rows for one in row.figures], []
+
+    monkeypatch.setattr(Record, "read", lambda: record)
+    monkeypatch.setattr(Record, "write", lambda self: None)
+    monkeypatch.setattr(command.report, "conditions", lambda: CONDITIONS.replace("2 cores", "8 cores"))
+    monkeypatch.setattr(command, "run", run)
+
+    command.main(["deaths"], publish=True)
+
+    assert record.conditions == CONDITIONS and record.lines["deaths"][0].ours == "6"
+    with pytest.raises(SystemExit, match="measured with 2 cores"):
+        command.main(["deaths", "lock"], publish=True)
 
 
 def test_a_row_that_the_page_lacks_is_refused():
