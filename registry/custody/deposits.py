@@ -1,4 +1,5 @@
 """The parked states that nodes without a disk have left in the store, because no owner could merge them before they stopped.
+A node with a disk leaves the large states of partitions there too.
 
 The node of each later owner parks a copy, and offers it like its own. The shard's history still says whether a state was taken in,
 so each counts once, however many copies there are. Releases before 0.6.0 do not read these records.

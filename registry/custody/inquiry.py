@@ -67,7 +67,7 @@ class Inquiry:
         return problem is not None and problem.refused
 
     async def _ask(self, missing: Missing) -> ParkedStateOffer | None:
-        """Return what an earlier owner left on its node; None if that is nothing, or if the node is dead.
+        """Return what an earlier owner left on its node, or in the store; None if that is nothing, or if the node is dead.
 
         A node that can be reached replies even if it has lost its session. Raises `TimeoutError` if the node is
         alive and does not reply.
@@ -82,9 +82,11 @@ class Inquiry:
         while (
             left_s := max(began, self._keeper.bulk.progress_at(node)) + site.config.ask_s - site.now()
         ) > 0:
-            if not lease.valid() or histories.outlook(lease.name, missing) is not Outlook.ON_NODE:
+            is_deposited = missing.fence in self._keeper.deposits.fences(lease.name)
+            can_come = is_deposited or histories.outlook(lease.name, missing) is Outlook.ON_NODE
+            if not (lease.valid() and can_come):
                 return None
-            there = site.pid if node == site.pid.node else site.directory.hosts.get(node)
+            there = site.pid if is_deposited or node == site.pid.node else site.directory.hosts.get(node)
             reachable = there is not None and site.transport.reachable(there)
             if there is not None and reachable:
                 site.send(there, lease.name, ParkedStateRequest(site.pid, missing.fence))

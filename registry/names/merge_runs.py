@@ -4,10 +4,11 @@ A stranger's write and a helper's read that the merge needs look alike. The firs
 
     a run                                  the next run
     returns, with its hold in force        none, and nothing is lost
-    returns, after its hold gave way       holds for longer than this run took. If it gives way too, the log warns of a loss
+    returns, after its hold gave way       holds for almost as long as a call may take. If it gives way too, the log warns of a loss
     raises, after answers were withheld    holds nothing, because the waiting may be the cause
 
-The hold of a strict merge never gives way. The hold of the last run stays until `on_lost` has finished.
+The hold of a strict merge never gives way. The hold of the last run stays until `on_lost` has finished, and so have the other merges
+of the process, after which it may exit.
 """
 
 from collections.abc import Awaitable, Callable
@@ -27,9 +28,8 @@ from .registration import RegistrationRequest
 # Shares of `call_timeout_s`
 SETTLING = 0.2  # for which the loser's reentrant calls and deferred replies may delay a run
 PATIENCE = 0.5  # for which the first run lets an answer wait
-HELPER_PATIENCE = 0.9  # the limit of that for a merge that does not call the loser itself
+LAST_PATIENCE = 0.9  # likewise for its repeat. A helper's call must not time out
 
-MARGIN = 1.5  # the repeat lets an answer wait so many times as long as the first run took
 _NO_WINNER = (NoProcess, NodeDown, CallTimeout, CalleeExited, Busy)  # errors after which a merge is repeated
 
 
@@ -46,35 +46,33 @@ class MergeRuns:
         self._is_repeat = False  # a run has returned
         self._at_risk = True  # the loser may have acknowledged something that no run has seen
         self._failed = False  # the merge has raised for good, and that is logged
+        self._has_ended = False
 
     async def run(self, asked: RegistrationRequest) -> bool:
         """Run the merge once. Returns False if it has to be repeated."""
-        screen, clock, merge = self._screen, self._node.kernel.clock, asked.merge
+        screen, merge = self._screen, asked.merge
         await screen.pass_mailbox()
         await screen.finish_calls(SETTLING * self._timeout_s)
         if merge is None or not screen.is_alive():
             return True
         self._hold = hold = screen.hold(self._key, inf if asked.strict_merge else self._patience_s)
-        began_at, own_calls = clock.monotonic(), screen.own_calls
         try:
             await screen.as_own(lambda: merge(screen.own_ref()))
         except Exception as error:  # noqa: BLE001 -- whatever the user's function raises
             is_last = self._raised(asked, hold, error)
         else:
-            is_last = self._returned(hold, clock.monotonic() - began_at, screen.own_calls > own_calls)
+            is_last = self._returned(hold)
         if not is_last:
             screen.end(hold)
         return is_last
 
-    def _returned(self, hold: Hold, took_s: float, has_called_loser: bool) -> bool:
+    def _returned(self, hold: Hold) -> bool:
         self._at_risk = hold.gave_way
         # An earlier caller may have come by name. It gets its answer, and the repeat passes its change on.
         if self._is_repeat or not self._screen.is_alive() or not (hold.gave_way or hold.owes_earlier):
             return True
         self._is_repeat = self._at_risk = True
-        self._patience_s = max(PATIENCE * self._timeout_s, MARGIN * took_s)
-        if not has_called_loser:  # it probably reads through a helper, whose call must not time out
-            self._patience_s = min(self._patience_s, HELPER_PATIENCE * self._timeout_s)
+        self._patience_s = LAST_PATIENCE * self._timeout_s
         return False
 
     def _raised(self, asked: RegistrationRequest, hold: Hold, error: Exception) -> bool:
@@ -112,10 +110,18 @@ class MergeRuns:
         if (rest := report(self._with_own_calls(asked))) is not None:
             await rest
         await screen.pass_mailbox()  # it may exit when it hears of its loss
+        self._count_end()
+        await screen.all_merged.wait()
         if hold is not None and hold.gave_way and not self._at_risk and not screen.is_alive():
             self._warn(asked, released=True)
 
+    def _count_end(self) -> None:
+        if not self._has_ended:
+            self._has_ended = True
+            self._screen.merge_ended()
+
     def close(self) -> None:
+        self._count_end()
         if self._hold is not None:
             self._screen.end(self._hold)
 

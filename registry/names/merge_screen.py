@@ -68,7 +68,8 @@ class MergeScreen:
         pid = cell.pid
         self.merges = 0  # that use it
         self.withheld = 0  # answers so far
-        self.own_calls = 0  # those of its merges, so far
+        self.all_merged = asyncio.Event()
+        self._unmerged = 0  # of its `merges`, those that have not applied `on_lost` yet
         self._cell = cell
         self._server = cell if isinstance(cell, ServerCell) else None
         self._kernel = cell.kernel
@@ -88,6 +89,16 @@ class MergeScreen:
             self._server.drop_control()
 
     # For the merge
+
+    def merge_begins(self) -> None:
+        self.merges += 1
+        self._unmerged += 1
+        self.all_merged.clear()
+
+    def merge_ended(self) -> None:
+        self._unmerged -= 1
+        if not self._unmerged:
+            self.all_merged.set()
 
     def is_alive(self) -> bool:
         return self._cell.state == ALIVE
@@ -153,9 +164,8 @@ class MergeScreen:
 
     def begins(self, request: Request) -> None:
         key = self._by_name.pop(request, None)
-        if request.caller is not None and self._is_own(request):
-            self.own_calls += 1
-        elif self._holds and (key is None or any(hold.key == key for hold in self._holds)):
+        is_for_other_name = key is not None and all(hold.key != key for hold in self._holds)
+        if self._holds and not (is_for_other_name or self._is_own(request)):
             self._screen(request)
 
     def give(self, caller: ScreenedCaller, answer: Answer) -> None:

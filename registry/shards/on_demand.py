@@ -12,7 +12,7 @@ from functools import partial
 from itertools import islice
 from math import inf
 
-from quorate.core import CalleeExited, EncodeError, NotCallable, QuorateError, Timer, TooLarge
+from quorate.core import CalleeExited, EncodeError, NotCallable, QuorateError, Timer, TooLarge, sleep
 from quorate.core.goals import reachable
 from quorate.core.processes.refusals import NO_ENTITY
 from quorate.registry.due.waker import Wake
@@ -30,6 +30,7 @@ from .activation import Activation, Handed, HandOverTooSlow
 from .by_key import StatesByKey
 from .fences import Fences
 from .holdings import has_ties
+from .lease import RETRY_S
 from .lifecycle import DELETED, Event, Stage
 from .message import Message
 from .shard import SAVED, Keys, Shard
@@ -337,8 +338,8 @@ class OnDemand(Keys):
             return
         entity.step(Event.HANDED)
         try:
-            saving = None if entity.stage in DELETED else shard.states.put_away(entity, handed)
-            why = None if saving is None else await saving
+            while (why := await self._save(entity, handed)) is not None and self._may_wait(entity):
+                await sleep(shard.site.clock, RETRY_S)
         except (EncodeError, TooLarge) as error:
             await self._keep_unsavable(entity, handed, error)
             return
@@ -348,6 +349,19 @@ class OnDemand(Keys):
             self._sleep_unsaved(entity, why)
         else:
             await self._go_on(entity, handed, why)
+
+    async def _save(self, entity: Activation, handed: Handed) -> object:
+        """Returns why the store has not taken the state, or None."""
+        saving = None if entity.stage in DELETED else self.shard.states.put_away(entity, handed)
+        return None if saving is None else await saving
+
+    def _may_wait(self, entity: Activation) -> bool:
+        """One with ties cannot go on, so its save is repeated until a next start or a move needs the state."""
+        shard = self.shard
+        is_needed = (
+            entity.key in shard.waiting or any(entity.unbegun()) or not shard.is_open or shard.quiescing
+        )
+        return _has_ties(entity) and bool(shard.lease.valid()) and not is_needed
 
     async def _keep_unsavable(self, entity: Activation, handed: Handed, error: Exception) -> None:
         shard = self.shard

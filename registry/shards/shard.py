@@ -1012,6 +1012,10 @@ class Shard:
                 self._changed()
             if not (is_carried or stays):
                 raise
+            if is_carried and not stays:
+                one.log.warning(
+                    "%s stops with a state that is kept for its next start, but is not saved: %s", one, error
+                )
             if not is_carried:  # only this instance can take it
                 one.take_over(handed.state)
                 return None

@@ -5,7 +5,9 @@ from unittest.mock import patch
 
 import pytest
 
+import quorate
 from quorate.consensus import NoQuorum
+from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.custody.tenure import Tenure
 from quorate.registry.records.keys import PIECES
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
@@ -253,12 +255,19 @@ class StartsOnceAndTerminates(StartsOnlyOnce, Terminates):
     pass
 
 
+@pytest.mark.parametrize("is_killed", [False, True])
 @on_stage(StartsOnceAndTerminates, idle_after_s=15)
-async def test_an_idle_entity_whose_save_fails_takes_nothing_over_twice(stage):
+async def test_an_idle_entity_whose_save_fails_is_saved_later_and_takes_nothing_over_twice(stage, is_killed):
     only(stage, key := "entity/StartsOnceAndTerminates")
     await stage.tell("note", "a")
     with patch.object(StatesByKey, "_save", side_effect=NoQuorum("no reply")) as save:
         await stage.until(lambda: save.called)
+        if not is_killed:
+            assert await words(stage) == {key: ["a"]}
+    if is_killed:
+        await stage.sim.run_for(5)
+        stage.sim.kill(FIRST)
+        await stage.sim.run_for(10)
     assert await words(stage) == {key: ["a"]}
 
 
@@ -290,3 +299,27 @@ async def test_a_state_close_to_its_limit_gets_advice_once(stage, caplog):
     advised = [one for one in caplog.records if "cannot be saved above" in one.getMessage()]
     assert sorted(one.quorate_name for one in advised) == sorted(one.key for one in stage.subjects)
     assert all(one.getMessage().endswith("[advice]") for one in advised)
+
+
+@pytest.mark.long
+def test_a_state_that_is_too_large_survives_a_close_of_a_node_with_a_disk():
+    class Blob(quorate.Singleton[bytes], name="blob"):
+        def take_over(self, state):
+            self.data = state or b""
+
+        def hand_over(self):
+            return self.data
+
+        def grow(self, size):
+            self.data += bytes(size)
+            return len(self.data), self.pid.node
+
+    async def main():
+        async with Simulation(seed=1, nodes=3, exports=[Blob]) as sim:
+            await sim.node("n1").ready()
+            size, owner = await sim.node("n1").entity(Blob, "a").call(Blob.grow, len(TOO_MUCH))
+            other = next(name for name in sim.names if name != sim.short(owner))
+            await sim.stop(sim.short(owner), drain_s=None)
+            assert (await sim.node(other).entity(Blob, "a").within(30).call(Blob.grow, 0))[0] == size
+
+    simulate(main)

@@ -51,7 +51,7 @@ TAKEN_BACK = "it takes its state back"
 LAST_SAVE = "`terminate` saves a checkpoint"
 NO_SAVE = "a checkpoint is refused, because its memory does not count"
 NOT_TAKEN = "the store does not take the state"
-WITH_A_TIMER = f"{NOT_TAKEN}, and the object has a timer"
+WITH_A_TIMER = f"{NOT_TAKEN}, and the object has a timer and a message"
 TASKS = {
     "_retire": "the deletion ends",
     "_end_retired": "the node stops the retired object",
@@ -237,7 +237,8 @@ class Idle(OnDemand):
 class Home(Shard):
     """A `Shard` with one activation. It is also its own lease, site, kernel, pacer and `States`."""
 
-    name, fence, now_s, clock, waiting, keys = KEY, FENCE, 0.0, None, {}, Keys(None)
+    name, fence, now_s, clock, keys = KEY, FENCE, 0.0, None, Keys(None)
+    waiting = property(lambda self: {KEY: ()} if self.trouble == WITH_A_TIMER else {})
     is_open = over = was_durable = _quiescing = _jobs_held = _may_stay = False
     _change = _on_end = _waker = None
     lease = site = kernel = pacer = states = reports = property(lambda self: self)

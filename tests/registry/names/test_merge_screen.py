@@ -190,15 +190,15 @@ class Conflict:
 
 @pytest.mark.parametrize("short", ["n1", "n2", "n3"])
 @pytest.mark.parametrize(
-    ("merge", "runs"),
-    [(taking(0.3), 1), (closing(1.5), 1), (taking(4), 2), (taking(12), 2)],
+    ("merge", "strict", "runs"),
+    [(taking(0.3), False, 1), (closing(1.5), False, 1), (taking(4), False, 2), (taking(12), True, 1)],
     ids=["fast", "closing", "slow", "slower than a call"],
 )
 @with_carts
 async def test_the_winner_gets_all_that_was_acknowledged_through_a_kept_ref(
-    sim: Simulation, short: str, merge: Merge, runs: int, caplog: pytest.LogCaptureFixture
+    sim: Simulation, short: str, merge: Merge, strict: bool, runs: int, caplog: pytest.LogCaptureFixture
 ) -> None:
-    conflict = await Conflict(sim).prepare(merge)
+    conflict = await Conflict(sim).prepare(merge, strict_merge=strict)
     await conflict.begin()
     acknowledged = await conflict.write(short)
     assert {"old", *acknowledged} <= set(await conflict.result())
@@ -481,15 +481,49 @@ async def test_a_loser_answers_calls_by_its_other_name(sim: Simulation, short: s
 async def test_the_merges_of_one_process_do_not_disturb_each_other(
     sim: Simulation, caplog: pytest.LogCaptureFixture
 ) -> None:
-    conflict = await Conflict(sim).prepare(taking(1))
+    conflict = await Conflict(sim).prepare(taking(1), strict_merge=True)  # together, they take 4 s
     for short, ref in (("n1", conflict.winner), ("n2", conflict.loser)):
         names = [(f"name {number}", ref) for number in range(350)]
-        await sim.start(
-            short, sim.node(short).registry.register_many(names, scope="available", merge=merge_numbers)
-        )
+        register = sim.node(short).registry.register_many
+        await sim.start(short, register(names, scope="available", merge=merge_numbers, strict_merge=True))
     await conflict.begin()
     acknowledged = await conflict.write("n2")
     assert set(acknowledged) <= set(await conflict.result()) and not losses(caplog)
+
+
+@with_carts
+async def test_a_helpers_call_does_not_time_out_beside_other_work_of_the_merge(sim: Simulation) -> None:
+    async def merge(loser: Ref[Cart], winner: Ref[Cart]) -> None:
+        await loser.call(Cart.read)
+        helper = Ref[Cart](sim.node("n2").kernel, mover.pid)
+        helper.cast(Cart.move, loser, winner)
+        await helper.within(20).call(Cart.place)
+        await asyncio.sleep(1)
+
+    mover = await sim.start("n3", sim.node("n3").start(Cart))
+    conflict = await Conflict(sim).prepare(merge)
+    await conflict.begin()
+    assert await conflict.result() == ["old"]
+    await sim.run_for(10)
+    assert alive(sim, mover) and not alive(sim, conflict.loser)
+
+
+@with_carts
+async def test_answers_wait_while_the_merge_of_another_name_is_repeated(sim: Simulation) -> None:
+    errors = [CallTimeout("the winner is slow")]
+
+    async def merge_nothing(loser: Ref[Cart], winner: Ref[Cart]) -> None:
+        await asyncio.sleep(0.6)
+        if errors:
+            raise errors.pop()
+
+    conflict = await Conflict(sim).prepare(taking(0.3), strict_merge=True)
+    for short, ref in (("n1", conflict.winner), ("n2", conflict.loser)):
+        registry = sim.node(short).registry
+        await sim.start(short, registry.register(OTHER, ref, merge=merge_nothing, strict_merge=True))
+    await conflict.begin()
+    acknowledged = await conflict.write("n2")
+    assert set(acknowledged) <= set(await conflict.result()) and not errors
 
 
 async def merge_numbers(loser: Ref[Cart], winner: Ref[Cart]) -> None:
