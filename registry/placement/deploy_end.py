@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 
 from quorate.registry.records.members import EndedDeploy, Member
 
-from .versions import is_retreat, version_order
+from .versions import ROLLBACK_FROM, is_retreat, version_order
 
 AFTER_DRAIN_S = 60.0
 ALONE_S = 600.0  # longer than supervisors usually delay a restart
@@ -71,13 +71,16 @@ class _Deploy:
         self._peers = 0  # that do not drain
         self._most_peers = 0
         self._smaller_since: float | None = None  # alone, and with fewer than the most peers
+        self._draining: list[str] = []  # peers
         self._retreats = False
+        self._lone_since: float | None = None  # it retreats, but by too few nodes for a rollback
+        self._lone_drain = ""
 
     def summary(self) -> EndedDeploy:
         """Without older nodes it is constant, so that a change of the members does not make all nodes write their records."""
         if not self._has_older:
             return EndedDeploy(self._kind)
-        return EndedDeploy(self._kind, self._most_peers, self._retreats)
+        return EndedDeploy(self._kind, self._most_peers, self._retreats, self._lone_drain)
 
     def note(self, peers: Sequence[Member], older: Sequence[Member]) -> None:
         self._has_older = bool(older)
@@ -90,11 +93,15 @@ class _Deploy:
             self._learn_from(peers)
         self._peers = sum(not one.draining for one in peers)
         self._most_peers = max(self._most_peers, self._peers)
+        self._draining = [one.node for one in peers if one.draining]
+        if self._lone_drain not in self._draining:
+            self._lone_drain = ""
+        others = [one for one in peers if one.node != self._lone_drain]
         self._retreats = (
             self.has_ended
             and self._has_older
             and self._peers < self._most_peers
-            and is_retreat(peers, older, was_retreat=self._retreats)
+            and is_retreat(others, older, was_retreat=self._retreats)
         )
 
     def _learn_from(self, peers: Sequence[Member]) -> None:
@@ -103,8 +110,10 @@ class _Deploy:
                 self.has_ended = True
                 self._most_peers = max(self._most_peers, ended.nodes)
                 self._retreats = self._retreats or ended.retreats
+                self._lone_drain = self._lone_drain or ended.lone_drain
 
     def look(self, now: float, *, is_listed: bool, is_first: bool) -> None:
+        self._forget_lone_drain(now)
         if self._has_older or not is_listed:
             self._alone_since = self._smaller_since = None
             return
@@ -114,6 +123,16 @@ class _Deploy:
         if (is_first and not self._saw_older) or now - self._alone_since >= wait_s:
             self.has_ended = True
         self._accept_size(now)
+
+    def _forget_lone_drain(self, now: float) -> None:
+        """If no other peer leaves soon after a drain, that was maintenance, and a later crash is no rollback."""
+        if not self._retreats or self._most_peers - self._peers >= ROLLBACK_FROM:
+            self._lone_since = None
+        elif self._lone_since is None:
+            self._lone_since = now
+        elif now - self._lone_since >= AFTER_DRAIN_S:
+            self._retreats = False
+            self._lone_drain = min(self._draining, default="")
 
     def _accept_size(self, now: float) -> None:
         """If no older nodes follow those that have left, the cluster was only made smaller."""

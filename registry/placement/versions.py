@@ -6,7 +6,8 @@ cluster, and a rollback would end on one node. So a singleton goes to the newest
 * An older version has run it last, or has created it. Then that version and all later ones may get it. If the records do not say
   which version that was, as after the death of its node, it counts as the newest.
 * The deploy is being rolled back. That is so if it had ended (`deploy_end.py`), the newest version has lost `ROLLBACK_FROM` of its
-  nodes, and the last node to drain had that version. Even then, a singleton that a newest node creates starts on one.
+  nodes, and the last node to drain had that version. A single drain is forgotten after a minute. Even in a rollback, a singleton
+  that a newest node creates starts on one.
 
 Neither applies to a class whose state has different forms on the nodes (`Member.state_forms`), or if a node does not state them.
 """
@@ -74,8 +75,11 @@ class Versions:
             older = [one for one in hosts if self.is_older(one.labels.version)]
             ended = [deploy for one in newest if (deploy := one.ended_deploy(kind)) is not None]
             lost = max((one.nodes for one in ended), default=0) - sum(not one.draining for one in newest)
+            lone_drains = {one.lone_drain for one in ended}
             self._rollbacks[kind] = lost >= ROLLBACK_FROM and is_retreat(
-                newest, older, was_retreat=any(one.retreats for one in ended)
+                [one for one in newest if one.node not in lone_drains],
+                older,
+                was_retreat=any(one.retreats for one in ended),
             )
         return self._rollbacks[kind]
 

@@ -82,7 +82,8 @@ class EndedDeploy(NamedTuple):
 
     kind: str
     nodes: int = 0  # the most that this version has had
-    retreats: bool = False  # the last node to drain had this version
+    retreats: bool = False  # the last node to drain had this version, and that was not maintenance
+    lone_drain: str = ""  # a node of this version that still drains for maintenance
 
 
 @dataclass(frozen=True, slots=True)
@@ -264,6 +265,8 @@ def _ended_deploys(stored: object) -> frozenset[EndedDeploy]:
     found = set()
     for one in stored if isinstance(stored, list) else ():
         match one:
+            case [str(kind), int(nodes), bool(retreats), str(lone_drain), *_]:
+                found.add(EndedDeploy(kind, nodes, retreats, lone_drain))
             case [str(kind), int(nodes), bool(retreats), *_]:
                 found.add(EndedDeploy(kind, nodes, retreats))
     return frozenset(found)

@@ -101,3 +101,26 @@ def test_the_drain_of_an_older_node_ends_a_rollback():
             assert set((await places(sim, "n4", Cart, KEYS)).values()) == {"n3"}
 
     simulate(main)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("keeps_running", "wait_s", "nodes"),
+    [(False, 5, {"n3", "n4"}), (False, AFTER_DRAIN_S + 5, {"n3"}), (True, AFTER_DRAIN_S + 5, {"n3"})],
+)
+def test_one_drain_and_a_crash_are_a_rollback_only_within_a_minute(keeps_running, wait_s, nodes):
+    async def main():
+        async with cluster(5, Room) as sim:
+            await boot(sim, "n1", "n2", "n3", version="2")
+            await places(sim, "n3", Room, KEYS)
+            await boot(sim, "n4", version="1")
+            if keeps_running:
+                sim.node("n1").singletons.draining = True
+            else:
+                await sim.stop("n1")
+            await sim.run_for(wait_s)
+            sim.crash("n2")
+            await sim.run_for(20)
+            assert set((await places(sim, "n3", Room, KEYS)).values()) == nodes
+
+    simulate(main)

@@ -21,7 +21,7 @@ def test_the_checked_in_records_are_read():
     assert [decode_spec(CODEC, one).version for one in (created, released)] == ["1.2", "1.2"]
     assert not decode_spec(CODEC, created).is_placed and decode_spec(CODEC, released).released == b""
     found = decode_member(CODEC, member)
-    assert (found.state_forms, found.ended_deploys) == ({("cart", "model 1")}, {("cart", 5, True)})
+    assert (found.state_forms, found.ended_deploys) == ({("cart", "model 1")}, {("cart", 5, True, "")})
     assert (found.max_singletons, found.immovable) == (3, {"cart"})
 
 
