@@ -26,7 +26,7 @@ from quorate.registry.routing.transport import SingletonTransport
 from .choice import PlacementInput
 from .exclusions import Exclusions, while_held_back
 from .placement import Assign, Planner
-from .versions import version_order
+from .versions import have_one_form, version_order
 
 log = logging.getLogger("quorate.registry")
 
@@ -215,6 +215,9 @@ class Controller:
         is_limited = asker.max_singletons is not None and not is_partition(name)
         if is_limited or owner.cordoned or want.apart is not None or want.kind in asker.immovable:
             return None
+        suitable = [one for one in self._directory.members.values() if one.suits(want.kind)]
+        if not have_one_form(want.kind, suitable):
+            return None  # it might never be able to return
         is_newer = version_order(asker.labels.version) > version_order(owner.labels.version)
         return asker.node if is_newer else None
 

@@ -3,24 +3,17 @@
 A node lists the keys that fail on it. Another node answers which of those keys it has started since.
 If that node has an older version, this one is not ready, so that the deploy stops. The silence of a node proves nothing.
 
-The failure may have been brief, but nothing is balanced while versions differ. So a node that is not ready asks for one shard of
-an older node whenever it may be tried again (`placement/controller.py`).
+Nothing is balanced while versions differ, so nothing would confirm the failure later. A node that is not ready therefore asks for
+the shard that has failed, whenever it may be tried again (`placement/controller.py`). It need not get it.
 """
 
 import logging
 from collections.abc import Sequence
 
 from quorate.registry.placement.versions import have_one_form, version_order
-from quorate.registry.records.keys import (
-    PARTITIONS,
-    PartitionName,
-    decode_name,
-    encode_name,
-    is_partition,
-    partition_named,
-)
+from quorate.registry.records.keys import entities_partition, singletons_partition
 from quorate.registry.records.members import Member
-from quorate.registry.shards.fitness import Regression
+from quorate.registry.shards.fitness import fingerprint
 from quorate.registry.shards.site import Site
 
 log = logging.getLogger("quorate.registry")
@@ -42,8 +35,7 @@ def compare(site: Site) -> None:
         _compare_class(site, me, kind)
     for name in fitness.failing_singletons():
         _compare_singleton(site, me, name)
-    for kind in fitness.regressions.keys() - fitness.unfit(site.now()):
-        _choose_partition(site, me, kind)
+    fitness.end_unconfirmed(site.now())
 
 
 def find_regression(site: Site) -> str:
@@ -69,12 +61,18 @@ def _compare_class(site: Site, me: Member, kind: str) -> None:
             "several objects of %s do not start on %s, so other nodes run that class for a while, if they can"
         )
         log.error(text, kind, me.node)
-        if kind in fitness.regressions:
-            _choose_partition(site, me, kind, skip=1)  # the last one may have only bad keys
-    # With different state forms, no key can move. But a saved state shows that it has started before.
-    is_evident = fitness.refuses_saved_states(kind) and not have_one_form(kind, suitable)
-    if any(_is_older(one, me) and (is_evident or _has_passed(one, me, kind)) for one in suitable):
-        fitness.regressions.setdefault(kind, Regression(f"the class {kind}"))
+    if not (grounds := fitness.grounds(kind, site.now())):
+        return
+    older = [one for one in suitable if _is_older(one, me)]
+    passed = {key for one in older for key in one.starts.passed}
+    if keys := [key for key in grounds if (kind, fingerprint(kind, key)) in passed]:
+        key = min(keys)  # of an entity or of a singleton
+        fitness.class_regressed(
+            kind, frozenset({entities_partition(kind, key), singletons_partition(kind, key)})
+        )
+    elif older and fitness.refuses_saved_states(kind) and not have_one_form(kind, suitable):
+        # With different state forms, no key can move. But a saved state shows that it has started before.
+        fitness.class_regressed(kind, frozenset())
 
 
 def _compare_singleton(site: Site, me: Member, name: bytes) -> None:
@@ -82,25 +80,8 @@ def _compare_singleton(site: Site, me: Member, name: bytes) -> None:
     if owner is None or owner is me or name in site.directory.failures:
         return
     if _is_older(owner, me):
-        site.fitness.regressions[site.class_of(name)] = Regression(
-            f"the singleton {decode_name(name)!r}", name
-        )
+        site.fitness.singleton_regressed(site.class_of(name), name, site.now())
     site.fitness.forget_singleton(name)
-
-
-def _choose_partition(site: Site, me: Member, kind: str, *, skip: int = 0) -> None:
-    """Choose a partition of an older node for the next try, beginning at the present one."""
-    regression = site.fitness.regressions[kind]
-    if regression.shard and not is_partition(regression.shard):
-        return
-    first = partition_named(regression.shard).number if regression.shard else 0
-    for step in range(skip, 2 * PARTITIONS):  # those of entities and those of singletons
-        name = encode_name(PartitionName(kind, (first + step) % (2 * PARTITIONS)))
-        owner = _owner(site, name)
-        if owner is not None and (_is_older(owner, me) or (owner is me and name == regression.shard)):
-            regression.shard = name
-            return
-    regression.shard = b""
 
 
 def _owner(site: Site, shard: bytes) -> Member | None:

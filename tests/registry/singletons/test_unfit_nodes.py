@@ -191,23 +191,37 @@ def test_a_class_leaves_a_node_on_which_it_has_worked(has_state):
     simulate(main)
 
 
+@pytest.fixture
+def short_verdicts(monkeypatch):
+    """The first lasts 10 s, and "not ready" 5 s more."""
+    monkeypatch.setattr("quorate.registry.shards.fitness.FIRST_S", 10.0)
+    monkeypatch.setattr("quorate.registry.shards.fitness.CONFIRM_S", 5.0)
+    monkeypatch.setattr("quorate.registry.placement.exclusions.FIRST_S", 10.0)
+
+
+async def stop_the_deploy(sim, cls, kind, keys=KEYS):
+    """Start the broken canary n3, and use the class until that is not ready."""
+    await boot(sim, ["n3"])
+    await sim.run_for(2)
+    await ask(sim, cls, kind, keys)
+    await sim.run_for(5)
+    await ask(sim, cls, kind, keys)
+    await sim.run_for(2)
+    assert not sim.node("n3").health().ready
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("short_verdicts")
 @pytest.mark.parametrize("end", ["it starts the class", "the older nodes go"])
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_broken_canary_is_not_ready_until(kind, end, monkeypatch):
-    monkeypatch.setattr("quorate.registry.shards.fitness.FIRST_S", 10.0)
-    monkeypatch.setattr("quorate.registry.placement.exclusions.FIRST_S", 10.0)
+def test_a_broken_canary_is_not_ready_until(kind, end):
     broken = ["sim@n3"]
     cls = model_class(kind, lambda node, key: node.startswith(tuple(broken)))
 
     async def main():
         async with cluster(cls, "1", "1", "2", later="n3") as sim:
-            await boot(sim, ["n3"])
-            await sim.run_for(2)
-            await ask(sim, cls, kind)
-            await sim.run_for(5)
-            await ask(sim, cls, kind)
-            await sim.run_for(2)
-            for _ in range(6):
+            await stop_the_deploy(sim, cls, kind)
+            for _ in range(16):
                 assert not sim.node("n3").health().ready
                 await ask(sim, cls, kind)
                 await sim.run_for(3)
@@ -222,6 +236,112 @@ def test_a_broken_canary_is_not_ready_until(kind, end, monkeypatch):
                 await sim.stop("n2")
             await sim.run_for(1)
             assert sim.node("n3").health().ready
+
+    simulate(main)
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("short_verdicts")
+def test_a_canary_stays_not_ready_while_each_try_fails_after_the_start(monkeypatch):
+    monkeypatch.setattr("quorate.registry.shards.fitness.CONFIRM_S", 15.0)  # a good start takes 10 s
+
+    class Feed(quorate.Singleton, name="feed"):
+        async def run(self):
+            if self.pid.node.startswith("sim@n3"):
+                raise ConnectionError("no route to the broker")
+            await asyncio.Event().wait()
+
+    async def main():
+        async with cluster(Feed, "1", "1", "2") as sim:
+            await sim.node("n3").singletons.ensure(quorate.Name(Feed, "feed"))
+            await sim.run_for(15)
+            for _ in range(25):
+                assert not sim.node("n3").health().ready
+                await sim.run_for(2)
+
+    simulate(main)
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("short_verdicts")
+@pytest.mark.parametrize("kind", ["singleton", "partitioned"])
+def test_a_canary_is_ready_again_if_what_has_failed_on_it_is_removed(kind):
+    cls = model_class(kind, lambda node, key: node.startswith("sim@n3"))
+
+    async def main():
+        async with cluster(cls, "1", "1", "2", later="n3") as sim:
+            await stop_the_deploy(sim, cls, kind)
+            for key in KEYS:
+                await sim.node("n1").singletons.remove(quorate.Name(cls, key))
+            await sim.run_for(15)
+            assert sim.node("n3").health().ready
+
+    simulate(main)
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("short_verdicts")
+def test_all_newer_nodes_are_ready_again_after_a_brief_fault_of_one_singleton():
+    broken = ["sim@n2", "sim@n3"]
+    cls = model_class("singleton", lambda node, key: node.startswith(tuple(broken)))
+
+    async def main():
+        async with cluster(cls, "1", "2", "2") as sim:
+            await ask(sim, cls, "singleton", [0], via="n2")
+            await sim.run_for(5)
+            assert [sim.node(name).health().ready for name in sim.names] == [True, False, False]
+            broken.clear()
+            await sim.run_for(20)
+            assert [sim.node(name).health().ready for name in sim.names] == [True, True, True]
+
+    simulate(main)
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("short_verdicts")
+def test_unknown_ids_do_not_keep_a_canary_from_being_ready_again():
+    broken = ["sim@n3"]
+    cls = model_class("entity", lambda node, key: is_unknown(node, key) or node.startswith(tuple(broken)))
+
+    async def main():
+        async with cluster(cls, "1", "1", "2", later="n3") as sim:
+            await stop_the_deploy(sim, cls, "entity")
+            broken.clear()
+            for _ in range(8):
+                await ask(sim, cls, "entity", unknown_ids(20), via="n3")
+                await sim.run_for(2)
+            assert sim.node("n3").health().ready
+
+    simulate(main)
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("short_verdicts")
+@pytest.mark.parametrize("kind", ["singleton", "partitioned"])
+def test_a_canary_with_another_state_version_takes_nothing_from_older_nodes_for_a_new_try(kind):
+    starts = []
+
+    def is_broken(node, key):
+        starts.append((node, key))
+        return node.startswith("sim@n3")
+
+    old, new = cart_class(is_broken), cart_class(is_broken)
+    old.partitioned = new.partitioned = kind == "partitioned"
+    new.state_version = 1
+
+    async def main():
+        async with cluster(old, later="n3") as sim:
+            await ask(sim, old, kind)
+            sim.configure("n3", version="2", exports=[new])
+            await boot(sim, ["n3"])
+            await sim.stop("n2")
+            await sim.run_for(6)
+            assert not sim.node("n3").health().ready
+            latest = {key: node for node, key in starts}
+            working = {key for key in KEYS if latest[key].startswith("sim@n1")}
+            starts.clear()
+            await sim.run_for(20)
+            assert working and not working & {key for _, key in starts}
 
     simulate(main)
 
