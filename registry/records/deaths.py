@@ -6,6 +6,7 @@ So the node that takes a lost shard over notes the loss in the shard's history, 
 * A loss begins a row. The next one continues the row only if it comes soon after the takeover.
 * A node that is a member again without a restart was only cut off, so that loss does not count.
 * From `HELD_AFTER` deaths on, the shard waits before each start, three times as long after each further death.
+  If it lives for some seconds each time, it does less harm, and may be the target of a fault run. Then the wait grows slowly.
 * Its neighbours have died as often. So each waits for a different time, and goes to a node of its own choice. A killer lives about equally
   long each time. If a shard that was held back has lived longer than usual, another one is to blame, and its delay does not grow.
 
@@ -20,9 +21,9 @@ from quorate.hashing import hash64
 HELD_AFTER = 3
 FIRST_S = 4.5  # the longest wait after the third death
 LONGEST_S = 600.0
-GROWTH = 3
+GROWTH, SLOW_GROWTH = 3, 1.25
 MARGIN_S = 1.0  # by which the lives of a killer may differ
-KEPT = 12  # deaths in a row; the delay has stopped growing by then
+KEPT = 25  # deaths in a row; the delay has stopped growing by then
 
 
 class Death(NamedTuple):
@@ -60,13 +61,14 @@ class Row(NamedTuple):
     def without(self, has_survived: Callable[[Death], bool]) -> "Row":
         return self._replace(deaths=tuple(one for one in self.deaths if not has_survived(one)))
 
-    def wait_s(self, name: bytes, now: float) -> float:
-        """For how much longer the shard is held back."""
+    def wait_s(self, name: bytes, now: float, quick_s: float) -> float:
+        """For how much longer the shard is held back. A death right at its start is noticed within `quick_s`."""
         count = len(self.deaths)
         if count < HELD_AFTER:
             return 0.0
         part = 0.25 + 0.75 * (hash64(b"%d %s" % (count, name)) % 1000) / 1000
-        delay_s = part * min(FIRST_S * GROWTH ** (count - HELD_AFTER), LONGEST_S)
+        growth = GROWTH if self.usual_s <= quick_s else SLOW_GROWTH
+        delay_s = part * min(FIRST_S * growth ** (count - HELD_AFTER), LONGEST_S)
         left_s = self.at + delay_s - now
         return max(0.0, left_s) if left_s <= delay_s + MARGIN_S else 0.0
 

@@ -55,7 +55,7 @@ from quorate.registry.logs import log_about
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.failures import Failures
 from quorate.registry.records.keys import PartitionName, decode_name, holds_singletons, is_partition, noun_of
-from quorate.registry.records.singleton_records import PATIENT_TRIES, Owner, OwnerRecord
+from quorate.registry.records.singleton_records import PATIENT_S, PATIENT_TRIES, Owner, OwnerRecord
 from quorate.registry.records.statuses import PAUSED, condition
 from quorate.registry.records.troubles import CRASH, failure_in
 
@@ -566,7 +566,13 @@ class SingletonProxy:
         if self.freed or self.name in self.router.removed:
             return self.route.refuse_all(Failure.REMOVED)
         failure = self.router.directory.failure(self.name)
-        return self.route.refuse_calls(Failure.NO_OWNER) if failure and failure.tries >= PATIENT_TRIES else []
+        if (
+            failure is None
+            or failure.tries < PATIENT_TRIES
+            or (failure.deaths and failure.retry_s <= PATIENT_S)
+        ):
+            return []
+        return self.route.refuse_calls(Failure.NO_OWNER)
 
     def _forbidden(self) -> Exception | None:
         """Why this node may not link with the owner, if that is so."""

@@ -13,6 +13,7 @@ from quorate.registry.records.singleton_records import STEADY_S, StartFailure, d
 from quorate.registry.shards.lease import revision_of
 from quorate.registry.shards.site import Site
 
+QUICK_S = 3.0  # a shorter life has hardly begun
 NOTICED_S = 20.0  # at most, from a death until the end of its session
 
 
@@ -30,7 +31,8 @@ class Holds:
 
     def wait_s(self, name: bytes) -> float:
         """For how much longer the shard is held back."""
-        wait_s = self._row(name).without(self._has_survived).wait_s(name, self._site.clock.wall())
+        row = self._row(name).without(self._has_survived)
+        wait_s = row.wait_s(name, self._site.clock.wall(), QUICK_S + self._noticed_s())
         return 0.0 if not wait_s or self._is_resumed(name) else wait_s
 
     async def announce(self, name: bytes, session: int, wait_s: float) -> None:
@@ -63,8 +65,10 @@ class Holds:
         death = Death(history.node, history.fence)
         if death not in history.row.deaths and self._was_outage(death):
             return NO_DEATHS
-        soon_s = STEADY_S + min(site.store.session.valid_for_s(), NOTICED_S)
-        return history.row.after(death, site.clock.wall(), soon_s)
+        return history.row.after(death, site.clock.wall(), STEADY_S + self._noticed_s())
+
+    def _noticed_s(self) -> float:
+        return min(self._site.store.session.valid_for_s(), NOTICED_S)
 
     def _has_survived(self, death: Death) -> bool:
         member = self._site.directory.members.get(death.node)

@@ -22,7 +22,7 @@ def after(*lives_s):
 
 
 def waits_s(row):
-    return [row.wait_s(name, row.at) for name in NAMES]
+    return [row.wait_s(name, row.at, quick_s=5) for name in NAMES]
 
 
 def test_the_third_death_costs_at_most_5_s_and_neighbours_wait_for_different_times():
@@ -34,6 +34,11 @@ def test_the_third_death_costs_at_most_5_s_and_neighbours_wait_for_different_tim
 
 def test_the_wait_grows_but_is_never_endless():
     assert 10 < min(waits_s(after(*[1] * 5))) < max(waits_s(after(*[1] * 100))) <= LONGEST_S
+
+
+def test_the_wait_of_a_shard_that_lives_for_some_seconds_grows_slowly():
+    assert max(waits_s(after(*[8] * 7))) < 12
+    assert min(waits_s(after(*[8] * 100))) > 100
 
 
 def test_a_late_death_begins_a_new_row():
@@ -50,7 +55,7 @@ def test_a_killer_that_has_become_slower_is_excused_only_a_few_times():
 
 def test_a_clock_that_is_behind_does_not_prolong_the_wait():
     row = after(1, 1, 1)
-    assert row.wait_s(b"sa", row.at - 3600) == 0
+    assert row.wait_s(b"sa", row.at - 3600, quick_s=5) == 0
 
 
 def test_neighbours_are_scattered():

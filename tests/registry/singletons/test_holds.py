@@ -59,6 +59,24 @@ def test_it_is_named_until_it_is_resumed_even_on_the_only_node(is_partitioned, c
     assert "holding back" in caplog.text
 
 
+def test_calls_wait_for_a_singleton_that_a_fault_run_kills_again_and_again():
+    class Counter(quorate.Singleton, name="counter"):
+        def where(self):
+            return self.pid.node
+
+    async def main():
+        async with Simulation(seed=1, nodes=1, store="sql", exports=[Counter]) as sim:
+            for _ in range(8):
+                node = await sim.up("n1")
+                ref = await node.singleton(quorate.Name(Counter, "counter"))
+                assert await ref.within(20).call(Counter.where) == node.name
+                await sim.run_for(5)
+                sim.kill("n1")
+                sim.restart("n1")
+
+    simulate(main)
+
+
 @pytest.mark.parametrize("is_outage", [False, True])
 def test_nodes_that_are_only_cut_off_do_not_count(is_outage, caplog):
     starts = []
