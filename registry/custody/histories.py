@@ -142,6 +142,8 @@ class Histories:
             self._site.clock.call_later(DEAD_S, self._dead.discard, host)
 
     def is_worth_asking(self, name: bytes, state: Missing) -> bool:
+        if state.fence in self._deposits.fences(name):
+            return True
         if self._site.transport.never_links(state.node):
             return False  # that node fetches the singleton, if it has a state
         dead = state.node not in self._members and self._site.directory.hosts.get(state.node) in self._dead

@@ -110,6 +110,8 @@ class MergeRuns:
         if (rest := report(self._with_own_calls(asked))) is not None:
             await rest
         await screen.pass_mailbox()  # it may exit when it hears of its loss
+        if hold is not None:
+            hold.is_finished = True
         self._count_end()
         await screen.all_merged.wait()
         if hold is not None and hold.gave_way and not self._at_risk and not screen.is_alive():

@@ -340,6 +340,10 @@ class OnDemand(Keys):
         try:
             while (why := await self._save(entity, handed)) is not None and self._may_wait(entity):
                 await sleep(shard.site.clock, RETRY_S)
+                if (
+                    entity.stage is not Stage.HANDED
+                ):  # it was killed, so the next start may have its state by now
+                    return
         except (EncodeError, TooLarge) as error:
             await self._keep_unsavable(entity, handed, error)
             return

@@ -271,6 +271,26 @@ async def test_an_idle_entity_whose_save_fails_is_saved_later_and_takes_nothing_
     assert await words(stage) == {key: ["a"]}
 
 
+@on_stage(StartsOnceAndTerminates, idle_after_s=15)
+async def test_an_idle_entity_that_is_killed_does_not_repeat_its_save(stage):
+    only(stage, key := "entity/StartsOnceAndTerminates")
+    await stage.tell("note", "a")
+    node = stage.sim.node(FIRST)
+    (pid,) = [
+        cell.pid
+        for cell in node.kernel.cells.values()
+        if isinstance(getattr(cell, "server", None), Probe) and cell.server.name == key
+    ]
+    with patch.object(StatesByKey, "_save", side_effect=NoQuorum("no reply")) as save:
+        await stage.until(lambda: save.called)
+    node.exit(pid, "kill")
+    await stage.tell("save", "b")
+    await stage.sim.run_for(1)
+    stage.sim.kill(FIRST)
+    await stage.sim.run_for(10)
+    assert await words(stage) == {key: ["a", "b"]}
+
+
 class RefusesTwice(StartsOnlyOnce, Terminates, MergesInMemory):
     async def reconcile(self, parked):
         if not parked.interrupted and self.world.starts[self.name] < 2:
@@ -301,25 +321,42 @@ async def test_a_state_close_to_its_limit_gets_advice_once(stage, caplog):
     assert all(one.getMessage().endswith("[advice]") for one in advised)
 
 
+class Blob(quorate.Singleton[bytes], name="blob"):
+    def take_over(self, state):
+        self.data = state or b""
+
+    def hand_over(self):
+        return self.data
+
+    def grow(self, size):
+        self.data += bytes(size)
+        return len(self.data), self.pid.node
+
+
+async def grow(sim, name, size):
+    return await (await sim.up(name)).entity(Blob, "b").within(30).call(Blob.grow, size)
+
+
 @pytest.mark.long
-def test_a_state_that_is_too_large_survives_a_close_of_a_node_with_a_disk():
-    class Blob(quorate.Singleton[bytes], name="blob"):
-        def take_over(self, state):
-            self.data = state or b""
-
-        def hand_over(self):
-            return self.data
-
-        def grow(self, size):
-            self.data += bytes(size)
-            return len(self.data), self.pid.node
-
+def test_a_state_that_is_too_large_survives_the_close_of_a_node_with_a_disk():
     async def main():
         async with Simulation(seed=1, nodes=3, exports=[Blob]) as sim:
-            await sim.node("n1").ready()
-            size, owner = await sim.node("n1").entity(Blob, "a").call(Blob.grow, len(TOO_MUCH))
-            other = next(name for name in sim.names if name != sim.short(owner))
+            size, owner = await grow(sim, "n1", len(TOO_MUCH))
             await sim.stop(sim.short(owner), drain_s=None)
-            assert (await sim.node(other).entity(Blob, "a").within(30).call(Blob.grow, 0))[0] == size
+            assert (await grow(sim, next(filter(sim.running, sim.names)), 0))[0] == size
+
+    simulate(main)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [5, 7])
+def test_a_state_that_is_too_large_survives_a_restart_of_all_nodes_without_disks(seed):
+    async def main():
+        async with Simulation(seed=seed, nodes=3, store="sql", exports=[Blob]) as sim:
+            size, _ = await grow(sim, "n1", len(TOO_MUCH))
+            await asyncio.gather(*(sim.stop(name, drain_s=None) for name in sim.names))
+            for name in sim.names:
+                sim.restart(name)
+            assert (await grow(sim, "n1", 0))[0] == size
 
     simulate(main)

@@ -526,6 +526,23 @@ async def test_answers_wait_while_the_merge_of_another_name_is_repeated(sim: Sim
     assert set(acknowledged) <= set(await conflict.result()) and not errors
 
 
+@with_carts
+async def test_a_strict_merge_that_has_ended_does_not_block_the_helper_of_another(sim: Simulation) -> None:
+    async def merge(loser: Ref[Cart], winner: Ref[Cart]) -> None:
+        await asyncio.sleep(1)
+        helper = Ref[Cart](sim.node("n2").kernel, mover.pid)
+        helper.cast(Cart.move, loser, winner)
+        await helper.within(20).call(Cart.place)
+
+    mover = await sim.start("n3", sim.node("n3").start(Cart))
+    conflict = await Conflict(sim).prepare(taking(0), strict_merge=True)
+    for short, ref in (("n1", conflict.winner), ("n2", conflict.loser)):
+        await sim.start(short, sim.node(short).registry.register(OTHER, ref, merge=merge))
+    await conflict.begin()
+    await sim.run_for(20)
+    assert alive(sim, mover) and not alive(sim, conflict.loser)
+
+
 async def merge_numbers(loser: Ref[Cart], winner: Ref[Cart]) -> None:
     items = await loser.call(Cart.read)
     await asyncio.sleep(1)
