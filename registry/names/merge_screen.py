@@ -48,6 +48,7 @@ class Hold:
     earlier: set[ScreenedCaller] = field(default_factory=set)  # of the calls in progress when it began
     owes_earlier: bool = False  # it has kept back an answer to one of them
     gave_way: bool = False  # the process may have acknowledged a change that the run has missed
+    is_finished: bool = False  # its merge is, so it only outlasts the other merges, and must not block them
     timer: Timer | None = None
 
 
@@ -68,7 +69,8 @@ class MergeScreen:
         pid = cell.pid
         self.merges = 0  # that use it
         self.withheld = 0  # answers so far
-        self.own_calls = 0  # those of its merges, so far
+        self.all_merged = asyncio.Event()
+        self._unmerged = 0  # of its `merges`, those that have not applied `on_lost` yet
         self._cell = cell
         self._server = cell if isinstance(cell, ServerCell) else None
         self._kernel = cell.kernel
@@ -88,6 +90,16 @@ class MergeScreen:
             self._server.drop_control()
 
     # For the merge
+
+    def merge_begins(self) -> None:
+        self.merges += 1
+        self._unmerged += 1
+        self.all_merged.clear()
+
+    def merge_ended(self) -> None:
+        self._unmerged -= 1
+        if not self._unmerged:
+            self.all_merged.set()
 
     def is_alive(self) -> bool:
         return self._cell.state == ALIVE
@@ -153,9 +165,8 @@ class MergeScreen:
 
     def begins(self, request: Request) -> None:
         key = self._by_name.pop(request, None)
-        if request.caller is not None and self._is_own(request):
-            self.own_calls += 1
-        elif self._holds and (key is None or any(hold.key == key for hold in self._holds)):
+        is_for_other_name = key is not None and all(hold.key != key for hold in self._holds)
+        if self._holds and not (is_for_other_name or self._is_own(request)):
             self._screen(request)
 
     def give(self, caller: ScreenedCaller, answer: Answer) -> None:
@@ -201,8 +212,9 @@ class MergeScreen:
         return caller
 
     def _give_way(self, hold: Hold) -> None:
-        hold.gave_way = self.is_alive()
-        self.end(hold)
+        for one in [one for one in self._holds if one is hold or one.is_finished]:
+            one.gave_way = self.is_alive()
+            self.end(one)
 
     def _release(self) -> Iterator[None]:
         answers = self._answers

@@ -9,14 +9,14 @@ from quorate.consensus import Put, SessionLost, StoreError, unchanged
 from quorate.core import sleep, timeout
 from quorate.registry.description import description_of
 from quorate.registry.partitions.releases import releases_if_new
-from quorate.registry.placement.deploy_end import DeployEnd
+from quorate.registry.placement.deploy_end import DeployEnds
 from quorate.registry.placement.identities import Identities
 from quorate.registry.records.members import Labels, Member, encode_member, member_key
 from quorate.registry.states import buckets
 
 from .admission import Admission
+from .comparison import compare, watch_others
 from .host import Host
-from .regressions import excuse_bad_keys
 
 log = logging.getLogger("quorate.registry")
 
@@ -67,7 +67,7 @@ class MemberRecord:
         self._progress = asyncio.Event()
         self._weight = weight
         self._max_singletons = max_singletons
-        self._deploy_end = DeployEnd(site.node.name, labels.version)
+        self._deploy_ends = DeployEnds(site.node.name, labels.version)
         self._labels = labels
         self._listed = listed
         self._written: tuple[int, Member] | None = None
@@ -80,7 +80,11 @@ class MemberRecord:
         self._site.transport.submit(self.write)
 
     def members_changed(self) -> None:
-        self._deploy_end.note(self._site.directory.members)
+        watch_others(self._site)
+        before = self._deploy_ends.ended()
+        self._deploy_ends.note(self._site.directory.members)
+        if self._deploy_ends.ended() != before:
+            self.changed()
 
     def follow_exports(self) -> None:
         """Offer a class that was exported just now, without waiting for the next periodic `write`."""
@@ -150,7 +154,7 @@ class MemberRecord:
             state_forms=frozenset(
                 (name, form) for name, one in node.exports.servers().items() if (form := _state_form(one))
             ),
-            ran_without_older=self._deploy_end.reached,
+            ended_deploys=self._deploy_ends.ended(),
             max_singletons=self._max_singletons,
             immovable=frozenset(
                 name for name, one in node.exports.servers().items() if getattr(one, "movable", True) is False
@@ -159,6 +163,7 @@ class MemberRecord:
             has_states=self._admission.has_states(),
             may_hand_over=any(description_of(one).hands_over for one in node.exports.servers().values()),
             unfit=frozenset(self._site.fitness.unfit(self._site.now())),
+            starts=self._site.fitness.report(self._site.now()),
             isolated=self.isolated,
             keeps=self._loops_and_jobs() if self.isolated else frozenset(),
         )
@@ -183,8 +188,8 @@ class MemberRecord:
         directory = self._site.directory
         if directory.up_to_date:
             has_objects = bool(directory.wants or directory.released_kinds)
-            self._deploy_end.look(directory.members, self._site.now(), has_objects=has_objects)
-        excuse_bad_keys(self._site)
+            self._deploy_ends.look(directory.members, self._site.now(), has_objects=has_objects)
+        compare(self._site)
         self._admission.look(self._site.kinds() if self._listed else frozenset())
         self._progress.set()
         if self._listed and not self._clears_up() and not self._writing and self._unwritten():
