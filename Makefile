@@ -136,8 +136,9 @@ etcd: $(READY)   ## a campaign on a real etcd: nodes are cut off, and its member
 	@$(BIN)/python -m tests.consensus.engines.etcd.trouble --minutes 20
 	@$(BIN)/python -m tests.consensus.engines.etcd.trouble --minutes 10 --grace 15
 
-restores: $(READY) ## a campaign on a real PostgreSQL: `bank` keeps its sum through restores and lossy failovers, with and without `states`
+restores: $(READY) ## a campaign on a real PostgreSQL: `bank` keeps its sum through restores and lossy failovers, with and without `states`; and a grace outlasts restarts
 	@$(BIN)/python -m tests.troubles.restores --seed $(or $(SEED),1)
+	@$(BIN)/python -m tests.troubles.outages
 
 soak: $(READY)   ## an hour of new keys, clients and restarts on a real PostgreSQL: memory stays flat, or this fails; MINUTES=180 for more
 	@$(BIN)/python -m benchmarks.soak --rounds $(or $(MINUTES),60)
