@@ -25,6 +25,7 @@ from .rows import (
     million,
     models,
     names,
+    outages,
     overload,
     placement,
     pools,
@@ -64,6 +65,7 @@ GROUPS: dict[str, Callable[[], list[Row]]] = {
     "simulation": simulation.rows,
     "singletons": singletons.rows,
     "placement": placement.rows,
+    "outages": outages.rows,
     "million": million.rows,
     "classes": classes.rows,
     "members": members.rows,
@@ -75,6 +77,7 @@ LARGE = (
     "reminders",
     "singletons",
     "placement",
+    "outages",
     "million",
     "classes",
     "members",
@@ -174,7 +177,7 @@ def _publish(wanted: Sequence[str]) -> None:
     """A run of all rows keeps no earlier figure, not even of a row that fails."""
     rows, conditions = evidence.published(chosen(wanted or evidence.ROWS)), report.conditions()
     record = evidence.Record.read() if wanted else evidence.Record(conditions)
-    if not all(row.is_simulated for row in rows):
+    if not all(row.stands_alone for row in rows):
         record.resume(conditions)
     results, failed = _run_until_signal(rows, Size(), None)
     if results:

@@ -41,6 +41,7 @@ NEARBY = "within one machine or container"  # only there does a lock file prove 
 ALL_ANSWER = f"until all answer after `kill -9`, {NEARBY}"
 MANY, ONE_KEY, ONE = "Writes, 64 clients on 64 keys", "Writes, 64 clients on one key", "Writes, 1 client"
 TRANSFERS, SERVED = "Transfers, 64 clients", "PostgreSQL, behind HTTP"
+OUTAGE = "An outage of 60 s, with a grace"
 LINES = (
     Line("register", "Raft", "Registrations, 64 clients"),
     Line("register-one", "Raft", "Registrations, 1 client"),
@@ -88,6 +89,14 @@ LINES = (
     Line("local-send", "none", "One-way messages within a node"),
     Line("pool-call", "Raft", "Call on a warm pool"),
     Line("pool-cold", "Raft", "First call on an empty pool"),
+    Line("outage", "PostgreSQL", f"{OUTAGE}: singletons that restart"),
+    Line("outage", "PostgreSQL", f"{OUTAGE}: singletons that move", figure=1),
+    Line("outage", "PostgreSQL", f"{OUTAGE}: names that are lost", figure=2),
+    Line("outage", "PostgreSQL", f"{OUTAGE}: from its end until 3,000 singletons answer", figure=3),
+    Line("owner-lost-grace", "Raft", "With a grace: takeover from a lost machine or container"),
+    Line("register-grace", "Raft", "With a grace: registrations, 64 clients"),
+    Line("singleton-call-grace", "Raft", "With a grace: call to a singleton on another node"),
+    Line("some-singletons-grace", "Raft", "With a grace: starts of 3,000 singletons"),
     Line(
         "rollback",
         "simulated",

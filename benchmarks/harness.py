@@ -52,7 +52,7 @@ class Figure:
 class Row:
     """`method` is printed by `--list` and on the evidence page. A slow row has its own number of `rounds`, and no warm-up.
 
-    The figures of a row that `is_simulated` depend on no machine, and on no installed peer.
+    A row that `stands_alone` has no installed peer, and its method names its own conditions. So it may join a page that was measured elsewhere.
     """
 
     name: str
@@ -62,7 +62,7 @@ class Row:
     peers: Mapping[str, Setup] = field(default_factory=dict)
     rounds: int | None = None
     limit_s: float = 900.0
-    is_simulated: bool = False
+    stands_alone: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -39,6 +39,7 @@ class Size:
     round_s: float = 2.0
     divisor: int = 1  # of the numbers of names, entities and the like
     preset: str = "lan"  # of the nodes that run entities on a database, and of a fleet
+    grace_s: float = 0.0  # of the nodes of `Site.node`
 
     def of(self, count: int) -> int:
         return max(2, count // self.divisor)
@@ -175,6 +176,8 @@ class Site:
 
     async def node(self, exports: Sequence[Any] = (), name: str = "", **options: Any) -> Worker:
         """Start a worker with a node, and wait until that is ready. `options` are arguments of `Node`."""
+        if self.size.grace_s:  # earlier releases do not know the argument
+            options["grace_s"] = self.size.grace_s
         child = await self.worker()
         child.name = name or f"node@127.0.0.1:{free_ports(1)[0]}"
         await child.run(worker.open_node, child.name, [_path(one) for one in exports], options)

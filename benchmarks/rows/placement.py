@@ -191,7 +191,7 @@ def _setup(scene: str, count: int) -> Setup:
 
 def _row(name: str, figures: Sequence[Figure], method: str, scene: str, count: int) -> Row:
     setup, method = _setup(scene, count), f"{method} {SIMULATED}, one seed."
-    return Row(name, figures, method, setup, release.of(RELEASE, setup), rounds=1, is_simulated=True)
+    return Row(name, figures, method, setup, release.of(RELEASE, setup), rounds=1, stands_alone=True)
 
 
 SIMULATED = f"Simulated on Python {platform.python_version()}"  # because a seed depends on it
@@ -265,7 +265,7 @@ def rows() -> list[Row]:
             f"A false alarm is a seed that fails the corrected application. {SIMULATED}, seeds 1 to {SEEDS}.",
             _setup("mistakes", SEEDS),
             rounds=1,
-            is_simulated=True,
+            stands_alone=True,
         ),
         *(
             _row(
