@@ -14,11 +14,12 @@ STALL = (
 
 
 class Downtime:
-    """The outages that one node has seen since `now`. With `is_restart`, the store may have been down before that."""
+    """The outages that one node has seen since `now`."""
 
-    def __init__(self, ttl_s: float, now: float, *, is_restart: bool = False) -> None:
+    def __init__(self, ttl_s: float, now: float) -> None:
         self._ttl_s = ttl_s
-        self._renewed_at = now - RETURN_S if is_restart else now
+        self._renewed_at = now
+        self._was_served = False
         self._back_at = -inf  # when the holders have had their time after the last outage
         self._began_at = now
 
@@ -28,7 +29,12 @@ class Downtime:
         if self._is_down(now):
             self._began_at = self.since()
             self._back_at = max(self._back_at, now + min(now - self._renewed_at, RETURN_S))
-        self._renewed_at = now
+        self._renewed_at, self._was_served = now, True
+
+    def leads(self, now: float) -> None:
+        """This node has become the leader of sessions with a grace. If no other has served it, the store was down at its start."""
+        if not self._was_served:
+            self._renewed_at = min(self._renewed_at, now - RETURN_S)
 
     def since(self) -> float:
         """When the present outage began, or the first of several that have left no time in between to find a dead holder."""

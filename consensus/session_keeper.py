@@ -117,8 +117,7 @@ class SessionKeeper:
         self._is_new = True  # no session was opened since the node was started
         self._last_session = holder.record.read() if holder.record is not None else NO_SESSION
         self._lifetime_s = timing.session_ttl_s  # of that one
-        is_restart = self._last_session != NO_SESSION
-        self.downtime = Downtime(timing.session_ttl_s, clock.monotonic(), is_restart=is_restart)
+        self.downtime = Downtime(timing.session_ttl_s, clock.monotonic())
         self._timer: Timer | None = None
         self._timer_due: float | None = None
         self._settles_soon = False

@@ -97,7 +97,10 @@ class LeaderSessions:
         """
         self.deposed()
         for info in sessions:
-            since = self._downtime.since() if self._downtime and info.grace_s else now
+            since = now
+            if self._downtime is not None and info.grace_s:
+                self._downtime.leads(now)
+                since = self._downtime.since()
             self._leases[info.id] = _Lease(info.ttl_s, now + info.ttl_s, info.grace_s, since)
 
     def deposed(self) -> None:

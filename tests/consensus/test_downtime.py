@@ -47,3 +47,13 @@ def test_new_leaders_do_not_begin_the_excuses_again():
     leader = LeaderSessions(downtime)
     leader.became_leader(195, [WAITING])
     assert leader.expired(195 + TTL_S) == (WAITING.id,)
+
+
+@pytest.mark.parametrize(("was_served", "expires_at"), [(True, 1 + TTL_S), (False, 1 + RETURN_S + TTL_S)])
+def test_a_restarted_leader_assumes_an_outage_only_if_no_other_has_served_it(was_served, expires_at):
+    downtime = renewed(0) if was_served else Downtime(TTL_S, 0)
+    leader = LeaderSessions(downtime)
+    leader.became_leader(1, [WAITING])
+    for now in range(1, int(expires_at) + 1):
+        downtime.renewed(now, TTL_S)
+        assert bool(leader.expired(now)) == (now == expires_at)
