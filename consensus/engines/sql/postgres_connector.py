@@ -182,6 +182,8 @@ class Connector:
                     connection = await self._connect_to(hosts[index], accepted, loop)
             except Exception as error:  # noqa: BLE001 - one of them is raised below
                 errors.append(error)
+                if not isinstance(error, ConnectionRefusedError):
+                    self._tls = None  # the files of its certificates may have been renewed
                 if self.password is None and _refusal_of_login(error) == _REFUSALS["28"]:
                     self._refused_since = min(self._refused_since, monotonic())
             else:

@@ -4,6 +4,7 @@ import asyncio
 import os
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 import uuid
@@ -26,6 +27,7 @@ from quorate.consensus.engines.sql.port import (
     SnapshotId,
 )
 from quorate.consensus.engines.sql.postgres import PostgresLog
+from quorate.consensus.engines.sql.postgres_connector import Connector
 from quorate.consensus.engines.sql.postgres_url import read_url
 from quorate.consensus.store import SessionInfo
 from quorate.registry.states.address import state_store
@@ -652,6 +654,24 @@ def test_a_demand_for_channel_binding_verifies_the_certificate(place, monkeypatc
         monkeypatch.setenv("SSL_CERT_FILE", str(certificate))
         for more in (bound, "&sslrootcert=system"):
             assert await place.log(address, more).open(None) == IDENTITY
+
+    place.run(main)
+
+
+def test_renewed_certificates_are_read_beside_the_roots_of_the_system(place, monkeypatch, tmp_path):
+    address, tls, certificate = with_tls(place)
+    roots = tmp_path / "roots"
+    roots.touch()
+    monkeypatch.setenv("SSL_CERT_FILE", str(roots))
+
+    async def main():
+        await place.opened()
+        place.stack.enter_context(servers.standby(place.server, *tls))
+        connector = Connector(read_url(f"{address}&sslrootcert=system"))
+        with pytest.raises(ssl.SSLCertVerificationError):
+            await connector.connect()
+        roots.write_bytes(certificate.read_bytes())
+        await (await connector.connect()).close()
 
     place.run(main)
 
