@@ -74,11 +74,12 @@ class StateBackups:
         if self._timer is not None:
             self._timer.cancel()
         self._timer = self._clock.call_later(KEPT_S, self.drop)
-        page = None
+        has_more = False
         try:
             page = await self._frozen.page()
+            has_more = page.rest is not None
         finally:
-            if number == self._number and (page is None or page.rest is None):
+            if number == self._number and not has_more:
                 self.drop()
         return {"number": number, "position": page.position, "rows": page.rows, "rest": page.rest}
 
