@@ -8,7 +8,7 @@ A stranger's write and a helper's read that the merge needs look alike. The firs
     raises, after answers were withheld    holds nothing, because the waiting may be the cause
 
 The hold of a strict merge never gives way. The hold of the last run stays until `on_lost` has finished, and so have the other merges
-of the process, after which it may exit.
+of the process, after which it may exit. So a strict hold would block the helper of another merge, and a process cannot have both kinds.
 """
 
 from collections.abc import Awaitable, Callable
@@ -110,8 +110,6 @@ class MergeRuns:
         if (rest := report(self._with_own_calls(asked))) is not None:
             await rest
         await screen.pass_mailbox()  # it may exit when it hears of its loss
-        if hold is not None:
-            hold.is_finished = True
         self._count_end()
         await screen.all_merged.wait()
         if hold is not None and hold.gave_way and not self._at_risk and not screen.is_alive():

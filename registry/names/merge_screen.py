@@ -48,7 +48,6 @@ class Hold:
     earlier: set[ScreenedCaller] = field(default_factory=set)  # of the calls in progress when it began
     owes_earlier: bool = False  # it has kept back an answer to one of them
     gave_way: bool = False  # the process may have acknowledged a change that the run has missed
-    is_finished: bool = False  # its merge is, so it only outlasts the other merges, and must not block them
     timer: Timer | None = None
 
 
@@ -212,9 +211,8 @@ class MergeScreen:
         return caller
 
     def _give_way(self, hold: Hold) -> None:
-        for one in [one for one in self._holds if one is hold or one.is_finished]:
-            one.gave_way = self.is_alive()
-            self.end(one)
+        hold.gave_way = self.is_alive()
+        self.end(hold)
 
     def _release(self) -> Iterator[None]:
         answers = self._answers

@@ -527,7 +527,7 @@ async def test_answers_wait_while_the_merge_of_another_name_is_repeated(sim: Sim
 
 
 @with_carts
-async def test_a_strict_merge_that_has_ended_does_not_block_the_helper_of_another(sim: Simulation) -> None:
+async def test_a_merge_that_has_ended_does_not_block_the_helper_of_another(sim: Simulation) -> None:
     async def merge(loser: Ref[Cart], winner: Ref[Cart]) -> None:
         await asyncio.sleep(1)
         helper = Ref[Cart](sim.node("n2").kernel, mover.pid)
@@ -535,12 +535,40 @@ async def test_a_strict_merge_that_has_ended_does_not_block_the_helper_of_anothe
         await helper.within(20).call(Cart.place)
 
     mover = await sim.start("n3", sim.node("n3").start(Cart))
-    conflict = await Conflict(sim).prepare(taking(0), strict_merge=True)
+    conflict = await Conflict(sim).prepare(taking(0))
     for short, ref in (("n1", conflict.winner), ("n2", conflict.loser)):
         await sim.start(short, sim.node(short).registry.register(OTHER, ref, merge=merge))
     await conflict.begin()
     await sim.run_for(20)
     assert alive(sim, mover) and not alive(sim, conflict.loser)
+
+
+@with_carts
+async def test_the_merges_of_a_process_are_all_strict_or_none_is(sim: Simulation) -> None:
+    conflict = await Conflict(sim).prepare(taking(0), strict_merge=True)
+    registry, ref = sim.node("n2").registry, conflict.loser
+    for replace in (False, True):
+        with pytest.raises(ConfigError, match="same strict_merge"):
+            await sim.start("n2", registry.register(OTHER, ref, merge=taking(0), replace=replace))
+    assert registry.peek(OTHER).value is None
+    await sim.start("n2", registry.register(OTHER, ref))
+    await sim.start("n2", registry.register(CART, ref, merge=taking(0)))
+    with pytest.raises(ConfigError, match="same strict_merge"):
+        await sim.start("n2", registry.register(OTHER, ref, merge=taking(0), strict_merge=True))
+
+
+@with_carts
+async def test_a_strict_merge_that_has_ended_withholds_answers_during_a_slow_one(sim: Simulation) -> None:
+    async def merge_slowly(loser: Ref[Cart], winner: Ref[Cart]) -> None:
+        await asyncio.sleep(6)
+
+    conflict = await Conflict(sim).prepare(taking(0), strict_merge=True)
+    for short, ref in (("n1", conflict.winner), ("n2", conflict.loser)):
+        registry = sim.node(short).registry
+        await sim.start(short, registry.register(OTHER, ref, merge=merge_slowly, strict_merge=True))
+    await conflict.begin()
+    acknowledged = await conflict.write("n2")
+    assert set(acknowledged) <= set(await conflict.result())
 
 
 async def merge_numbers(loser: Ref[Cart], winner: Ref[Cart]) -> None:
