@@ -5,6 +5,7 @@ A write of the singleton's spec, as by `quorate resume`, ends the wait. Partitio
 """
 
 from quorate.consensus import Put, absent
+from quorate.consensus.node_session import NodeSession
 from quorate.core.goals import reachable
 from quorate.registry.custody.histories import Histories
 from quorate.registry.records.deaths import NO_DEATHS, Death, Row
@@ -73,7 +74,10 @@ class Holds:
         return history.row.after(death, site.clock.wall(), STEADY_S + self._noticed_s())
 
     def _noticed_s(self) -> float:
-        return min(self._site.store.session.valid_for_s(), NOTICED_S)
+        """About the length of a whole lease. What is left of this node's lease would change with each renewal."""
+        session = self._site.store.session
+        part_left = session.part_left() if isinstance(session, NodeSession) else 1.0
+        return min(session.valid_for_s() / (part_left or 1.0), NOTICED_S)
 
     def _has_survived(self, death: Death) -> bool:
         member = self._site.directory.members.get(death.node)

@@ -102,6 +102,31 @@ def test_it_kills_at_most_seven_nodes_in_90_s():
     assert 3 < count_kills() <= 7
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("seed", [2, 4])
+def test_the_wait_triples_although_sessions_are_long(seed):
+    starts = []
+    report = report_class(starts)
+
+    async def main():
+        async with Simulation(seed=seed, nodes=5, store="sql", preset="wan", exports=[report]) as sim:
+            await sim.run_for(1)
+            await sim.node("n1").singletons.create(quorate.Name(report, "report"))
+            until_s, died_at, deaths = sim.now + 400, {}, 0
+            while sim.now < until_s:
+                await sim.run_for(0.25)
+                if starts:
+                    await sim.run_for(1)
+                    sim.crash(name := sim.short(starts.pop()))
+                    died_at[name], deaths = sim.now, deaths + 1
+                for name in [name for name, at in died_at.items() if sim.now > at + 20]:
+                    sim.restart(name)
+                    del died_at[name]
+            return deaths
+
+    assert simulate(main) <= 10
+
+
 WORKER = """
 import asyncio, logging, os, quorate
 from quorate.monitoring.troubles import list_troubles
