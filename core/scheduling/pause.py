@@ -1,7 +1,7 @@
 """The third answer of a gate's check, besides True and False: the code must wait, and may go on later.
 
-During a pause, no message or system task starts, and no coroutine resumes. A step that began before it ends as usual, and its
-reply leaves. So does a system task, which no gate stops. An exit never waits: to a process that exits, a pause is a closed gate.
+During a pause, no message or system task starts, and no coroutine resumes. A step that began before it ends as usual, but the
+result of a coroutine waits. A system task goes on, because no gate stops it. An exit never waits: to a process that exits, a pause is a closed gate.
 """
 
 import asyncio

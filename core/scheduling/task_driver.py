@@ -48,6 +48,11 @@ async def awaiting(awaitable: Awaitable[R]) -> R:
     return await awaitable
 
 
+async def returning(value: R) -> R:
+    """A last step, which lets a result wait at the gate."""
+    return value
+
+
 class DrivenProcess(Protocol):
     """A process, as a `TaskDriver` sees it."""
 

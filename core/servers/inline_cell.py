@@ -16,7 +16,7 @@ from quorate.core.processes.status import ALIVE
 from quorate.core.scheduling.call_context import CallContext, current_call_chain
 from quorate.core.scheduling.cleanup import may_not_go_on
 from quorate.core.scheduling.scheduler import DEPTH_LIMIT
-from quorate.core.scheduling.task_driver import Steps, TaskDriver, went_on
+from quorate.core.scheduling.task_driver import Steps, TaskDriver, returning, went_on
 from quorate.core.scheduling.withheld import Withheld
 
 from .channel import Outlet
@@ -215,7 +215,9 @@ class InlineServerCell(ServerCell):
         finished = driver.finished
         if awaited is finished:
             result, finished.value = finished.value, None
-            if self.control is not None and not self.check_gate():
+            if self.control is not None and (answer := self.check_gate()) is not True:
+                if answer:  # a pause
+                    return self._begin_later(handling, returning(result), name, args, kwargs)
                 closed = may_not_go_on()
                 return self._failed_inline(closed, name, args, kwargs)
             return self._answered_inline(result, name, args, kwargs)
@@ -228,7 +230,7 @@ class InlineServerCell(ServerCell):
     def _begin_later(
         self, handling: CallContext, steps: Steps, name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]
     ) -> Any:
-        """`_step_inline` when inline calls are nested too deeply: the server's task takes the first step."""
+        """`_step_inline` when inline calls are nested too deeply, or must wait: the server's task takes the first step."""
         assert isinstance(self.driver, TaskDriver)
         self.driver.begin_later(handling, steps)
         request = self._inline_request(name, args, kwargs)

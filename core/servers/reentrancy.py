@@ -12,7 +12,7 @@ from quorate.core.processes.status import ALIVE
 from quorate.core.scheduling.call_context import CallContext
 from quorate.core.scheduling.cleanup import may_not_go_on
 from quorate.core.scheduling.pause import Pause
-from quorate.core.scheduling.task_driver import Steps, TaskDriver
+from quorate.core.scheduling.task_driver import Steps, TaskDriver, returning
 from quorate.core.values.pid import Pid
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -113,7 +113,9 @@ class ReentrantCall(CallContext):
         return self.cell.replaceable()
 
     def returned(self, value: object) -> Steps | None:
-        if self.check_gate():
+        if type(answer := self.check_gate()) is Pause:
+            return returning(value)
+        if answer:
             self.cell.reentrant_returned(self, value)
         else:
             self.cell.reentrant_raised(self, may_not_go_on())

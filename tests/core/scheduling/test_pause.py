@@ -333,3 +333,38 @@ def test_many_that_wait_are_woken_over_several_turns(play: Play) -> None:
         assert woken == list(range(5 * AT_ONCE))
 
     play.one(main)
+
+
+class Slow(GenServer):
+    async def sell(self, during: Callable[[], None], *, awaits: bool) -> str:
+        if awaits:
+            await asyncio.sleep(0)
+        during()
+        return "sold"
+
+    @reentrant
+    async def sell_beside(self, during: Callable[[], None], *, awaits: bool) -> str:
+        return await self.sell(during, awaits=awaits)
+
+
+@pytest.mark.parametrize("is_open", [True, False])
+@pytest.mark.parametrize("awaits", [True, False])
+@pytest.mark.parametrize("method", [Slow.sell, Slow.sell_beside])
+def test_the_result_of_a_step_in_which_a_pause_begins_waits(
+    play: Play, method: Any, awaits: bool, is_open: bool
+) -> None:
+    async def main(node: ProcessNode, world: World) -> None:
+        _, ref, lease, _ = start(node, Slow)
+        await turns()
+        call = asyncio.ensure_future(ref.call(method, lease.lapse, awaits=awaits))
+        await turns()
+        assert not call.done()
+        lease.end_pause(is_open=is_open)
+        if is_open:
+            assert await call == "sold"
+            assert await ref.call(method, list, awaits=awaits) == "sold"
+        else:
+            with pytest.raises(CalleeExited):
+                await call
+
+    play.one(main)
