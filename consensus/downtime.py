@@ -22,12 +22,13 @@ class Downtime:
         self._was_served = False
         self._back_at = -inf  # when the holders have had their time after the last outage
         self._began_at = now
+        self._ended_at = -inf
 
     def renewed(self, now: float, ttl_s: float) -> None:
         """The store has opened or renewed this node's session, which has this lifetime."""
         self._ttl_s = ttl_s
         if self._is_down(now):
-            self._began_at = self.since()
+            self._began_at, self._ended_at = self.since(), now
             self._back_at = max(self._back_at, now + min(now - self._renewed_at, RETURN_S))
         self._renewed_at, self._was_served = now, True
 
@@ -44,7 +45,10 @@ class Downtime:
         """From when the silence of a session counts. It is not excused beyond its grace, so outages in a row keep no dead one alive."""
         if not grace_s:
             return renewed_at
-        back_at = inf if self._is_down(now) else self._back_at
+        if self._is_down(now):
+            back_at = inf
+        else:  # a holder that has returned needs no more time. Right after an outage, older renewals may still come to light
+            back_at = -inf if renewed_at > self._ended_at + self._ttl_s / 3 else self._back_at
         return max(renewed_at, min(back_at, renewed_at + grace_s + RETURN_S))
 
     def _is_down(self, now: float) -> bool:

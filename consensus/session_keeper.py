@@ -12,7 +12,6 @@ A session that follows a lost one has it from the beginning.
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterable
-from contextlib import suppress
 from contextvars import Context
 from dataclasses import dataclass
 from typing import Any, Protocol
@@ -22,7 +21,7 @@ from quorate.core.goals import reachable
 from quorate.core.runtime.hurry import Hurry
 
 from .downtime import Downtime
-from .errors import StoreError
+from .errors import NoQuorum, OutcomeUnknown, StoreError
 from .node_session import NodeSession
 from .sessions import HolderSession
 from .state import commands
@@ -286,8 +285,8 @@ class SessionKeeper:
             reachable("session: slow keepalives get a session more time")
             self._holder.prolonged(outcome.opened)
 
-    async def _close_last(self) -> None:
-        """Close the session that this node has given up, or had when it was killed.
+    async def _close_last(self) -> bool:
+        """Close the session that this node has given up, or had when it was killed. Returns False if that has to be repeated.
 
         Otherwise, its names would be blocked until it expires.
         """
@@ -297,12 +296,17 @@ class SessionKeeper:
             reachable("session: a node closes its last session")
             # Its users may still be cleaning up.
             await sleep(self._clock, max(0.0, self._holder.lasts_s(session, now)))
-            with suppress(StoreError):
+            try:
                 await self._write(commands.encode(CloseSession(session)), now + self._lifetime_s)
+            except StoreError as error:
+                # Without a grace, the session expires as soon as a repeat would close it.
+                return not (self._timing.grace_s and isinstance(error, NoQuorum | OutcomeUnknown))
+        return True
 
     async def _open(self) -> None:
         """Open one session. `tick` starts this again until there is one."""
-        await self._close_last()
+        if not await self._close_last():
+            return
         life = b"" if self._life is None else await self._life()
         if not self.leaves_proofs:
             life = b""

@@ -57,3 +57,9 @@ def test_a_restarted_leader_assumes_an_outage_only_if_no_other_has_served_it(was
     for now in range(1, int(expires_at) + 1):
         downtime.renewed(now, TTL_S)
         assert bool(leader.expired(now)) == (now == expires_at)
+
+
+def test_a_holder_that_has_returned_gets_no_further_time():
+    downtime = renewed(0, 60, 61, 62)
+    assert downtime.counts_from(60.5, GRACE_S, 62) == 60 + RETURN_S
+    assert downtime.counts_from(61.5, GRACE_S, 62) == 61.5

@@ -21,8 +21,8 @@ it knows of a loss. All else stays, so an era still has one server, and no fence
    and whoever had them in the lost rows cannot resume.
 
 Saves of states add no row. So a holder also gives its session up if its last beat is missing, which shows all but the shortest losses.
-A node that finds a loss only after the sessions were kept begins another era. If no node knows of it, a holder may resume with a lower
-fence than a dead owner had in the lost rows.
+A node that would keep the sessions waits a little longer than one that knows of a loss. A node that finds a loss only after they were
+kept begins another era. Until then, or if no node knows of it, a holder may resume with a lower fence than an owner had in the lost rows.
 
 This needs the old server to stop confirming before the new one begins, and all nodes to have the same preset.
 """
@@ -35,6 +35,9 @@ from quorate.consensus.store import SessionInfo
 from .port import View
 
 UNSEEN_REVISIONS = 1_000_000  # that may have been lost; this matters only if the server's clock is behind
+KEEPER_WAITS = (
+    4 / 3
+)  # times as long as step 3 demands, so that a node that knows of a loss adds the first row
 
 
 class Step(Enum):

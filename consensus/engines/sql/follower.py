@@ -15,7 +15,7 @@ from quorate.core.goals import reachable
 
 from . import snapshots
 from .beats import Beats
-from .eras import Eras, Step, is_promised, next_era
+from .eras import KEEPER_WAITS, Eras, Step, is_promised, next_era
 from .limits import within
 from .log_copy import LogCopy
 from .port import COPY_MARK, NO_SNAPSHOT, DatabaseProblem, LogDatabase, Row, View
@@ -156,6 +156,9 @@ class Follower:
         lost_revision = copy.era if knows_loss and copy.kept_sessions else 0
         lost_revision = max(lost_revision, shown * doubted)
         lifetime_s = max(self._timing.busy_ttl_s, copy.longest_ttl_s, self.copy.longest_ttl_s)
+        keeps = is_promised(copy.machine.sessions()) and not knows_loss
+        if keeps:
+            lifetime_s *= KEEPER_WAITS
         match self._eras.step(view, copy.era, lost_revision, lifetime_s, self._clock.monotonic()):
             case Step.USE:
                 return True
@@ -165,7 +168,7 @@ class Follower:
                 reachable("sql: a node begins an era after a change of the server")
                 await self._ask(self._database.begin_era(view.era, next_era(view, max(shown, found))))
             case Step.OPEN:
-                if is_promised(copy.machine.sessions()) and not knows_loss:
+                if keeps:
                     reachable("sql: a node opens an era that keeps the sessions")
                     await self._ask(self._database.append(view.era, *batch_of([KEEP])))
                 else:

@@ -192,3 +192,19 @@ async def test_a_node_that_finds_a_loss_after_the_sessions_were_kept_ends_them(c
     await heal(c)
     await c.until(lambda: min(sessions(c)) > max(before))
     assert not knowing.session.resumptions
+
+
+@on(2, timing=PROMISE)
+async def test_a_node_that_knows_of_a_loss_opens_the_era_before_one_that_came_a_moment_earlier(c):
+    early, knowing = c.stores
+    before = sessions(c)
+    await c.cut(early)
+    await c.pass_time(1)
+    await put(c, knowing, b"lost")
+    await c.cut(knowing)
+    c.server.fail_over(lost_rows=1)
+    await c.heal(early)
+    await c.pass_time(0.5)
+    await heal(c)
+    await c.until(lambda: min(sessions(c)) > max(before))
+    assert not early.session.resumptions
