@@ -232,6 +232,7 @@ class _Etcd:
         return was_sealed
 
     async def write(self, original: Original) -> dict[str, object]:
+        _refuse_backup_of_voters(original)
         machine = (await with_states_inside(original.contents, original.states)).machine
         count = await _etcd().write_keys(
             self._address, RealClock(), machine.range(b""), _later(machine.revision)
@@ -268,6 +269,7 @@ class _Database:
             return await sql.release(database, RealClock(), RealEntropy())
 
     async def write(self, original: Original) -> dict[str, object]:
+        _refuse_backup_of_voters(original)
         machine = original.contents.machine
         async with self._opened() as database:
             items, states = list(machine.range(b"")), None
@@ -294,6 +296,14 @@ class _Database:
 
 def _later(revision: int) -> int:
     return later_revision(revision, int(RealClock().wall() * 1000))
+
+
+def _refuse_backup_of_voters(original: Original) -> None:
+    if original.on_voters is not None:
+        raise ConfigError(
+            "this backup has the states of --states voters, which only a data directory can take, so nothing was copied. "
+            "Run `quorate restore`, start that node, run `quorate states move` to the store, and copy that cluster"
+        )
 
 
 def _warn_of_states_on_voters(contents: Contents) -> None:

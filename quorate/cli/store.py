@@ -89,7 +89,7 @@ def release(place: Place, json: Json = False) -> None:
         output.print_json({"store": where, "released": released})
     elif released:
         output.say(
-            f"{where} accepts nodes again. It lacks what was written to its copy, and is another cluster than the copy"
+            f"{where} accepts nodes again. If it was copied, it lacks what was written to the copy, which is another cluster"
         )
     else:
         output.say(f"{where} was not sealed, so nothing was changed")

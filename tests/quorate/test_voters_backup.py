@@ -9,7 +9,7 @@ import pytest
 from quorate import Fence, Node
 from quorate.cli import connect
 from quorate.cli.backup_file import FRAME, MARK
-from quorate.cli.failures import DONE, FAILED
+from quorate.cli.failures import DONE, FAILED, USAGE
 from quorate.core import RemoteError
 from quorate.core.authentication.cookie import COOKIE_VARIABLE
 from quorate.registry.states import replica
@@ -84,6 +84,13 @@ def test_a_backup_has_states_reminders_and_outboxes(name, tmp_path, capsys):
 def test_format_2_opens(how, name, tmp_path):
     assert run(command(*how, tmp_path / "new", "--name", name)) == DONE
     assert run(balances_in(name, tmp_path / "new")) == {5}
+
+
+@pytest.mark.parametrize("store", ["sqlite://{}/new.db", "etcd://127.0.0.1:1/new"])
+def test_a_copy_into_a_store_that_cannot_take_the_states_is_refused(store, tmp_path, capsys):
+    assert run(command("store", "copy", FORMAT_2, store.format(tmp_path))) == USAGE
+    assert "only a data directory can take" in capsys.readouterr().err
+    assert not list(tmp_path.iterdir())
 
 
 @pytest.mark.long
