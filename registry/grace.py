@@ -4,13 +4,18 @@ A user's own `Store` has only the port, and so no grace. These functions accept 
 """
 
 import asyncio
-from collections.abc import Callable
-from typing import Protocol, runtime_checkable
+from collections.abc import Callable, Coroutine
+from functools import wraps
+from typing import Any, Protocol, TypeVar, cast, runtime_checkable
 
-from quorate.consensus import Session, Store, Timing, Watch
+from quorate.consensus import Session, Store, StoreError, Timing, Watch
 from quorate.consensus.node_session import NodeSession
 from quorate.consensus.watches import Subscribers
+from quorate.core import Kernel
+from quorate.core.scheduling.call_context import CURRENT_PID
 from quorate.core.scheduling.pause import Pause
+
+Method = TypeVar("Method", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 
 @runtime_checkable
@@ -38,6 +43,40 @@ def subscribe_pauses(session: Session, callback: Callable[[int, bool], None]) ->
 def resumptions(session: Session) -> int:
     """See `NodeSession`."""
     return session.resumptions if isinstance(session, NodeSession) else 0
+
+
+def asks_for_grace(store: Store) -> bool:
+    """Whether its session may pause, now or when all nodes allow that."""
+    return isinstance(store, _Waiting) and store.timing.grace_s > 0
+
+
+def outlasting(*errors: type[StoreError]) -> Callable[[Method], Method]:
+    """For a caller with a gate, repeat a method that raises one of `errors`, if the session has resumed since it began.
+
+    That caller sees the error only after the outage, and would crash although the store is back. The class needs `_node` and `_session`.
+    """
+
+    def decorate(method: Method) -> Method:
+        @wraps(method)
+        async def repeated(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+            session = self._session
+            while True:
+                before = getattr(session, "resumptions", 0)
+                try:
+                    return await method(self, *args, **kwargs)
+                except errors:
+                    if resumptions(session) == before or not _has_gate(self._node.kernel):
+                        raise
+
+        return cast("Method", repeated)
+
+    return decorate
+
+
+def _has_gate(kernel: Kernel) -> bool:
+    """Whether the running code is that of a process with a gate."""
+    cell = None if (pid := CURRENT_PID.get()) is None else kernel.find(pid)
+    return cell is not None and cell.gate is not None
 
 
 def in_jeopardy(session: Session) -> bool:

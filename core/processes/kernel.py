@@ -93,6 +93,7 @@ class Kernel:
         self.crashes = self.restarts = 0
         self.task_factory: TaskFinder | None = None  # from its first gated process on
         self.with_offshoots: dict[DependentGroup, None] = {}  # those that have started a thread or a command
+        self.may_pause = False  # a gate may answer with a `Pause`
         self.tracer: Tracer | None = None
         self.listener: Listener | None = None
         self.owner: object = None  # the node, which sets this

@@ -214,11 +214,18 @@ class Dependents:
         self.used = True
         return self._offshoots
 
+    def may_pause(self) -> bool:
+        return self._kernel.may_pause
+
     def meet_pause(self) -> None:
-        """Kill the commands if the gate says to wait, because they cannot. Whoever begins a pause has to call this."""
-        if self._offshoots is not None and isinstance(pause := self._gate(), Pause):
+        """If the gate says to wait, stop the work that has no gate. Whoever begins a pause has to call this."""
+        if self._offshoots is None:
+            return
+        if isinstance(answer := self._gate(), Pause):
             self._offshoots.pause(self._kernel, self._logger(), self._who())
-            pause.then(self._offshoots.resume)
+            answer.then(self.meet_pause)
+        elif self._offshoots.is_paused:
+            self._offshoots.resume(is_open=answer)
 
     def end_part(self, part: Offshoots, who: str, then: Callable[[], None]) -> None:
         """See `Offshoots.end`."""

@@ -40,6 +40,7 @@ from quorate.core.scheduling.call_context import CALL_CONTEXT, CURRENT_PID
 
 _LOOKUPS = ("getaddrinfo", "getnameinfo")  # asyncio makes them in threads, and they change nothing
 _ENV_POSITION = 10  # among the arguments of `Popen`
+_HELD = object()  # the result of a `ThreadCall` that has not begun
 
 
 class Owner(Protocol):
@@ -87,6 +88,7 @@ class Offshoots:
         "cleanups",
         "done",
         "is_paused",
+        "on_runners",
         "streams",
         "threads",
     )
@@ -97,6 +99,9 @@ class Offshoots:
         self.is_paused = False  # so its threads may start no command
         self.threads: dict[ThreadCall, None] = {}
         self.streams: dict[Callable[[], None], None] = {}  # by the function that closes each
+        self.on_runners: dict[
+            Callable[[], None], None
+        ] = {}  # work that a pause ends, by the function that does so
         self.cleanups: dict[asyncio.Future[Any], str] = {}  # with the name of the work
         self._commands: Commands | None = None
         self._of_threads: Commands | None = None  # a subset
@@ -173,8 +178,14 @@ class Offshoots:
             Hooks.reaper_of(origin.loop).end(commands, partial(self._ended, commands, log, who))
 
     def pause(self, origin: Origin, log: SafeLogger, who: str) -> None:
-        """The owner waits, and another may act meanwhile. So kill the commands. Threads, streams and cleanups go on."""
+        """The owner waits, and another may act meanwhile. So kill the commands, end the work on pools, and hold queued threads.
+
+        Running threads and cleanups go on.
+        """
         self.is_paused = True
+        self.cut_runners()
+        for call in self.threads:
+            call.is_held = True
         commands = self._commands
         if commands is not None and (commands.unswept or commands in self._ending):
             commands.kills, self._ending[commands] = True, None
@@ -182,8 +193,17 @@ class Offshoots:
                 commands, partial(self._ended, commands, log, who, for_pause=True)
             )
 
-    def resume(self) -> None:
+    def cut_runners(self) -> None:
+        """End the work on pools, because the code that waits for it cannot be cancelled now."""
+        cuts, self.on_runners = self.on_runners, {}
+        for cut in cuts:
+            cut()
+
+    def resume(self, *, is_open: bool) -> None:
+        """The pause is over. If the gate has closed, queued threads stay held until they are dropped."""
         self.is_paused = False
+        for call in list(self.threads) if is_open else ():
+            call.release()
 
     def abandon(
         self, origin: Origin, log: SafeLogger, who: str, *, overdue: bool, everything: bool = True
@@ -299,6 +319,7 @@ class ThreadCall:
     """One call of a function in a pool of threads. It stays in its `homes` until the function has ended, or can no longer begin.
 
     Its future tells of that, unless it is cancelled. Then each side sets its own flag before it reads the other's, so one notices.
+    A call that `is_held` gives its thread back, and is queued again at its `release`. The store may need that thread to reconnect.
     """
 
     __slots__ = (
@@ -307,10 +328,12 @@ class ThreadCall:
         "_finished",
         "_function",
         "_loop",
+        "_queue_again",
         "_wait_cancelled",
         "abandoned",
         "future",
         "homes",
+        "is_held",
         "of_process",
         "pid",
         "watchers",
@@ -321,12 +344,15 @@ class ThreadCall:
     ) -> None:
         self._loop, self._function, self.homes, self.pid = loop, function, homes, os.getpid()
         self._begun = self._finished = self._cancelled = self.abandoned = False
-        self._wait_cancelled = False
+        self._wait_cancelled = self.is_held = False
+        self._queue_again: Callable[[], None] | None = None  # while it is in no queue
         self.future: asyncio.Future[Any] | None = None  # while it is pending
         self.of_process = DEPENDENTS.get() is not None  # and not only of a block
         self.watchers = WATCHERS.get()  # `run_in_executor` passes no context on
 
     def __call__(self, *args: Any) -> Any:
+        if self.is_held and not self.abandoned:
+            return _HELD
         self._begun = True
         outer, _THREAD.call = _THREAD.call, self
         patches = Patches()
@@ -347,6 +373,42 @@ class ThreadCall:
             if self._cancelled:
                 with suppress(RuntimeError):  # the loop is closed
                     self._loop.call_soon_threadsafe(self.leave)
+
+    def holdable(self, queue: Callable[[], "asyncio.Future[Any]"]) -> "asyncio.Future[Any]":
+        """Queue it. Returns a future that outlasts a hold."""
+        result = self._loop.create_future()
+        queued = queue()
+
+        def queue_again() -> None:
+            nonlocal queued
+            try:
+                queued = queue()
+            except RuntimeError as error:  # the executor was shut down
+                result.set_exception(error)
+            else:
+                queued.add_done_callback(ended)
+
+        def ended(done: "asyncio.Future[Any]") -> None:
+            error = None if done.cancelled() else done.exception()
+            if done.cancelled() or result.done():
+                result.cancel()
+            elif error is not None:
+                result.set_exception(error)
+            elif done.result() is not _HELD:
+                result.set_result(done.result())
+            elif self.is_held:
+                self._queue_again = queue_again
+            else:
+                queue_again()
+
+        queued.add_done_callback(ended)
+        result.add_done_callback(lambda _: queued.cancel())
+        return result
+
+    def release(self) -> None:
+        queue_again, self._queue_again, self.is_held = self._queue_again, None, False
+        if queue_again is not None and self.future is not None and not self.future.done():
+            queue_again()
 
     def follow(self, future: "asyncio.Future[Any]") -> None:
         self.future = future
@@ -393,7 +455,7 @@ class ThreadCall:
     def _done(self, future: "asyncio.Future[Any]") -> None:
         self._cancelled = True
         self._wait_cancelled = future.cancelled()
-        self.future = None
+        self.future = self._queue_again = None
         self.watchers = ()
         if self._finished or not self._begun:
             self.leave()
@@ -516,7 +578,10 @@ class Hooks:
         for home in homes:
             home.add_thread(call)
         try:
-            future = run(executor, call, *args)
+            if owner is not None and owner.may_pause() and owner.loop is self._loop:
+                future = call.holdable(partial(run, executor, call, *args))
+            else:
+                future = run(executor, call, *args)
         except BaseException:
             call.leave()
             raise

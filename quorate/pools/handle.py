@@ -37,7 +37,7 @@ from quorate.core.servers.repeats import IDEMPOTENT
 from quorate.core.servers.streams import ReplyStream
 
 from .errors import RunnerLost
-from .replies import DONE, EXITED, INVALID, REFUSED, UNSENT, Reply
+from .replies import DONE, EXITED, INVALID, LOST, REFUSED, UNSENT, Reply
 from .runner import DETACH, RUN, SERVER, STREAM
 from .slots import Slot, Slots, Turn
 from .source import Source
@@ -47,6 +47,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 S = TypeVar("S", bound=GenServer)
 
+_WAITED = "its caller has had to wait for the store"
 _RESULT = r"(?<=: )result\[1\]"  # where a result is in the runner's reply
 _ITEM = r"(?<=: )(result\[4\]|item)\[1\]"  # the first item comes with the reply that opens the stream
 
@@ -169,10 +170,13 @@ class PoolRef:
         while True:
             slot = slot or slots.spare() or await self._take(turn)
             resume = None if kind == DETACH or DEPENDENTS.get() is None else suspend_proofs()
+            cut = _Cut(partial(self._cancel, slot)) if kernel.may_pause and kind != DETACH else None
             try:
                 code, value, *_ = await kernel.call(
                     slot.runner, "work", (slot.ticket, kernel.name, kind, name, *args), kwargs, None
                 )
+                if cut is not None and cut.has_happened and code == EXITED:
+                    code, value = LOST, _WAITED
             except (NodeDown, NoProcess, CalleeExited) as error:
                 self._broken(fn, name, slot, turn, error)
             except QuorateError as error:
@@ -190,10 +194,15 @@ class PoolRef:
                         slots.give_back(slot)
                     elif kind == SERVER:
                         self._tie(value, partial(self._cancel, slot))
+                        if cut is not None:  # it lasts as long as the server
+                            kernel.watch(value, cut.forget)
+                            cut = None
                     return value
             finally:
                 if resume is not None:
                     resume()
+                if cut is not None:
+                    cut.forget()
             slot = None
 
     async def _stream(self, fn: object, name: str, args: Any, kwargs: Any) -> AsyncGenerator[Any, None]:
@@ -204,6 +213,7 @@ class PoolRef:
             homes = current_homes()
             owner = homes[0] if homes else None
             reading = _Reading(items, partial(self._cancel_for, homes, slot, name), owner)
+            cut = _Cut(reading.cut) if self._kernel.may_pause else None
             reply: Reply = ()
             try:
                 async with items:
@@ -228,6 +238,8 @@ class PoolRef:
                 self._not_done(fn, name, slot, turn, reply[0], reply[1])
             finally:
                 reading.end()
+                if cut is not None:
+                    cut.forget()
 
     async def _open(self, fn: object, name: str, turn: Turn) -> tuple[Slot, Ref[Source]]:
         """Get a process for a generator. None of its code runs yet."""
@@ -324,6 +336,26 @@ class PoolRef:
             kernel.watch(work, lambda _: resume())
 
 
+class _Cut:
+    """Calls `end` if the running code has to wait for the store. Its work would run beside the next owner's."""
+
+    def __init__(self, end: Callable[[], object]) -> None:
+        self.has_happened = False
+        self._end = end
+        self._homes = current_homes()
+        for home in self._homes:
+            home.on_runners[self._happen] = None
+
+    def forget(self, _: object = None) -> None:
+        for home in self._homes:
+            home.on_runners.pop(self._happen, None)
+
+    def _happen(self) -> None:
+        self.has_happened = True
+        self.forget()
+        self._end()
+
+
 class _Reading:
     """Ends a stream when its reader is cancelled between two items, or its `owner` stops.
 
@@ -351,6 +383,10 @@ class _Reading:
         if self._owner is not None:
             self._owner.streams.pop(self._owner_stops, None)
         self._cancel()
+
+    def cut(self) -> None:
+        self._items._close(NodeDown(_WAITED))
+        self.end()
 
     def _owner_stops(self) -> None:
         self._items._close(CallError("the stream has ended, because the object that opened it was stopped"))

@@ -9,6 +9,7 @@ A command is taken if such a thread waits for it, or if the interruption has can
 a cancellation and then awaits something else has only probed the command, unless that cancellation is a reason of the block's error.
 A task that is one of several in a wait for any, or that is cancelled while the block goes on, has only watched the command.
 
+* If the block's process waits for the store at a loss, all that the block has started is taken.
 * After a loss, a joined task resumes only for a cancellation. The others are held for some turns of the loop, so that a
   cancellation by the block's own cleanup, or by a task group of anyio, arrives before their next step.
 * When an interrupted block has ended, its joined tasks end, and then its threads and commands (`Offshoots`).
@@ -159,6 +160,15 @@ class BlockWork:
         """Call this before a cancellation reaches the block, and removes the traces of its wait."""
         self._joined()
         self._take_threads()
+
+    def take_all(self) -> None:
+        """The block waits at a gate, so neither a cancellation nor its own cleanup will end anything. Act as with `stop_all_tasks`."""
+        self._stop_all_tasks = True
+        self._joined()
+        self._parts += self._errands
+        self._errands = {}
+        for part in self._parts:
+            part.cut_runners()
 
     def lose(self) -> None:
         """Call this before each cancellation of the block."""

@@ -63,7 +63,7 @@ class Gates:
 
     def remove(self, claim: Claim) -> None:
         """The claim has ended, or no longer pauses."""
-        if self._session.id != claim.session_id:  # the gate has closed already
+        if not (self._session.id == claim.session_id and self._session.valid()):  # another may have the name
             self.close(claim)
         cell = self._kernel.find(claim.pid)
         if cell is not None and isinstance(gate := cell.gate, _NameGate):

@@ -31,7 +31,7 @@ from typing import (
 )
 
 import quorate
-from quorate.consensus import Cached, Store
+from quorate.consensus import Cached, NoQuorum, OutcomeUnknown, Store
 from quorate.core import (
     BackgroundTasks,
     Backlog,
@@ -50,6 +50,7 @@ from quorate.core.processes.proxy import Proxy
 from quorate.core.runtime.signatures import signature
 from quorate.registry.description import NO_SINGLETON, description_of
 from quorate.registry.errors import NameTaken
+from quorate.registry.grace import outlasting
 from quorate.registry.groups.changes import Changes, Snapshot
 from quorate.registry.groups.groups import Groups
 from quorate.registry.groups.replicator import Replicator
@@ -172,6 +173,7 @@ class Registry:
 
     # Registering
 
+    @outlasting(NoQuorum, OutcomeUnknown)
     async def register(
         self,
         name: object,
@@ -497,6 +499,7 @@ class Registry:
             await self._replicator.refresh()  # so that the caller's next look-up shows the present metadata
         return done
 
+    @outlasting(NoQuorum, OutcomeUnknown)
     async def unregister(
         self, name: object, *, scope: Scope | None = None, timeout_s: float | None = None
     ) -> bool:
@@ -518,6 +521,7 @@ class Registry:
     async def whereis(
         self, name: object, *, scope: Scope | None = None, timeout_s: float | None = None
     ) -> Ref[Any] | None: ...
+    @outlasting(NoQuorum)
     async def whereis(
         self, name: object, *, scope: Scope | None = None, timeout_s: float | None = None
     ) -> Ref[Any] | None:
@@ -551,6 +555,7 @@ class Registry:
     async def lookup(
         self, name: object, *, scope: Scope | None = None, timeout_s: float | None = None, singletons: bool
     ) -> Entry | SingletonEntry | None: ...
+    @outlasting(NoQuorum)
     async def lookup(
         self,
         name: object,
@@ -651,6 +656,7 @@ class Registry:
     async def names(
         self, prefix: str = "", *, scope: Scope = "strong", timeout_s: float | None = None, singletons: bool
     ) -> list[Entry | SingletonEntry]: ...
+    @outlasting(NoQuorum)
     async def names(
         self,
         prefix: str = "",
@@ -697,6 +703,7 @@ class Registry:
         timeout_s: float | None = None,
         singletons: bool,
     ) -> Page[Entry | SingletonEntry]: ...
+    @outlasting(NoQuorum)
     async def page(
         self,
         prefix: str = "",

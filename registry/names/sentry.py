@@ -18,6 +18,8 @@ from typing import Any, cast
 
 from quorate.core import Kernel
 from quorate.core.processes.cell import DEPENDENTS
+from quorate.core.scheduling.call_context import CURRENT_PID
+from quorate.core.scheduling.pause import Pause
 from quorate.core.servers.dependents import TaskFactory
 from quorate.core.servers.offshoots import WATCHERS, Hooks, Offshoots
 from quorate.registry.errors import ClaimLost
@@ -70,6 +72,9 @@ class Sentry:
         self._leased = lambda: leased() and not claim.forced
         self._stop_all_tasks = stop_all_tasks
         self._call_later = timers_of(kernel, loop)
+        pid = CURRENT_PID.get()
+        # All that an object has started stops in its pause anyway.
+        self._process = None if pid is None or DEPENDENTS.get() is not None else kernel.find(pid)
         self._earlier = task.cancelling()
         self._earlier_error = sys.exception()  # the block may be part of a handler
         self._reasons: list[BaseException] = []  # the interruptions that have ended it, until `end_work`
@@ -211,9 +216,15 @@ class Sentry:
             self._timer = self._call_later(max(left_s, 0.001) if left_s else AGAIN_S, self._ring)
             if not left_s:
                 if self._work is not None:
+                    if self._waits_at_gate():
+                        self._work.take_all()
                     self._work.lose()
                 self._cancellations += 1
                 self.task.cancel()
+
+    def _waits_at_gate(self) -> bool:
+        cell = self._process
+        return cell is not None and cell.gate is not None and isinstance(cell.gate.check(), Pause)
 
     def _precede(self, woken_by: "asyncio.Future[Any] | None" = None) -> None:
         if (

@@ -3,6 +3,7 @@
 A caller probes a host before it appoints it as an owner. A host that stops probes the routers, which then hold their messages for it.
 Links keep the order, so when it has their replies, it has answered or returned all that they had sent.
 
+A host that waits for the store does not reply to a caller. So a router that waits too learns which hosts still serve.
 """
 
 import asyncio
@@ -12,7 +13,9 @@ from contextlib import suppress
 from itertools import count
 from typing import NamedTuple
 
+from quorate.consensus import Session
 from quorate.core import BackgroundTasks, Clock, Pid, timeout
+from quorate.registry.grace import in_jeopardy
 from quorate.registry.records.batcher import Batcher
 
 from .messages import Probe, ProbeReply
@@ -43,8 +46,9 @@ def _take_all(waiting: deque[_Question]) -> list[_Question]:
 class Probes:
     """Those of one node."""
 
-    def __init__(self, clock: Clock, transport: SingletonTransport) -> None:
+    def __init__(self, clock: Clock, transport: SingletonTransport, session: Session) -> None:
         self._clock = clock
+        self._session = session
         self._transport = transport
         self._numbers = count()
         self._open: dict[int, tuple[Pid, asyncio.Future[bool]]] = {}
@@ -114,7 +118,7 @@ class Probes:
         if isinstance(item, Probe):
             if item.leaves:
                 self._transport.avoid(item.host)
-            elif self._leaves:
+            elif self._leaves or in_jeopardy(self._session):
                 return
             else:
                 self._replied_at[item.host] = self._clock.monotonic()

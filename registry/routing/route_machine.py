@@ -14,8 +14,8 @@ message that may have been handled is never sent again.
                that were sent. Once it is answered, each of them has reached the owner that answered, or was returned
     CUT        there is no link with the owner's host, but the store still names it as the owner: messages are held
 
-While this node waits for the store, its routes are *paused*: they pass through the same phases, but hold all messages. The owners
-probably wait too, and a call that times out here is known not to have happened.
+While this node waits for the store, its routes are *paused*, unless their owner is known to serve. They pass through the same phases,
+but hold all messages. So a call that times out is known not to have happened.
 
 The new owner's reply to a flush may overtake the former owner's replies to calls. So if calls are still in flight, the route sends
 the former host a flush for `NO_FENCE`, which that host answers itself. If its link is lost before that answer, these calls fail.

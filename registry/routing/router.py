@@ -81,6 +81,7 @@ from .messages import (
     pack_content,
     size_of,
 )
+from .probes import Probes
 from .route_machine import (
     HELD_LIMIT,
     HELD_LIMIT_BYTES,
@@ -306,7 +307,7 @@ class SingletonProxy:
         self.kind = self.term.kind if isinstance(self.term, PartitionName) else ""
         self.route = router.new_route(after=router.last_number)
         if router.is_paused:
-            self.route.set_paused(True)
+            self.route.set_paused(router.holds(name))
         self.freed = False
         # Gets all messages, because the class of this partition has another identity.
         self.instead: SingletonProxy | None = None
@@ -333,7 +334,7 @@ class SingletonProxy:
 
     def why_not(self) -> str:
         """Why it may not reply, to be put after its name."""
-        if self.router.is_paused:
+        if self.router.holds(self.name):
             return f" ({self.router.node.name} waits for the store)"
         owner = self.router.directory.owners.get(self.name)
         if owner is not None and self.route.phase is Phase.CUT:
@@ -527,7 +528,11 @@ class SingletonProxy:
     def owner_changed(self, own: OwnerRecord | None, revision: int) -> None:
         self.report_lost_links()
         before = self.route.label
+        if self.router.is_paused:
+            self.perform(self.route.set_paused(True))
         self.perform(self.route.owner_seen(own.owner if own is not None else None, revision))
+        if self.router.is_paused:
+            self.perform(self.route.set_paused(self.router.holds(self.name)))
         switching = own is None and self.route.phase is Phase.SWITCHING
         if switching and before is not None and not self._has_session(before.host):
             self.router.clock.call_later(GONE_AFTER_S, self.router.transport.submit, self._gone, before.host)
@@ -666,6 +671,7 @@ class Router:
         session: Session,
         directory: Directory,
         transport: SingletonTransport,
+        probes: Probes,
         add_partition: Callable[[bytes], Coroutine[Any, Any, bytes]],
         find_local: FindLocal,
         local_arguments: LocalArguments,
@@ -694,7 +700,10 @@ class Router:
         self.lost_links = LostLinks(self.clock, transport.submit, self.proxies)
         self.demand = Demand(self.clock, directory, transport, add_partition, self._free_released)
         self.closed = False
-        self.is_paused = False
+        self.is_paused = False  # this node waits for the store
+        self._probes = probes
+        self._serving: set[Pid] = set()  # meanwhile: the other hosts that have replied to the last probe
+        self._is_probing = False
         self._watches = (
             subscribe_pauses(session, lambda _, is_paused: self._set_paused(is_paused)),
             session.subscribe(lambda *_: self._set_paused(False)),
@@ -814,17 +823,44 @@ class Router:
         self._backlog.add_soon(partial(self.transport.submit, notify), self.unsettled.values())
 
     def _set_paused(self, is_paused: bool) -> None:
-        """Whether this node waits for the store. The routes take turns."""
+        if is_paused != self.is_paused:
+            self.is_paused, self._serving = is_paused, set()
+            self._review_holds()
+
+    def holds(self, name: bytes) -> bool:
+        """Whether messages wait here, because this node waits for the store, and their owner may do so too."""
+        if not self.is_paused:
+            return False
+        own = self.directory.owners.get(name)
+        return own is None or own.host not in self._serving
+
+    def _review_holds(self) -> None:
+        """The routes take turns."""
 
         def notify(proxy: SingletonProxy) -> None:
-            proxy.tell(proxy.route.set_paused, self.is_paused)
+            proxy.tell(proxy.route.set_paused, self.holds(proxy.name))
 
-        if is_paused != self.is_paused:
-            self.is_paused = is_paused
-            self._backlog.add_soon(partial(self.transport.submit, notify), self.proxies.values())
+        self._backlog.add_soon(partial(self.transport.submit, notify), self.proxies.values())
+
+    async def _find_serving(self) -> None:
+        """The store may be out of reach only for this node."""
+        transport = self.transport
+        hosts = [one.host for one in self.directory.members.values() if one.host != transport.pid]
+        hosts = list(filter(transport.linked, hosts))
+        try:
+            replies = await asyncio.gather(*map(self._probes.is_alive, hosts))
+        finally:
+            self._is_probing = False
+        serving = {host for host, has_replied in zip(hosts, replies, strict=True) if has_replied}
+        if self.is_paused and serving != self._serving:
+            self._serving = serving
+            self._review_holds()
 
     def tick(self) -> None:
         """Called periodically. The routes take turns."""
+        if self.is_paused and not self._is_probing:
+            self._is_probing = True
+            self.transport.task(self._find_serving())
         known = [name for name, since in self._unsure.items() if since < self.directory.known_as_of]
         for name in known:
             del self._unsure[name]

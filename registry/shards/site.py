@@ -15,10 +15,11 @@ from quorate.consensus.node_session import NodeSession
 from quorate.core import Backlog, ConfigError, EncodeError, Pid, ProcessNode, Ref, Subject, TooLarge
 from quorate.core.runtime.debugging import DebugClock
 from quorate.core.scheduling.pause import Pause
+from quorate.registry.call_time import CallTime
 from quorate.registry.due.stock import ReminderStock
 from quorate.registry.due.timetable import Budget
 from quorate.registry.due.waker import wakes_of_node
-from quorate.registry.grace import subscribe_pauses
+from quorate.registry.grace import asks_for_grace
 from quorate.registry.lease_time import LeaseTime
 from quorate.registry.logs import log_about
 from quorate.registry.objects.functions import blocking_function
@@ -135,10 +136,13 @@ class Site:
         self._reports: dict[str, dict[bytes, int]] = {}  # fences by name, for the line that will list them
         self._gate_of: tuple[int, Callable[[], bool | Pause]] = (0, lambda: False)
         self._kinds: set[type] = set()  # classes whose state types are exported
-        subscribe_pauses(store.session, self._pause_changed)
+        if asks_for_grace(store) and isinstance(store.session, NodeSession):
+            node.kernel.may_pause = True
+            store.session.subscribe_pauses(self._pause_changed)
+            CallTime(node.kernel, store.session)
 
     def _pause_changed(self, session: int, paused: bool) -> None:
-        """Commands have no gate. The child processes of `def` functions have guards."""
+        """Commands, queued threads and work on pools have no gate. The child processes of `def` functions have guards."""
         if paused:
             Backlog(self.clock).add(methodcaller("meet_pause"), self.kernel.with_offshoots)
 

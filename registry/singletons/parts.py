@@ -96,7 +96,7 @@ class Parts:
         transport = self.transport = SingletonTransport(node, self)
         directory = self.directory = Directory(store, node.exports, node.kernel.codec, self._clock, version)
         renames = self._renames = Renames(store, directory, node.exports, transport.task)
-        self._probes = Probes(self._clock, transport)
+        self._probes = Probes(self._clock, transport, store.session)
         creations = Creations(store, directory, node.kernel.codec, self._clock, transport, self._probes)
         self.wants = Wants(node, store, directory, renames, creations)
         site = Site(node, store, directory, renames, transport, config, self._ref, states)
@@ -111,6 +111,7 @@ class Parts:
             store.session,
             directory,
             transport,
+            self._probes,
             self._appointments.add_partition,
             self.host.find_local,
             LocalArguments(node.kernel, _copier),

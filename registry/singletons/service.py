@@ -12,6 +12,8 @@ from typing import Any, TypeVar
 
 import quorate
 from quorate.consensus import (
+    NoQuorum,
+    OutcomeUnknown,
     Store,
 )
 from quorate.core import (
@@ -24,7 +26,7 @@ from quorate.core import (
 from quorate.registry.description import description_of
 from quorate.registry.entities.coverage import CONCURRENCY, PATIENCE_S
 from quorate.registry.errors import NotASingleton, SingletonError
-from quorate.registry.grace import end_grace
+from quorate.registry.grace import end_grace, outlasting
 from quorate.registry.names.registration import Name, term_of
 from quorate.registry.objects.functions import blocking_function
 from quorate.registry.objects.singleton import Singleton, check_singleton, state_types
@@ -129,6 +131,7 @@ class Singletons:
         self._only_calls = not listed
         self._declares = declares  # whether its exports start loops, jobs and the managers of pools
         self._node, self._store, self._directory, self._wants = node, store, parts.directory, parts.wants
+        self._session = store.session
         self._host, self._router = parts.host, parts.router
         self.access = Access(parts.router, self._add)  # for the registry
         self.tally = parts.directory.tally  # for monitoring
@@ -171,6 +174,7 @@ class Singletons:
         """
         return await self._get(name, {} if pin is None else {"pin": pin}, timeout_s)
 
+    @outlasting(NoQuorum)
     async def create(self, name: Name[S], state: object = None, *, timeout_s: float | None = None) -> bool:
         """Create a singleton, whose `take_over` gets `state`. Returns False, and changes nothing, if it exists.
 
@@ -226,8 +230,14 @@ class Singletons:
     async def _add(self, name: Name[S], timeout_s: float | None) -> Ref[S]:
         """`get` for a caller that has just found no singleton, although the directory may still have a removed one."""
         kind, key = self._checked(name)
+        return self.access.ref(key, await self._want(key, name.key, kind, {}, timeout_s))
+
+    @outlasting(NoQuorum, OutcomeUnknown)
+    async def _want(
+        self, key: bytes, term: object, kind: type, settings: dict[str, Any], timeout_s: float | None
+    ) -> SingletonSpec:
         self._record.follow_exports()
-        return self.access.ref(key, await self._wants.add(key, name.key, kind, {}, timeout_s))
+        return await self._wants.add(key, term, kind, settings, timeout_s)
 
     def _checked(self, name: Name[S]) -> tuple[type[Singleton[Any]], bytes]:
         """The class and the encoded name of a singleton."""
@@ -254,8 +264,7 @@ class Singletons:
             or not self._wants.names(known.kind, kind)
             or (settings and replace(known, **settings) != known)
         ):
-            self._record.follow_exports()
-            known = await self._wants.add(key, name.key, kind, settings, timeout_s)
+            known = await self._want(key, name.key, kind, settings, timeout_s)
         else:
             # A caller's loop over thousands of names must not block the event loop.
             self._found += 1

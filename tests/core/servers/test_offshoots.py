@@ -414,3 +414,35 @@ def test_a_thread_starts_no_command_during_a_pause(real):
         assert await control.run(lambda _: asyncio.to_thread(run_later)) == 0
 
     real.one(main)
+
+
+@pytest.mark.parametrize("is_open", [True, False])
+def test_a_queued_call_waits_for_the_end_of_a_pause_and_occupies_no_thread(real, is_open):
+    async def main(node, world):
+        lease, free, calls, loop = Lease(), threading.Event(), [], asyncio.get_running_loop()
+        node.kernel.may_pause = True
+        control = held(node, lease.check)
+
+        async def work():
+            queued = [
+                loop.run_in_executor(pool, call) for call in (partial(calls.append, "late"), {}.popitem)
+            ]
+            return [type(one) for one in await asyncio.gather(*queued, return_exceptions=True)]
+
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(free.wait, 60)
+            await control.run(lambda _: begin(work()))
+            await turns()
+            lease.lapse()
+            control.dependents.meet_pause()
+            free.set()
+            await loop.run_in_executor(pool, calls.append, "of others")
+            assert calls == ["of others"]
+            lease.end_pause(is_open=is_open)
+            if is_open:
+                assert await tasks[-1] == [type(None), KeyError]
+            else:
+                await control.dependents.ended()
+        assert calls == ["of others", "late"][: 1 + is_open]
+
+    real.one(main)

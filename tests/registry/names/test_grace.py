@@ -397,6 +397,18 @@ async def test_registering_again_chooses_whether_a_claim_pauses(sim: Simulation)
 
 
 @with_grace()
+async def test_registering_again_during_the_wait_opens_no_gate(sim: Simulation) -> None:
+    ref, _ = await device(sim, "x")
+    with store_down(sim):
+        await sim.run_for(GAP_S)
+        ref.cast(Device.note, "late")
+        with pytest.raises(ClaimLost):
+            await register(sim, "x", ref, on_lost="notify")
+        await sim.run_for(1)
+    assert steps == [ClaimLost]
+
+
+@with_grace()
 async def test_a_pausing_owner_can_be_replaced(sim: Simulation) -> None:
     ref = await box(sim, "n1")
     old = await register(sim, "x", ref, on_lost="pause")
