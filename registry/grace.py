@@ -45,9 +45,9 @@ def resumptions(session: Session) -> int:
     return session.resumptions if isinstance(session, NodeSession) else 0
 
 
-def asks_for_grace(store: Store) -> bool:
-    """Whether its session may pause, now or when all nodes allow that."""
-    return isinstance(store, _Waiting) and store.timing.grace_s > 0
+def timing_with_grace(store: Store) -> Timing | None:
+    """None unless its session may pause, now or when all nodes allow that."""
+    return store.timing if isinstance(store, _Waiting) and store.timing.grace_s else None
 
 
 def outlasting(*errors: type[StoreError]) -> Callable[[Method], Method]:
@@ -65,7 +65,7 @@ def outlasting(*errors: type[StoreError]) -> Callable[[Method], Method]:
                 try:
                     return await method(self, *args, **kwargs)
                 except errors:
-                    if resumptions(session) == before or not _has_gate(self._node.kernel):
+                    if not has_waited(self._node.kernel, session, before):
                         raise
 
         return cast("Method", repeated)
@@ -73,10 +73,10 @@ def outlasting(*errors: type[StoreError]) -> Callable[[Method], Method]:
     return decorate
 
 
-def _has_gate(kernel: Kernel) -> bool:
-    """Whether the running code is that of a process with a gate."""
+def has_waited(kernel: Kernel, session: Session, before: int) -> bool:
+    """Whether the running code has a gate, and has waited there since the session had this count of `resumptions`."""
     cell = None if (pid := CURRENT_PID.get()) is None else kernel.find(pid)
-    return cell is not None and cell.gate is not None
+    return cell is not None and cell.gate is not None and resumptions(session) != before
 
 
 def in_jeopardy(session: Session) -> bool:

@@ -271,8 +271,8 @@ class Deadlines:
         self.last_number = 0
         self.begun = 0  # calls
         self.on_next_call: Callable[[], object] | None = None  # called once, at the next such call
-        self.postpones: Callable[[PendingCall, float], bool] | None = None
-        """Gets a call whose timeout is over. If it returns True, it has to `restart` or expire the call later."""
+        self.postpones: Callable[[PendingCall, float, float], bool] | None = None
+        """Gets a call whose time is over, its timeout, and when it began. If it returns True, it has to expire the call later."""
 
     def __len__(self) -> int:
         return sum(map(len, list(self._waiting.values())))  # other threads ask too
@@ -330,13 +330,6 @@ class Deadlines:
                 if not waiting and len(self._waiting) > LENGTHS_LIMIT:
                     self._stop_timer(timeout_s)
 
-    def restart(self, call: PendingCall, timeout_s: float) -> None:
-        """Give a call that was postponed its whole timeout again."""
-        if not call.future.done():
-            if timeout_s not in self._timers:
-                self._start_timer(timeout_s)
-            self._waiting[timeout_s][call] = self._clock.monotonic() + timeout_s
-
     def _look(self, now: float) -> None:
         """If many calls wait and one of them is slow, have the next ones measured."""
         self._look_at = now + SLOW_S / 2
@@ -372,7 +365,7 @@ class Deadlines:
                 self._timers[timeout_s] = self._clock.call_later(max(0, deadline - now), self._due, timeout_s)
                 return
             del waiting[call]
-            if self.postpones is None or not self.postpones(call, timeout_s):
+            if self.postpones is None or not self.postpones(call, timeout_s, deadline - timeout_s):
                 call.expire(timeout_s)
         del self._waiting[timeout_s]
 

@@ -123,8 +123,6 @@ class DependentGroup(Protocol):
 
     def may_pause(self) -> bool: ...
 
-    def meet_pause(self) -> None: ...
-
 
 DEPENDENTS: ContextVar[DependentGroup | None] = ContextVar("quorate_owner", default=None)
 

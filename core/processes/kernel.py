@@ -24,6 +24,7 @@ from quorate.core.runtime.slices import Overtime
 from quorate.core.runtime.timers import MessageTimer
 from quorate.core.scheduling.call_context import check_cycle, current_call_chain
 from quorate.core.scheduling.output_gate import when_due
+from quorate.core.scheduling.pause import Ungated
 from quorate.core.scheduling.scheduler import Scheduler
 from quorate.core.scheduling.task_driver import TaskCache
 from quorate.core.scheduling.tracing import Listener, Tracer
@@ -36,7 +37,7 @@ from quorate.core.values.text import exception_parts, safe_repr
 from . import calls
 from .call_types import CallTypes
 from .calls import Deadlines, DownCallback, PendingCall, Remote, Request, Service, Target, no_process
-from .cell import DEPENDENTS, NOT_INLINE, Cell, DependentGroup, ParentInfo, TaskFinder
+from .cell import DEPENDENTS, NOT_INLINE, Cell, ParentInfo, TaskFinder
 from .config import ProcessConfig
 from .local_names import LocalNames, check_pid, no_address, node_itself
 from .mailbox import MailboxMonitor
@@ -92,7 +93,9 @@ class Kernel:
         self.exit_hooks: list[tuple[Container[int], Callable[[Pid], object]]] = []
         self.crashes = self.restarts = 0
         self.task_factory: TaskFinder | None = None  # from its first gated process on
-        self.with_offshoots: dict[DependentGroup, None] = {}  # those that have started a thread or a command
+        self.ungated_work: dict[
+            Ungated, None
+        ] = {}  # such as processes that have started a thread or a command
         self.may_pause = False  # a gate may answer with a `Pause`
         self.tracer: Tracer | None = None
         self.listener: Listener | None = None

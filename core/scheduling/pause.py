@@ -1,13 +1,14 @@
 """The third answer of a gate's check, besides True and False: the code must wait, and may go on later.
 
 During a pause, no message or system task starts, and no coroutine resumes. A step that began before it ends as usual, but the
-result of a coroutine waits. A system task goes on, because no gate stops it. An exit never waits: to a process that exits, a pause is a closed gate.
+outcome of a coroutine waits. A system task goes on, because no gate stops it. An exit never waits: to a process that exits, a pause is a closed gate.
 """
 
 import asyncio
 from collections.abc import Callable, Iterator
 from contextvars import Context
 from itertools import islice
+from typing import Protocol
 
 from quorate.core.runtime.slices import AT_ONCE
 
@@ -36,6 +37,12 @@ def _wake_slice(wakers: Iterator[Callable[[], object]]) -> None:
         wake()
     if len(some) == AT_ONCE:
         asyncio.get_running_loop().call_soon(_wake_slice, wakers, context=Context())
+
+
+class Ungated(Protocol):
+    """Work that no gate stops. Whoever begins a pause has to tell it."""
+
+    def meet_pause(self) -> None: ...
 
 
 class Waiting:

@@ -53,6 +53,11 @@ async def returning(value: R) -> R:
     return value
 
 
+async def raising(error: BaseException) -> None:
+    """Like `returning`, for an error."""
+    raise error
+
+
 class DrivenProcess(Protocol):
     """A process, as a `TaskDriver` sees it."""
 

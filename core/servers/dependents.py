@@ -210,7 +210,9 @@ class Dependents:
         if self._offshoots is None:
             self._offshoots = Offshoots(self._check)
             if self._owner is not None:
-                self._kernel.with_offshoots[self] = None
+                self._kernel.ungated_work[self] = None
+        elif self._offshoots.is_paused and self._gate() is True:
+            self._offshoots.resume(is_open=True)  # now, so that new work overtakes none that was held
         self.used = True
         return self._offshoots
 
@@ -218,7 +220,7 @@ class Dependents:
         return self._kernel.may_pause
 
     def meet_pause(self) -> None:
-        """If the gate says to wait, stop the work that has no gate. Whoever begins a pause has to call this."""
+        """If the gate says to wait, stop the work that has no gate."""
         if self._offshoots is None:
             return
         if isinstance(answer := self._gate(), Pause):
@@ -281,7 +283,7 @@ class Dependents:
             if self._owner is not None:  # the program may keep the dead process
                 self._owner.context = self._owner.context.copy()
                 self._owner.context.run(_MARK.set, None)
-            self._kernel.with_offshoots.pop(self, None)
+            self._kernel.ungated_work.pop(self, None)
             # These lead back to the process, and its context to this object.
             self._owner, self._gate, self._lasts_s, self._offshoots = None, _closed, _over, None
         if self._timer is not None:

@@ -15,8 +15,9 @@ from quorate.core.processes.cell import NOT_INLINE, NOTHING
 from quorate.core.processes.status import ALIVE
 from quorate.core.scheduling.call_context import CallContext, current_call_chain
 from quorate.core.scheduling.cleanup import may_not_go_on
+from quorate.core.scheduling.pause import Pause
 from quorate.core.scheduling.scheduler import DEPTH_LIMIT
-from quorate.core.scheduling.task_driver import Steps, TaskDriver, returning, went_on
+from quorate.core.scheduling.task_driver import Steps, TaskDriver, raising, returning, went_on
 from quorate.core.scheduling.withheld import Withheld
 
 from .channel import Outlet
@@ -209,6 +210,8 @@ class InlineServerCell(ServerCell):
                 scheduler.ticked(self, tick, went_on(steps))
         if failure is not None:
             try:
+                if isinstance(failure, Exception) and type(self.check_gate()) is Pause:
+                    return self._begin_later(handling, raising(failure), name, args, kwargs)
                 return self._failed_inline(failure, name, args, kwargs)
             finally:
                 del failure  # its traceback refers to this frame

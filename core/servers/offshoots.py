@@ -88,7 +88,6 @@ class Offshoots:
         "cleanups",
         "done",
         "is_paused",
-        "on_runners",
         "streams",
         "threads",
     )
@@ -99,9 +98,6 @@ class Offshoots:
         self.is_paused = False  # so its threads may start no command
         self.threads: dict[ThreadCall, None] = {}
         self.streams: dict[Callable[[], None], None] = {}  # by the function that closes each
-        self.on_runners: dict[
-            Callable[[], None], None
-        ] = {}  # work that a pause ends, by the function that does so
         self.cleanups: dict[asyncio.Future[Any], str] = {}  # with the name of the work
         self._commands: Commands | None = None
         self._of_threads: Commands | None = None  # a subset
@@ -178,26 +174,19 @@ class Offshoots:
             Hooks.reaper_of(origin.loop).end(commands, partial(self._ended, commands, log, who))
 
     def pause(self, origin: Origin, log: SafeLogger, who: str) -> None:
-        """The owner waits, and another may act meanwhile. So kill the commands, end the work on pools, and hold queued threads.
+        """The owner waits, and another may act meanwhile. So kill the commands, and hold queued threads.
 
         Running threads and cleanups go on.
         """
         self.is_paused = True
-        self.cut_runners()
-        for call in self.threads:
-            call.is_held = True
+        for call in reversed(self.threads):  # so that none begins after an earlier one was held
+            call.hold()
         commands = self._commands
         if commands is not None and (commands.unswept or commands in self._ending):
             commands.kills, self._ending[commands] = True, None
             Hooks.reaper_of(origin.loop).end(
                 commands, partial(self._ended, commands, log, who, for_pause=True)
             )
-
-    def cut_runners(self) -> None:
-        """End the work on pools, because the code that waits for it cannot be cancelled now."""
-        cuts, self.on_runners = self.on_runners, {}
-        for cut in cuts:
-            cut()
 
     def resume(self, *, is_open: bool) -> None:
         """The pause is over. If the gate has closed, queued threads stay held until they are dropped."""
@@ -319,7 +308,8 @@ class ThreadCall:
     """One call of a function in a pool of threads. It stays in its `homes` until the function has ended, or can no longer begin.
 
     Its future tells of that, unless it is cancelled. Then each side sets its own flag before it reads the other's, so one notices.
-    A call that `is_held` gives its thread back, and is queued again at its `release`. The store may need that thread to reconnect.
+    A call that is held gives up its place in the queue, and gets a new one at its `release`. It must not wait in a thread, which the
+    store may need to reconnect.
     """
 
     __slots__ = (
@@ -327,13 +317,14 @@ class ThreadCall:
         "_cancelled",
         "_finished",
         "_function",
+        "_is_held",
         "_loop",
-        "_queue_again",
+        "_place",
+        "_queue",
         "_wait_cancelled",
         "abandoned",
         "future",
         "homes",
-        "is_held",
         "of_process",
         "pid",
         "watchers",
@@ -344,15 +335,14 @@ class ThreadCall:
     ) -> None:
         self._loop, self._function, self.homes, self.pid = loop, function, homes, os.getpid()
         self._begun = self._finished = self._cancelled = self.abandoned = False
-        self._wait_cancelled = self.is_held = False
-        self._queue_again: Callable[[], None] | None = None  # while it is in no queue
+        self._wait_cancelled = self._is_held = False
+        self._queue: Callable[[], None] | None = None  # if it can be held
+        self._place: list[None] = []  # whoever empties it decides whether the call begins or is held
         self.future: asyncio.Future[Any] | None = None  # while it is pending
         self.of_process = DEPENDENTS.get() is not None  # and not only of a block
         self.watchers = WATCHERS.get()  # `run_in_executor` passes no context on
 
     def __call__(self, *args: Any) -> Any:
-        if self.is_held and not self.abandoned:
-            return _HELD
         self._begun = True
         outer, _THREAD.call = _THREAD.call, self
         patches = Patches()
@@ -374,41 +364,51 @@ class ThreadCall:
                 with suppress(RuntimeError):  # the loop is closed
                     self._loop.call_soon_threadsafe(self.leave)
 
-    def holdable(self, queue: Callable[[], "asyncio.Future[Any]"]) -> "asyncio.Future[Any]":
-        """Queue it. Returns a future that outlasts a hold."""
+    def holdable(
+        self, run: Callable[..., "asyncio.Future[Any]"], args: tuple[Any, ...]
+    ) -> "asyncio.Future[Any]":
+        """Queue it with `run`. Returns a future that outlasts a hold."""
         result = self._loop.create_future()
-        queued = queue()
 
-        def queue_again() -> None:
-            nonlocal queued
+        def begin(place: list[None]) -> Any:
             try:
-                queued = queue()
-            except RuntimeError as error:  # the executor was shut down
-                result.set_exception(error)
-            else:
-                queued.add_done_callback(ended)
+                place.pop()
+            except IndexError:
+                return _HELD
+            return self(*args)
 
-        def ended(done: "asyncio.Future[Any]") -> None:
-            error = None if done.cancelled() else done.exception()
-            if done.cancelled() or result.done():
+        def queue() -> None:
+            self._place = [None]
+            queued = run(partial(begin, self._place))
+            queued.add_done_callback(ended)
+            result.add_done_callback(lambda _: queued.cancel())
+
+        def ended(queued: "asyncio.Future[Any]") -> None:
+            error = None if queued.cancelled() else queued.exception()
+            if queued.cancelled() or result.done():
                 result.cancel()
             elif error is not None:
                 result.set_exception(error)
-            elif done.result() is not _HELD:
-                result.set_result(done.result())
-            elif self.is_held:
-                self._queue_again = queue_again
-            else:
-                queue_again()
+            elif queued.result() is not _HELD:
+                result.set_result(queued.result())
 
-        queued.add_done_callback(ended)
-        result.add_done_callback(lambda _: queued.cancel())
+        queue()
+        self._queue = queue
         return result
 
+    def hold(self) -> None:
+        """Keep it from beginning, unless it has begun."""
+        with suppress(IndexError):
+            self._place.pop()
+            self._is_held = True
+
     def release(self) -> None:
-        queue_again, self._queue_again, self.is_held = self._queue_again, None, False
-        if queue_again is not None and self.future is not None and not self.future.done():
-            queue_again()
+        was_held, self._is_held = self._is_held, False
+        if was_held and self._queue is not None and self.future is not None and not self.future.done():
+            try:
+                self._queue()
+            except RuntimeError as error:  # the executor was shut down
+                self.future.set_exception(error)
 
     def follow(self, future: "asyncio.Future[Any]") -> None:
         self.future = future
@@ -455,7 +455,7 @@ class ThreadCall:
     def _done(self, future: "asyncio.Future[Any]") -> None:
         self._cancelled = True
         self._wait_cancelled = future.cancelled()
-        self.future = self._queue_again = None
+        self.future = self._queue = None
         self.watchers = ()
         if self._finished or not self._begun:
             self.leave()
@@ -579,7 +579,7 @@ class Hooks:
             home.add_thread(call)
         try:
             if owner is not None and owner.may_pause() and owner.loop is self._loop:
-                future = call.holdable(partial(run, executor, call, *args))
+                future = call.holdable(partial(run, executor), args)
             else:
                 future = run(executor, call, *args)
         except BaseException:

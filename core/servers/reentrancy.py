@@ -12,7 +12,7 @@ from quorate.core.processes.status import ALIVE
 from quorate.core.scheduling.call_context import CallContext
 from quorate.core.scheduling.cleanup import may_not_go_on
 from quorate.core.scheduling.pause import Pause
-from quorate.core.scheduling.task_driver import Steps, TaskDriver, returning
+from quorate.core.scheduling.task_driver import Steps, TaskDriver, raising, returning
 from quorate.core.values.pid import Pid
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -122,6 +122,8 @@ class ReentrantCall(CallContext):
         return None
 
     def raised(self, error: BaseException) -> Steps | None:
+        if isinstance(error, Exception) and type(self.check_gate()) is Pause:
+            return raising(error)
         self.cell.reentrant_raised(self, error)
         return None
 

@@ -14,6 +14,7 @@ from quorate.core import (
     ConfigError,
     EncodeError,
     GenServer,
+    Kernel,
     NodeDown,
     NoProcess,
     NotCallable,
@@ -103,6 +104,8 @@ class PoolRef:
         task: Task[Any] = Task(kernel, start_task(kernel, work, (), {}, outcome, None).pid, None, outcome)
         kernel.watch(task.pid, lambda _: self._slots.release(slot.ticket) if unused else None)
         self._tie(task.pid, task.cancel)
+        if kernel.may_pause and DEPENDENTS.get() is None:  # only the task of an object has a gate of its own
+            kernel.watch(task.pid, _Cut(kernel, partial(_lose, task, outcome, name)).forget)
         return task
 
     async def detach(self, fn: Callable[P, object], /, *args: P.args, **kwargs: P.kwargs) -> None:
@@ -170,7 +173,7 @@ class PoolRef:
         while True:
             slot = slot or slots.spare() or await self._take(turn)
             resume = None if kind == DETACH or DEPENDENTS.get() is None else suspend_proofs()
-            cut = _Cut(partial(self._cancel, slot)) if kernel.may_pause and kind != DETACH else None
+            cut = _Cut(kernel, partial(self._cancel, slot)) if kernel.may_pause and kind != DETACH else None
             try:
                 code, value, *_ = await kernel.call(
                     slot.runner, "work", (slot.ticket, kernel.name, kind, name, *args), kwargs, None
@@ -213,7 +216,7 @@ class PoolRef:
             homes = current_homes()
             owner = homes[0] if homes else None
             reading = _Reading(items, partial(self._cancel_for, homes, slot, name), owner)
-            cut = _Cut(reading.cut) if self._kernel.may_pause else None
+            cut = _Cut(self._kernel, reading.cut) if self._kernel.may_pause else None
             reply: Reply = ()
             try:
                 async with items:
@@ -339,21 +342,24 @@ class PoolRef:
 class _Cut:
     """Calls `end` if the running code has to wait for the store. Its work would run beside the next owner's."""
 
-    def __init__(self, end: Callable[[], object]) -> None:
+    def __init__(self, kernel: Kernel, end: Callable[[], object]) -> None:
         self.has_happened = False
+        self._kernel = kernel
         self._end = end
-        self._homes = current_homes()
-        for home in self._homes:
-            home.on_runners[self._happen] = None
+        self._is_of_object = DEPENDENTS.get() is not None
+        self._caller = CURRENT_PID.get()
+        kernel.ungated_work[self] = None
 
     def forget(self, _: object = None) -> None:
-        for home in self._homes:
-            home.on_runners.pop(self._happen, None)
+        self._kernel.ungated_work.pop(self, None)
 
-    def _happen(self) -> None:
-        self.has_happened = True
-        self.forget()
-        self._end()
+    def meet_pause(self) -> None:
+        cell = None if self._caller is None else self._kernel.find(self._caller)
+        waits = self._is_of_object or (cell is not None and cell.gate is not None)
+        if waits and self in self._kernel.ungated_work:
+            self.has_happened = True
+            self.forget()
+            self._end()
 
 
 class _Reading:
@@ -396,6 +402,11 @@ class _Reading:
         if reader is self._reader and reader.cancelled():
             self._items._close(CallError("the stream has ended, because its reader was cancelled"))
             self.end()
+
+
+def _lose(task: Task[Any], outcome: TaskResult, name: str) -> None:
+    task.cancel()
+    outcome.fail(RunnerLost(f"{name} was cut short ({_WAITED}), so the outcome is unknown"))
 
 
 def _yields(fn: object) -> bool:

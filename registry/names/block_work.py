@@ -167,8 +167,6 @@ class BlockWork:
         self._joined()
         self._parts += self._errands
         self._errands = {}
-        for part in self._parts:
-            part.cut_runners()
 
     def lose(self) -> None:
         """Call this before each cancellation of the block."""

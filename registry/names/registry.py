@@ -50,7 +50,7 @@ from quorate.core.processes.proxy import Proxy
 from quorate.core.runtime.signatures import signature
 from quorate.registry.description import NO_SINGLETON, description_of
 from quorate.registry.errors import NameTaken
-from quorate.registry.grace import outlasting
+from quorate.registry.grace import has_waited, outlasting, resumptions
 from quorate.registry.groups.changes import Changes, Snapshot
 from quorate.registry.groups.groups import Groups
 from quorate.registry.groups.replicator import Replicator
@@ -499,7 +499,6 @@ class Registry:
             await self._replicator.refresh()  # so that the caller's next look-up shows the present metadata
         return done
 
-    @outlasting(NoQuorum, OutcomeUnknown)
     async def unregister(
         self, name: object, *, scope: Scope | None = None, timeout_s: float | None = None
     ) -> bool:
@@ -508,10 +507,18 @@ class Registry:
         While the store removes a strong name, the claim is invalid. If nothing was changed, it becomes valid again. Raises
         `NoQuorum` (nothing was changed), `OutcomeUnknown` (the claim has ended, and the removal is retried until it succeeds).
         """
-        if isinstance(name, Claim):
-            return await self._scopes[name.scope].unregister(name.key, name, timeout_s)
-        scope, key = self._address(name, scope)
-        return await self._scopes[scope].unregister(key, None, timeout_s)
+        only = name if isinstance(name, Claim) else None
+        scope, key = self._address(name, scope) if only is None else (only.scope, only.key)
+        names, before = self._scopes[scope], resumptions(self._session)
+        claim = only or names.claim(key)
+        try:
+            return await names.unregister(key, only, timeout_s)
+        except (NoQuorum, OutcomeUnknown):
+            if not has_waited(self._kernel, self._session, before):
+                raise
+        if claim is not None:  # not by its name, which may have a new owner on this node by now
+            await self.unregister(claim, timeout_s=timeout_s)
+        return claim is not None
 
     # Looking up
 

@@ -19,7 +19,7 @@ from quorate.registry.call_time import CallTime
 from quorate.registry.due.stock import ReminderStock
 from quorate.registry.due.timetable import Budget
 from quorate.registry.due.waker import wakes_of_node
-from quorate.registry.grace import asks_for_grace
+from quorate.registry.grace import timing_with_grace
 from quorate.registry.lease_time import LeaseTime
 from quorate.registry.logs import log_about
 from quorate.registry.objects.functions import blocking_function
@@ -136,15 +136,15 @@ class Site:
         self._reports: dict[str, dict[bytes, int]] = {}  # fences by name, for the line that will list them
         self._gate_of: tuple[int, Callable[[], bool | Pause]] = (0, lambda: False)
         self._kinds: set[type] = set()  # classes whose state types are exported
-        if asks_for_grace(store) and isinstance(store.session, NodeSession):
+        if (timing := timing_with_grace(store)) is not None and isinstance(store.session, NodeSession):
             node.kernel.may_pause = True
             store.session.subscribe_pauses(self._pause_changed)
-            CallTime(node.kernel, store.session)
+            CallTime(node.kernel, store.session, timing.session_ttl_s * (1 - timing.drift))
 
     def _pause_changed(self, session: int, paused: bool) -> None:
         """Commands, queued threads and work on pools have no gate. The child processes of `def` functions have guards."""
         if paused:
-            Backlog(self.clock).add(methodcaller("meet_pause"), self.kernel.with_offshoots)
+            Backlog(self.clock).add(methodcaller("meet_pause"), self.kernel.ungated_work)
 
     def lease_time(self) -> LeaseTime:
         return LeaseTime(self.store.session, self.clock)

@@ -141,6 +141,84 @@ def test_work_on_a_pool_ends_with_the_lease_of_the_object_that_waits_for_it(how,
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("how", ["run", "start"])
+def test_work_on_a_pool_ends_with_the_lease_of_a_process_that_pauses(how):
+    class Device(quorate.GenServer):
+        async def use_pool(self, pool):
+            await (pool.run(work) if how == "run" else await pool.start(work))
+
+    async def main():
+        async with cluster(exports=[POOL, work], **GRACE) as sim:
+            node = sim.node("n2")
+            ref = await sim.start("n2", node.start(Device))
+            await sim.start("n2", node.registry.register("device", ref, on_lost="pause"))
+            ref.cast(Device.use_pool, node.pool(POOL))
+            await sim.run_for(5)
+            assert steps
+            with sim.database.trouble("refusing", nodes=["n2"]):
+                await sim.run_for(3)
+                steps.clear()
+                await sim.run_for(5)
+                assert not steps
+
+    steps.clear()
+    simulate(main)
+
+
+class Leaver(Tally, name="leaver"):
+    async def take(self):
+        await self.node.registry.register("x", self.pid)
+
+    async def leave(self):
+        return await self.node.registry.unregister("x")
+
+    async def ask_in_vain(self, ref):
+        with pytest.raises(quorate.CallTimeout):
+            await ref.call(Silent.never)
+
+
+class Silent(quorate.GenServer):
+    async def never(self):
+        await asyncio.Event().wait()
+
+
+def test_an_unregistration_that_outlasts_an_outage_leaves_the_next_owner_alone():
+    async def main():
+        async with cluster(1, exports=[Leaver], **GRACE) as sim:
+            node = sim.node("n1")
+            ref = (await node.singleton(quorate.Name(Leaver, "leaver"))).within(60)
+            await ref.call(Leaver.take)
+            standby = sim.start("n1", node.registry.register("x", await node.start(Silent), wait=True))
+            await sim.run_for(1)
+            with sim.database.trouble("silent"):
+                leaving = asyncio.ensure_future(ref.call(Leaver.leave))
+                await sim.run_for(15)
+            assert await leaving is True
+            claim = await standby
+            await sim.run_for(5)
+            assert claim.valid()
+
+    simulate(main)
+
+
+def test_a_call_without_a_reply_times_out_after_the_outage():
+    async def main():
+        async with cluster(1, exports=[Leaver], **GRACE) as sim:
+            node = sim.node("n1")
+            ref = (await node.singleton(quorate.Name(Leaver, "leaver"))).within(60)
+            asking = asyncio.ensure_future(ref.call(Leaver.ask_in_vain, await node.start(Silent)))
+            await sim.run_for(2)
+            with sim.database.trouble("silent"):
+                await sim.run_for(15)
+            await sim.run_for(1)
+            assert not asking.done()
+            await sim.run_for(5)
+            asking.result()
+
+    simulate(main)
+
+
+@pytest.mark.long
 @pytest.mark.skipif(os.name != "posix", reason="the subprocess is a shell's")
 def test_the_subprocess_of_a_lost_lock_is_killed_although_its_process_waits(tmp_path):
     async def main():

@@ -15,6 +15,7 @@ from quorate.core import (
     ProcessControl,
     ProcessNode,
     Ref,
+    RemoteError,
     reentrant,
     start_held,
     timeout,
@@ -366,5 +367,25 @@ def test_the_result_of_a_step_in_which_a_pause_begins_waits(
         else:
             with pytest.raises(CalleeExited):
                 await call
+
+    play.one(main)
+
+
+@pytest.mark.parametrize("awaits", [True, False])
+@pytest.mark.parametrize("method", [Slow.sell, Slow.sell_beside])
+def test_the_error_of_a_step_in_which_a_pause_begins_waits(play: Play, method: Any, awaits: bool) -> None:
+    async def main(node: ProcessNode, world: World) -> None:
+        def refuse() -> None:
+            lease.lapse()
+            raise LookupError("sold out")
+
+        _, ref, lease, _ = start(node, Slow)
+        await turns()
+        call = asyncio.ensure_future(ref.call(method, refuse, awaits=awaits))
+        await turns()
+        assert not call.done()
+        lease.end_pause()
+        with pytest.raises(RemoteError, match="sold out"):
+            await call
 
     play.one(main)

@@ -377,7 +377,7 @@ def test_a_pause_kills_the_commands_and_their_owner_sees_that_afterwards(real, w
         await control.run(lambda _: begin(way(STUBBORN.format(one.path))))
         await one.started()
         lease.lapse()
-        for dependents in node.kernel.with_offshoots:
+        for dependents in node.kernel.ungated_work:
             dependents.meet_pause()
         while not caplog.messages:  # noqa: ASYNC110 -- the log has no events
             await asyncio.sleep(0.002)
@@ -444,5 +444,34 @@ def test_a_queued_call_waits_for_the_end_of_a_pause_and_occupies_no_thread(real,
             else:
                 await control.dependents.ended()
         assert calls == ["of others", "late"][: 1 + is_open]
+
+    real.one(main)
+
+
+def test_held_calls_keep_their_order_although_another_job_lies_between_them(real):
+    async def main(node, world):
+        lease, calls, loop = Lease(), [], asyncio.get_running_loop()
+        first, second, reached = threading.Event(), threading.Event(), threading.Event()
+        node.kernel.may_pause = True
+        control = held(node, lease.check)
+
+        async def write(what):
+            await loop.run_in_executor(pool, calls.append, what)
+
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(first.wait, 60)
+            await control.run(lambda _: begin(write("old")))
+            await turns()
+            pool.submit(lambda: (reached.set(), second.wait(60)))
+            await control.run(lambda _: begin(write("new")))
+            await turns()
+            lease.lapse()
+            control.dependents.meet_pause()
+            first.set()
+            await asyncio.to_thread(reached.wait, 60)
+            lease.end_pause()
+            second.set()
+            await asyncio.gather(*tasks[-2:])
+        assert calls == ["old", "new"]
 
     real.one(main)
