@@ -118,8 +118,8 @@ class HastyDiary(SharingDiary):
     reconcile = Singleton.reconcile  # type: ignore[assignment]  # the default
 
 
-class IdleDiary(Diary):
-    """An entity that is stopped soon."""
+class IdleDiary(PlainDiary):
+    """An entity that is stopped soon. It holds nothing, so it goes on if that save fails."""
 
     idle_after_s: ClassVar[float | None] = 0.5
 

@@ -206,7 +206,7 @@ def test_a_watchdog_needs_voters(store: str) -> None:
 @pytest.mark.long
 @pytest.mark.slow
 def test_a_campaign_can_have_watchdogs() -> None:
-    spec = RunSpec("singletons", nodes=3, seed=1, faults="kill-one", time_s=8.0, watchdog=True)
+    spec = RunSpec("singletons", nodes=3, seed=1, faults="kill-one", time_s=20.0, watchdog=True)
     assert RunSpec.parse(spec.dump()) == spec
     record = run(spec)
     assert record.outcome == "valid"
