@@ -19,8 +19,9 @@ from quorate.core.processes.crash_report import outline_of_call
 from quorate.core.processes.status import ALIVE, EXITING
 from quorate.core.runtime.ports import Timer
 from quorate.core.scheduling.call_context import current_call_chain
+from quorate.core.scheduling.pause import Pause
 from quorate.core.scheduling.scheduler import DEPTH_LIMIT
-from quorate.core.scheduling.task_driver import Steps, awaiting
+from quorate.core.scheduling.task_driver import Steps, awaiting, raising, returning
 from quorate.core.scheduling.withheld import Withheld
 from quorate.core.servers.control import SystemTask
 from quorate.core.servers.invocation import ServerCallbacks, is_signature_error, no_such_method
@@ -284,6 +285,8 @@ class StatemCell(ServerCell):
         deciding = self._statem._quorate_deciding
         if deciding is None:
             return super().returned(value)
+        if type(self.check_gate()) is Pause:
+            return returning(value)
         try:
             if deciding.entering:
                 self._commit(self._current, deciding)
@@ -299,6 +302,8 @@ class StatemCell(ServerCell):
     def raised(self, error: BaseException) -> Steps | None:
         deciding = self._statem._quorate_deciding
         if deciding is not None and self.state == ALIVE:
+            if isinstance(error, Exception) and type(self.check_gate()) is Pause:
+                return raising(error)
             if isinstance(error, Postponed):
                 return self.returned(None)
             if not deciding.entering and self._raised_for_caller(self._current, error):

@@ -172,7 +172,7 @@ class Cleanup:
         The chain is ended from the inside out, one link at a time, so that no link sees how the one before has ended.
         `who` names the coroutine in the log.
         """
-        chain = [] if self._program is None else _chain(self._steps)
+        chain = _chain(self._steps)
         cancelled: Counter[FrameType] = Counter()
         closed: set[tuple[FrameType, int]] = set()  # the awaits that have raised `GeneratorExit`
         call = self._library_call(chain)

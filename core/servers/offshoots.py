@@ -216,6 +216,7 @@ class Offshoots:
         calls = list(self.threads)
         for call in calls:
             call.abandoned = True
+            call.release()  # if it is held, so that its future fails
         self.stop(origin, log, who, everything=everything, kill=True)
         if queued := [call for call in calls if call.waits]:
             log.warning(
@@ -367,7 +368,7 @@ class ThreadCall:
     def holdable(
         self, run: Callable[..., "asyncio.Future[Any]"], args: tuple[Any, ...]
     ) -> "asyncio.Future[Any]":
-        """Queue it with `run`. Returns a future that outlasts a hold."""
+        """Queue it with `run`, unless an earlier call is held. Returns a future that outlasts a hold."""
         result = self._loop.create_future()
 
         def begin(place: list[None]) -> Any:
@@ -392,7 +393,9 @@ class ThreadCall:
             elif queued.result() is not _HELD:
                 result.set_result(queued.result())
 
-        queue()
+        self._is_held = self.is_paused and any(one._is_held for one in reversed(self.homes[0].threads))
+        if not self._is_held:
+            queue()
         self._queue = queue
         return result
 

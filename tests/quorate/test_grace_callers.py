@@ -117,14 +117,14 @@ def test_a_node_that_has_lost_the_store_alone_still_calls_the_others():
 
 @pytest.mark.long
 @pytest.mark.parametrize("how", ["run", "stream"])
-@pytest.mark.parametrize("alone", [True, False])
-def test_work_on_a_pool_ends_with_the_lease_of_the_object_that_waits_for_it(how, alone):
+@pytest.mark.parametrize(("alone", "later_s"), [(True, 0), *((False, tenths / 10) for tenths in range(4))])
+def test_work_on_a_pool_ends_with_the_lease_of_the_object_that_waits_for_it(how, alone, later_s):
     async def main():
         async with cluster(exports=[Boss, POOL, work, produce], **GRACE) as sim:
             ref = await sim.node("n1").singletons.get(quorate.Name(Boss, "boss"), pin=sim.full("n2"))
             assert await owners(sim, [ref]) == ["n2"]
             using = asyncio.ensure_future(ref.within(60).call(Boss.use_pool, how))
-            await sim.run_for(5)
+            await sim.run_for(5 + later_s)
             assert steps
             with sim.database.trouble("refusing", nodes=["n2"] if alone else None):
                 await sim.run_for(3)

@@ -389,3 +389,30 @@ def test_the_error_of_a_step_in_which_a_pause_begins_waits(play: Play, method: A
             await call
 
     play.one(main)
+
+
+def test_a_state_machine_enters_no_state_in_a_pause(play: Play) -> None:
+    class Door(GenStatem[str]):
+        def __init__(self) -> None:
+            self.entered: list[str] = []
+            self.goto("closed")
+
+        def handle_enter(self, old: str) -> None:
+            self.entered.append(self.state)
+
+        async def open(self, during: Callable[[], None]) -> str:
+            await asyncio.sleep(0)
+            during()
+            self.goto("open")
+            return "opened"
+
+    async def main(node: ProcessNode, world: World) -> None:
+        door, ref, lease, _ = start(node, Door)
+        await turns()
+        call = asyncio.ensure_future(ref.call(Door.open, lease.lapse))
+        await turns()
+        assert not call.done() and door.entered == ["closed"]
+        lease.end_pause()
+        assert await call == "opened" and door.entered == ["closed", "open"]
+
+    play.one(main)

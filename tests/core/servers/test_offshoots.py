@@ -469,9 +469,29 @@ def test_held_calls_keep_their_order_although_another_job_lies_between_them(real
             control.dependents.meet_pause()
             first.set()
             await asyncio.to_thread(reached.wait, 60)
+            of_a_callback = control.cell.context.run(loop.run_in_executor, pool, calls.append, "newest")
             lease.end_pause()
             second.set()
-            await asyncio.gather(*tasks[-2:])
-        assert calls == ["old", "new"]
+            await asyncio.gather(*tasks[-2:], of_a_callback)
+        assert calls == ["old", "new", "newest"]
+
+    real.one(main)
+
+
+def test_the_future_of_a_held_call_fails_if_its_owner_has_lost_its_lease(real):
+    async def main(node, world):
+        lease, free, loop = Lease(), threading.Event(), asyncio.get_running_loop()
+        node.kernel.may_pause = True
+        control = held(node, lease.check, lease.lasts_s)
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(free.wait, 60)
+            future = control.cell.context.run(loop.run_in_executor, pool, list)
+            lease.lapse()
+            control.dependents.meet_pause()
+            lease.end_pause(is_open=False)
+            await control.dependents.ended()
+            free.set()
+            with pytest.raises(RuntimeError, match="was not called"):
+                await future
 
     real.one(main)

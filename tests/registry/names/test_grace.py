@@ -2,7 +2,7 @@
 
 import asyncio
 import inspect
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from functools import wraps
 from typing import Any
@@ -406,6 +406,28 @@ async def test_registering_again_during_the_wait_opens_no_gate(sim: Simulation) 
             await register(sim, "x", ref, on_lost="notify")
         await sim.run_for(1)
     assert steps == [ClaimLost]
+
+
+@with_grace()
+async def test_a_generator_cleans_up_if_its_reader_loses_the_session(sim: Simulation) -> None:
+    async def ticks() -> AsyncIterator[None]:
+        try:
+            while True:
+                yield await asyncio.sleep(0.25)
+        finally:
+            steps.append("finally")
+
+    class Reader(GenServer):
+        async def read(self) -> None:
+            async for _ in ticks():
+                pass
+
+    ref = await sim.start("n1", sim.node("n1").start(Reader))
+    await register(sim, "x", ref, on_lost="pause")
+    ref.cast(Reader.read)
+    with store_down(sim):
+        await sim.run_for(GRACE_S + 2 * GAP_S)
+    assert steps == ["finally"]
 
 
 @with_grace()
