@@ -37,6 +37,7 @@ from .system_exit import arguments
 log = SafeLogger("quorate.process")
 
 RELEASE_S = 5.0  # then a release is cancelled too, and most libraries drop the connection
+CLOSED_AWAITS = 200  # at most, in one coroutine and all that it awaits
 CANCELLATIONS = 3  # of one call of a library. If it still goes on, it is closed like the program's own code
 _RELEASES = frozenset({"aclose", "close", "disconnect", "release", "rollback"})
 # These types have no public names.
@@ -187,11 +188,11 @@ class Cleanup:
             elif call and cancelled[frame] < CANCELLATIONS:
                 cancelled[frame] += 1
                 error = asyncio.CancelledError
-            elif (frame, frame.f_lasti) not in closed:
+            elif (frame, frame.f_lasti) not in closed and len(closed) < CLOSED_AWAITS:
                 closed.add((frame, frame.f_lasti))
                 error = GeneratorExit
                 self._warn_of_unknown(chain[start:])
-            else:  # a loop that catches everything
+            else:  # a loop or a recursion that catches everything
                 chain[start:], call = [], []
                 continue
             with self._closing():

@@ -216,7 +216,6 @@ class Offshoots:
         calls = list(self.threads)
         for call in calls:
             call.abandoned = True
-            call.release()  # if it is held, so that its future fails
         self.stop(origin, log, who, everything=everything, kill=True)
         if queued := [call for call in calls if call.waits]:
             log.warning(
@@ -238,6 +237,8 @@ class Offshoots:
                 who,
                 f"it was waited for {deadline_s:g} s" if overdue else "its node no longer holds its lease",
             )
+        for call in queued:
+            call.release()  # if it is held, so that its future fails
 
     def end(self, kernel: Kernel, log: SubjectLogger, who: str, then: Callable[[], None]) -> None:
         """For a part: stop the commands, and call `then` when nothing is left, or the exit deadline has passed."""

@@ -416,3 +416,28 @@ def test_a_state_machine_enters_no_state_in_a_pause(play: Play) -> None:
         assert await call == "opened" and door.entered == ["closed", "open"]
 
     play.one(main)
+
+
+def test_a_recursion_that_catches_everything_is_given_up(play: Play) -> None:
+    class Stubborn(GenServer):
+        tries = 0
+
+        async def again(self) -> None:
+            self.tries += 1
+            try:
+                await asyncio.Event().wait()
+            except BaseException:  # noqa: BLE001
+                if self.tries < 10_000:
+                    await self.again()
+
+    async def main(node: ProcessNode, world: World) -> None:
+        server, ref, lease, _ = start(node, Stubborn)
+        ref.cast(Stubborn.again)
+        await turns()
+        lease.end_pause(is_open=False)
+        node.exit(ref.pid, "kill")
+        await turns()
+        assert 1 < server.tries < 10_000
+        server.tries = 10_000
+
+    play.one(main)
