@@ -53,12 +53,9 @@ class PostgresStates(CheckedStore):
     """
 
     name = "postgres"
+    # SQL with `{schema}` and `{ownership}`. Unless it holds, a change of states is left out.
+    condition = "true"
     has_history = True
-
-    @property
-    def condition(self) -> str:
-        """SQL with `{schema}` and `{ownership}`. Unless it holds, a change of states is left out."""
-        return "true"
 
     def __init__(self, url: str, password: Password | None = None, beside: LogDatabase | None = None) -> None:
         self._url = read_url(url)
@@ -78,6 +75,9 @@ class PostgresStates(CheckedStore):
     def count_with(self, log: LogDatabase | None) -> None:
         if isinstance(log, PostgresLog):
             log.lines.take_turns_with(self._lines)
+
+    def _present_condition(self) -> str:
+        return self.condition
 
     async def fence(self, owner: bytes) -> Fence | None:
         return (await patiently(lambda: self._states.ask((owner, None))))[0]
@@ -118,7 +118,7 @@ class PostgresStates(CheckedStore):
             return await self._store_without_waiting(writes, history=self.history)
         owner, fence, since, _ = writes[0]
         statement = sql.writing_alone(
-            quoted(self._schema), self.condition, self._timeline, self.history, len(values) // 3
+            quoted(self._schema), self._present_condition(), self._timeline, self.history, len(values) // 3
         )
         fetch = methodcaller("fetch", statement, owner, fence.text(), since.text(), *values)
         try:
@@ -193,7 +193,11 @@ class PostgresStates(CheckedStore):
         if deletes:
             more = *more, sql.DELETIONS
         statement = sql.writing(
-            quoted(self._schema or await self._find_tables()), self.condition, self._timeline, history, *more
+            quoted(self._schema or await self._find_tables()),
+            self._present_condition(),
+            self._timeline,
+            history,
+            *more,
         )
         rows = await self._writes.run(lambda connection: connection.fetch(statement, *columns), writes=True)
         stored = set(rows[0][0])

@@ -24,8 +24,7 @@ class PostgresTables(PostgresStates):
         self._log = log
         log.state_tables.make_with(CREATION)
 
-    @property
-    def condition(self) -> str:
+    def _present_condition(self) -> str:
         """After a failover or a restore, an earlier owner may act on writes that were lost, such as a debit whose credit it still sends.
 
         Its statement may arrive at any later time. The fences of an era are above its number. A move without an owner has the fence 0.
