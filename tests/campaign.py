@@ -22,12 +22,13 @@ from fnmatch import fnmatch
 from pathlib import Path
 
 from quorate.cli.output import save_file
-from quorate.cli.sim.command import SHRUNK_SEEDS, SimOptions, default_jobs, simulate
+from quorate.cli.sim.command import SHRUNK_SEEDS, SimOptions, simulate
 from quorate.jepsen_like.marks import all_marks
 from quorate.jepsen_like.report import report_name
 from quorate.jepsen_like.runs.campaign import Tally, parse_seeds, quiet, run_campaign
 from quorate.jepsen_like.runs.results import Keep, Result, result_as_json, result_from_json
 from quorate.jepsen_like.runs.spec import RunSpec
+from quorate.jepsen_like.runs.workers import default_jobs
 from quorate.jepsen_like.workloads import WORKLOADS
 
 LONG_ROWS, LONG_SEEDS = ("crowd", "groups-large"), 20

@@ -34,6 +34,13 @@ LAST_WORDS_BYTES = 4_000
 LAST_WORDS_S = 1.0  # how long to wait for the end of stderr, which another process may hold open
 
 
+def default_jobs() -> int:
+    """Return the number of cores that this process may use."""
+    if sys.platform == "linux" and hasattr(os, "sched_getaffinity"):
+        return len(os.sched_getaffinity(0))
+    return os.cpu_count() or 1
+
+
 class WorkerError(QuorateError):
     """Child processes cannot be started, or cannot run a spec. The message includes the last line of their stderr."""
 

@@ -3,7 +3,6 @@
 `quorate.jepsen_like.runs` does the runs and returns the verdicts. The exit code is that of the worst run.
 """
 
-import os
 import shlex
 import sys
 from contextlib import closing
@@ -72,13 +71,6 @@ class SimOptions:
             raise ConfigError(
                 "--hash and --json both write to stdout: use --json alone, which includes the hashes"
             )
-
-
-def default_jobs() -> int:
-    """Return the number of cores that this process may use."""
-    if sys.platform == "linux" and hasattr(os, "sched_getaffinity"):
-        return len(os.sched_getaffinity(0))
-    return os.cpu_count() or 1
 
 
 def read_plan(path: Path) -> RunSpec:

@@ -137,8 +137,9 @@ def sim(
     from quorate.cli.imports import load_all
     from quorate.jepsen_like.runs.campaign import parse_seeds
     from quorate.jepsen_like.runs.runner import RunSpec
+    from quorate.jepsen_like.runs.workers import default_jobs
 
-    from .command import SimOptions, default_jobs, read_plan
+    from .command import SimOptions, read_plan
     from .command import simulate as simulate_all
 
     if plan is not None:
