@@ -57,6 +57,20 @@ LINES = (
     Line("many-singletons", "Raft", f"30,000 singletons: {ALL_ANSWER}", figure=1),
     Line("many-singletons", "Raft", "30,000 singletons: memory of the largest node", figure=2),
     Line("singletons-drain", "Raft", "30,000 singletons: the drain of one node"),
+    Line("some-in-64", "Raft", "Starts of 3,000 singletons in 64 partitions"),
+    Line("some-in-64", "Raft", f"3,000 singletons in 64 partitions: {ALL_ANSWER}", figure=1),
+    *(
+        Line(row, "Raft", what, figure)
+        for row, which in (
+            ("many-in-64", "30,000 singletons in 64 partitions"),
+            ("most-in-64", "300,000 singletons in 64 partitions"),
+            ("many-in-1024", "30,000 singletons in 1,024 partitions"),
+        )
+        for figure, what in enumerate(
+            (f"Starts of {which}", f"{which}: {ALL_ANSWER}", f"{which}: memory of the largest node")
+        )
+    ),
+    Line("drain-in-1024", "Raft", "30,000 singletons in 1,024 partitions: the drain of one node"),
     Line("postgres-takeover", "PostgreSQL", f"{KILLED}, {NEARBY}"),
     Line("postgres-takeover", "PostgreSQL", "Takeover after SIGTERM", figure=1),
     Line("sqlite-takeover", "SQLite", f"{KILLED}, {NEARBY}"),
@@ -89,6 +103,7 @@ LINES = (
     Line("local-send", "none", "One-way messages within a node"),
     Line("pool-call", "Raft", "Call on a warm pool"),
     Line("pool-cold", "Raft", "First call on an empty pool"),
+    Line("sim-test", "simulated", "A default `sim_test` on all cores"),
     Line("outage", "PostgreSQL", f"{OUTAGE}: singletons that restart"),
     Line("outage", "PostgreSQL", f"{OUTAGE}: singletons that move", figure=1),
     Line("outage", "PostgreSQL", f"{OUTAGE}: names that are lost", figure=2),
@@ -122,7 +137,7 @@ ALONE = ("many-singletons", "million-postgres", "classes-running")
 
 # The README shows the first line of each of these rows.
 CHARTED = (
-    *("register", "register-one", "some-singletons"),
+    *("register", "register-one", "some-singletons", "some-in-64"),
     *("postgres-writes", "postgres-one-key", "postgres-writes-one", "transfers"),
     *("http-writes", "http-writes-one", "sqlite-writes", "sqlite-writes-one"),
 )

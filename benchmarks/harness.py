@@ -7,6 +7,8 @@ affects them alike. Each row has processes of its own, so it measures the same a
 
 import asyncio
 import math
+import os
+import platform
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
@@ -16,6 +18,7 @@ from statistics import median
 from .site import NotInstalled, Site, Size
 
 OURS = "Quorate"
+MACHINE = f"{os.cpu_count()} cores, Python {platform.python_version()}"  # for a row that stands alone
 TURN_LIMIT_MS = 20.0
 ROUNDS = 3
 REST_S = 0.05  # after a round, so that its remaining work does not slow the next system
@@ -52,7 +55,7 @@ class Figure:
 class Row:
     """`method` is printed by `--list` and on the evidence page. A slow row has its own number of `rounds`, and no warm-up.
 
-    A row that `stands_alone` has no installed peer, and its method names its own conditions. So it may join a page that was measured elsewhere.
+    The method of a row that `stands_alone` names its own conditions. So it may join a page that was measured elsewhere.
     """
 
     name: str

@@ -1,8 +1,6 @@
 """What a grace saves in an outage of the store, and what it costs at other times."""
 
 import asyncio
-import os
-import platform
 import time
 from dataclasses import replace
 
@@ -11,7 +9,7 @@ import psutil
 
 import quorate
 from benchmarks import rooms
-from benchmarks.harness import Figure, Round, Row, Setup, Target
+from benchmarks.harness import MACHINE, Figure, Round, Row, Setup, Target
 from benchmarks.peers import postgres, release
 from benchmarks.site import Site
 from benchmarks.worker import LIMIT_S, Host, for_each, leader
@@ -23,7 +21,6 @@ GRACE_S, OUTAGE_S = 120.0, 60.0
 NODES, SINGLETONS, NAMES = 3, 3_000, 100
 NONE = Target(most=0, absolute=True)
 PLAIN = "without a grace"
-MACHINE = f"{os.cpu_count()} cores, Python {platform.python_version()}"
 
 
 class Room(quorate.Singleton[None], name="room"):

@@ -1,16 +1,18 @@
-"""Simulated runs, beside those of an earlier release."""
+"""Simulated runs, beside those of an earlier release; and a user's fault test, on all cores and on one."""
 
 import asyncio
 import gc
 import itertools
 import logging
+import os
 import time
 from collections.abc import Sequence
+from functools import partial
 from statistics import mean
 
-from benchmarks.harness import Figure, Round, Row, Target
+from benchmarks.harness import MACHINE, Figure, Round, Row, Target
 from benchmarks.peers import release
-from benchmarks.site import Site
+from benchmarks.site import HERE, Site
 from benchmarks.worker import Host
 from quorate.jepsen_like import RunSpec, run_one
 
@@ -18,6 +20,7 @@ RELEASE = "9c7a5bea"
 WORKLOADS = ("registry", "singletons", "entities", "durable", "store", "messages", "groups")
 TIME_S = 20
 ROUNDS = 4
+SEEDS = 20  # the default of `sim_test`
 
 
 def _campaign(workloads: Sequence[str], first_seed: int, time_s: float) -> list[float]:
@@ -51,6 +54,20 @@ async def _seeds(site: Site) -> Round:
     return one_round
 
 
+async def _sim_test(site: Site, jobs: str) -> Round:
+    alone = ["-c", os.devnull, "-p", "no:cacheprovider"]  # without this project's settings
+    options = [f"--quorate-seed=1..{site.size.of(SEEDS)}", f"--quorate-jobs={jobs}"]
+
+    async def seconds() -> float:
+        began = time.monotonic()
+        pytest = await site.python("-m", "pytest", "-qq", *alone, *options, HERE / "sim_test_app.py")
+        if await pytest.process.wait():
+            raise RuntimeError("the fault test has failed")
+        return time.monotonic() - began
+
+    return seconds
+
+
 def rows() -> list[Row]:
     return [
         Row(
@@ -66,5 +83,13 @@ def rows() -> list[Row]:
             _seeds,
             release.of(RELEASE, _seeds),
             rounds=ROUNDS,
-        )
+        ),
+        Row(
+            "sim-test",
+            [Figure("A default `sim_test` on all cores", "s", Target(most=1 / 1.6))],
+            f"The whole of `pytest --quorate-jobs=auto`, for [a bank](../benchmarks/sim_test_app.py) with {SEEDS} seeds. {MACHINE}.",
+            partial(_sim_test, jobs="auto"),
+            {"on one core": partial(_sim_test, jobs="1")},
+            stands_alone=True,
+        ),
     ]
