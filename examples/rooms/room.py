@@ -18,6 +18,8 @@ class Board:
 
 
 class Room(quorate.Singleton[Board], name="room"):
+    partitioned = 64  # there may be thousands of rooms
+
     def take_over(self, state: Board | None) -> None:
         assert state is not None, "rooms are made by `create`, with a first state"
         self.board = state

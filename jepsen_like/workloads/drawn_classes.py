@@ -16,7 +16,7 @@ from quorate.core import reentrant, sleep
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.verdict import Verdict
 from quorate.registry import Singleton, every, idempotent
-from quorate.registry.records.keys import encode_name, partition_of
+from quorate.registry.records.keys import FEW_PARTITIONS, encode_name, partition_of
 
 from .context import RunContext
 from .shape import Hook, Program, Shape, Step, method_name
@@ -78,7 +78,8 @@ def class_of(
         members["job"] = every(base.period_s, missed=shape.missed)(job)
     if shape.reminder is not None:
         members["reminder"] = reminder
-    settings = {"partitioned": shape.kind == "partitioned singleton", "idle_after_s": shape.idle_after_s}
+    partitioned = FEW_PARTITIONS if shape.has_few_partitions else shape.kind == "partitioned singleton"
+    settings = {"partitioned": partitioned, "idle_after_s": shape.idle_after_s}
     own = {"__module__": base.__module__, "shape": shape, **attributes}
     return type(name, (base,), members | settings | own, name=known_as)
 

@@ -41,6 +41,7 @@ from .tallies import MERGING, OFFERED, PEER_S, Addition, Tally, tally_class
 
 CLASSES: dict[str, Kind] = {f"tally/{number}": kind for number, kind in enumerate(get_args(Kind) * 6)}
 """A class has the name of its first object. That object calls only later ones, so that no calls wait for each other."""
+IN_FEW_PARTITIONS = [name for name, kind in CLASSES.items() if kind == "partitioned singleton"][::2]
 WITH_NEIGHBOURS = 12  # of the first classes, each has a second object, which may be deleted
 FULL_CHANCE = 0.1  # that a run has a class whose states fill a checkpoint
 
@@ -115,6 +116,7 @@ class HandoffWorkload(SingletonsWorkload):
         full = stream.choice(list(CLASSES)) if stream.chance(FULL_CHANCE) else None
         for name, kind in CLASSES.items():
             shape = draw_tally(stream, kind, fills_checkpoint=name == full)
+            shape = replace(shape, has_few_partitions=name in IN_FEW_PARTITIONS)
             self._old[name] = self._new[name] = tally_class(shape, name, self)
             if shape.is_upgraded:
                 self._new[name] = tally_class(shape, name, self, state_version=1)

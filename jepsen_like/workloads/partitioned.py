@@ -1,4 +1,7 @@
-"""The partitioned workload: that of the jobs, with ledgers that share their owners, and are sometimes paused."""
+"""The partitioned workload: that of the jobs, with ledgers that share their owners, and are sometimes paused.
+
+The seed decides whether their classes have 64 partitions or 1,024.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -8,6 +11,7 @@ from quorate.core import Ref
 from quorate.jepsen_like.simulation import Stream
 from quorate.node import Node
 from quorate.registry import Name, SingletonError
+from quorate.registry.records.keys import FEW_PARTITIONS
 
 from .base import PlannedOp
 from .context import Outcome, RunContext
@@ -49,6 +53,13 @@ class PartitionedWorkload(JobsWorkload):
         "ledger/3": PartitionedInHalves,
     }
     _settling = False
+
+    def choose(self, stream: Stream) -> None:
+        super().choose(stream)
+        partitioned = stream.choice((True, FEW_PARTITIONS))
+        for kind in self._kinds.values():
+            if kind.partitioned:
+                kind.partitioned = partitioned
 
     def plan(self, stream: Stream, nodes: Sequence[str], time_s: float, rate: float) -> tuple[PlannedOp, ...]:
         return tuple(

@@ -115,6 +115,7 @@ class Shape:
     keep_memory_on: Literal["cluster_error", "any_error"] = "cluster_error"
     fills_checkpoint: bool = False  # each of its states is just under the limit
     is_upgraded: bool = False  # a deploy raises its `state_version`
+    has_few_partitions: bool = False
 
     @property
     def may_be_busy(self) -> bool:
@@ -144,6 +145,8 @@ class Shape:
             parts.append(f"hands over {self.padding_bytes:,} bytes")
         if self.fills_checkpoint:
             parts.append("its state fills a checkpoint")
+        if self.has_few_partitions:
+            parts.append("in 64 partitions")
         if self.is_upgraded:
             parts.append("a deploy raises its state_version")
         if self.keep_memory_on != "cluster_error":

@@ -11,7 +11,7 @@ import logging
 from collections.abc import Sequence
 
 from quorate.registry.placement.versions import have_one_form, version_order
-from quorate.registry.records.keys import entities_partition, singletons_partition
+from quorate.registry.records.keys import entities_partition, possible_partitions
 from quorate.registry.records.members import Member
 from quorate.registry.shards.fitness import fingerprint
 from quorate.registry.shards.site import Site
@@ -67,9 +67,8 @@ def _compare_class(site: Site, me: Member, kind: str) -> None:
     passed = {key for one in older for key in one.starts.passed}
     if keys := [key for key in grounds if (kind, fingerprint(kind, key)) in passed]:
         key = min(keys)  # of an entity or of a singleton
-        fitness.class_regressed(
-            kind, frozenset({entities_partition(kind, key), singletons_partition(kind, key)})
-        )
+        partitions = {entities_partition(kind, key), *possible_partitions(kind, key)}
+        fitness.class_regressed(kind, frozenset(partitions))
     elif older and fitness.refuses_saved_states(kind) and not have_one_form(kind, suitable):
         # With different state forms, no key can move. But a saved state shows that it has started before.
         fitness.class_regressed(kind, frozenset())

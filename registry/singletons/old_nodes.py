@@ -6,6 +6,8 @@ only when that changes. Its session stays, because it may hold leases. What it h
 
 An old client has a session, but no record. So a newer node without a member record writes `UNLISTED`, and the leader reports a
 session that has neither. Nodes of 0.4.0 do both too, but only while the cluster releases partitions. So this module does the same.
+
+A node of 0.6.0 may stay, but it skips the singletons with `partitioned = 64` in the partitions that it owns. That is reported too.
 """
 
 import logging
@@ -14,7 +16,7 @@ from math import inf
 
 from quorate.consensus import Put, SessionInfo, Store, StoreError, unchanged
 from quorate.core import DecodeError, ProcessNode
-from quorate.registry.records.capabilities import TOO_OLD
+from quorate.registry.records.capabilities import FEW, TOO_OLD
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import RELEASES, UNLISTED
 from quorate.registry.records.members import decode_member, encode_member, member_key
@@ -36,6 +38,7 @@ class OldNodes:
         self._node, self._store, self._directory, self._transport = node, store, directory, transport
         self._clock = node.runtime.clock
         self._members: set[int] = set()  # the sessions of those that were reported
+        self._skipping: set[int] = set()  # the same for members of 0.6.0
         self._unknown: dict[int, float] = {}  # sessions without a record, and since when; inf once reported
         self._suspects: list[SessionInfo] = []  # those of them that have had the time to write one
         self._next_at = -inf
@@ -46,6 +49,8 @@ class OldNodes:
         session = self._store.session
         if self._directory.too_old:
             self.bar_members()
+        if self._directory.in_few_partitions:
+            self._report_skipping()
         has_partitions = self._directory.partitions or self._directory.released_kinds
         if not (session.valid() and has_partitions and self._store.peek(RELEASES).value):
             self._unknown, self._suspects = {}, []
@@ -75,6 +80,17 @@ class OldNodes:
                     *(one.node, TOO_OLD),
                 )
         self._members = {one.session for one in directory.too_old.values()}
+
+    def _report_skipping(self) -> None:
+        old = [one for one in self._directory.members.values() if not one.can(FEW)]
+        for one in old:
+            if one.session not in self._skipping:
+                log.error(
+                    "upgrade or stop %s. It has Quorate 0.6.0 or older, so singletons with `partitioned = 64` do not run in the "
+                    "partitions that it owns. The cluster has %d such singletons, and their saved states are kept",
+                    *(one.node, self._directory.in_few_partitions),
+                )
+        self._skipping = {one.session for one in old}
 
     async def _bar(self) -> None:
         codec = self._node.kernel.codec

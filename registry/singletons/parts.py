@@ -13,6 +13,7 @@ from typing import Any
 
 from quorate.consensus import Store, StoreError
 from quorate.core import DecodeError, Disk, Pid, ProcessNode, Ref, Timer, sleep
+from quorate.core.errors import cited
 from quorate.core.runtime.hurry import pace_of
 from quorate.core.runtime.timers import call_routinely
 from quorate.registry.custody.unlisted import offer_unlisted
@@ -32,6 +33,7 @@ from quorate.registry.placement.identities import identity_of
 from quorate.registry.placement.wants import Wants
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.eras import Eras
+from quorate.registry.records.members import ANYWHERE
 from quorate.registry.records.parking import Parking
 from quorate.registry.records.renames import Renames
 from quorate.registry.records.singleton_records import OwnerRecord
@@ -65,7 +67,7 @@ STOOD_S = 0.25  # a loop that did not run for this long may have cost its node t
 RETRY_S = 0.2
 UNSTARTED_S = 5.0  # for the program to start a class with jobs, before the log warns
 SCAN = 1000  # singletons that are looked at in one turn of the loop
-MANY = 10_000  # singletons with an owner each, of which the log warns
+MANY = 2_000  # singletons of one class with an owner each, from which on the log advises partitions
 
 Get = Callable[[Name[Any]], Awaitable[object]]
 
@@ -150,7 +152,7 @@ class Parts:
         self._late_s = deque([0.0], maxlen=20)  # how late the last ones were
         self._exported: set[type] = set()  # the classes that `_start_exported` has seen
         self._eras = Eras(store)
-        self._many = MANY
+        self._advised: set[str] = set()  # classes that have `MANY` singletons
         self._declares = False
         self._has_joined = asyncio.Event()
 
@@ -334,15 +336,22 @@ class Parts:
             stack or "",
         )
 
-    def _warn_of_many(self) -> None:
-        count = len(self.directory.wants) - self.directory.partitions
-        if count >= self._many:
-            self._many = 4 * count
-            log.warning(
-                "%d singletons have an owner each, so a failover may take several seconds longer. Set `partitioned = True` in "
-                "classes that have thousands",
-                count,
-            )
+    def _advise_partitions(self) -> None:
+        """Every node notes such a class, and only the leader logs it. So a new leader does not repeat the advice."""
+        if len(self.directory.wants) - self.directory.partitions < MANY:
+            return
+        for cohort, loads in self.directory.tally.loads.items():
+            could_share = not cohort.partitions and cohort.where == ANYWHERE
+            if could_share and cohort.kind not in self._advised and loads.total() >= MANY:
+                self._advised.add(cohort.kind)
+                if self._store.leads():
+                    log.warning(
+                        "%d singletons of %s have an owner each. With `partitioned = 64` in the class, new ones start and fail "
+                        "over several times as fast; see %s [advice]",
+                        loads.total(),
+                        cohort.kind,
+                        cited("objects#thousands-of-singletons"),
+                    )
 
     def _tick(self, get: Get | None) -> None:
         now = self._clock.monotonic()
@@ -367,7 +376,7 @@ class Parts:
         self.transport.submit(self._isolation.look)
         if get is not None:
             self._start_exported(get)
-        self._warn_of_many()
+        self._advise_partitions()
 
     def _start_exported(self, get: Get) -> None:
         """Look for functions, and classes with jobs, that were exported since."""

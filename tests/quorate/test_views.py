@@ -474,16 +474,20 @@ def test_old_and_odd_states_fail_no_query(server):
     run(main())
 
 
-def test_a_singleton_has_its_own_view_and_a_deleted_entity_no_row(server):
+@pytest.mark.parametrize("partitioned", [False, True, 64])
+def test_a_singleton_has_its_own_view_and_a_deleted_entity_no_row(server, monkeypatch, partitioned):
+    monkeypatch.setattr(Order, "partitioned", partitioned)
+    schema = f"d{partitioned:d}"
+
     async def main():
-        async with cluster(server, "d", Order) as (node, database):
+        async with cluster(server, schema, Order) as (node, database):
             await place(node, 1, 2)
             await (await node.singleton(quorate.Name(Order, "main"))).within(60).call(Order.place, 3)
             await node.entity(Order, "o2").within(60).call(Order.leave)
             await node.entities(Order, timeout_s=60).delete("o2")
-            await database.execute(views("d", "Order", "Order=main"))
-            assert await rows(database, "SELECT key FROM d.order") == [("o1",)]
-            assert await rows(database, 'SELECT key, cents FROM d."order/main"') == [("main", 3)]
+            await database.execute(views(schema, "Order", "Order=main"))
+            assert await rows(database, f"SELECT key FROM {schema}.order") == [("o1",)]
+            assert await rows(database, f'SELECT key, cents FROM {schema}."order/main"') == [("main", 3)]
 
     run(main())
 

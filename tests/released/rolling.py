@@ -15,7 +15,7 @@ import quorate
 from quorate.integrations.otel import instrument
 
 KEYS = 2  # objects of each kind
-CREATED = 12  # singletons for one order
+CREATED = 18  # singletons for one order
 
 
 class Words(quorate.Singleton, name="words"):
@@ -48,6 +48,10 @@ class Entity(Words, name="entity"):
 
 class Partitioned(Words, name="partitioned"):
     partitioned = True
+
+
+class Few(Words, name="few"):
+    partitioned = 64  # 0.6.0 takes this for True
 
 
 class Stored(quorate.Durable, name="stored"):
@@ -140,12 +144,13 @@ class Caller:
 async def create(node, prefix):
     """Each singleton gets its own name as its only word. Returns the names."""
 
-    async def one(key):
-        ref = await node.singletons.get(quorate.Name(Words, key), timeout_s=60)
+    async def one(key, kind):
+        ref = await node.singletons.get(quorate.Name(kind, key), timeout_s=60)
         await ref.within(60).call(Words.add, key)
         return key
 
-    return await asyncio.gather(*(one(f"new {prefix}/{number}") for number in range(CREATED)))
+    kinds = itertools.islice(itertools.cycle((Words, Partitioned, Few)), CREATED)
+    return await asyncio.gather(*(one(f"new {prefix}/{number}", kind) for number, kind in enumerate(kinds)))
 
 
 async def obey(node, refs, callers, order, target=None):
@@ -184,7 +189,7 @@ async def main(name, *voters):
         cookie="only-for-this-test",
         voters=voters,
         data_dir=name,
-        exports=[Words, Entity, Partitioned, Stored, Reminded, Modelled],
+        exports=[Words, Entity, Partitioned, Few, Stored, Reminded, Modelled],
         timing=quorate.Timing(session_ttl_s=30.0, request_s=30.0),  # `Words` would not survive a lost session
     )
     async with node:

@@ -528,10 +528,14 @@ def test_the_log_advises_partitions_once(
     monkeypatch.setattr(Bot, "partitioned", False)
 
     async def main() -> None:
-        async with Simulation(seed=1, nodes=1, exports=[Bot]) as sim:
+        async with Simulation(seed=1, nodes=3, exports=[Bot, Looping]) as sim:
             for key in NEIGHBOURS:
                 await bot(sim, key)
+            await bot(sim, "of another class", Looping)
             await sim.run_for(3)
+            sim.kill(next(name for name in sim.names if sim.node(name).store.leads()))
+            await sim.run_for(10)
 
     simulate(main)
-    assert caplog.text.count("3 singletons have an owner each") == 1
+    assert caplog.text.count("have an owner each") == 1
+    assert "3 singletons of bot have an owner each. With `partitioned = 64`" in caplog.text

@@ -1,0 +1,182 @@
+"""`partitioned = 64`, and what the start of a partitioned singleton writes."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import pytest
+
+from quorate import Durable, Name, NoProcess, Singleton
+from quorate.consensus import KeyValue
+from quorate.core import Codec, unpack
+from quorate.jepsen_like import Simulation, simulate
+from quorate.registry.records.capabilities import FEW as CAN_FEW
+from quorate.registry.records.keys import ENTITIES, NEW_FENCES, OWNERS, WANTS, encode_name
+from quorate.registry.records.singleton_records import decode_spec, encode_spec
+from quorate.registry.singletons.member_record import MemberRecord
+
+either_store = pytest.mark.parametrize("store", ["raft", "sql"])
+KEYS = [f"room/{number}" for number in range(200)]
+FEW = range(1024, 1024 + 64)
+
+
+class Room(Singleton[int], name="room"):
+    partitioned = 64
+
+    def take_over(self, state):
+        self.visits = state or 0
+
+    def hand_over(self):
+        return self.visits
+
+    async def visit(self):
+        self.visits += 1
+        await self.checkpoint(self.visits)
+        return self.visits
+
+    def read(self):
+        return self.visits, self.fence
+
+
+@dataclass
+class Count:
+    value: int = 0
+
+
+class Counter(Durable[Count], name="counter"):
+    partitioned = 64
+
+    def visit(self):
+        self.state.value += 1
+        return self.state.value
+
+
+async def call(sim, key, method=Room.visit, kind=Room, via="n1"):
+    async def ask():
+        return await (await sim.node(via).singleton(Name(kind, key))).within(30).call(method)
+
+    return await sim.start(via, ask())
+
+
+@asynccontextmanager
+async def cluster(kind=Room, store="raft"):
+    """Three members, which n1 has links with."""
+    async with Simulation(seed=1, nodes=3, store=store, exports=[kind]) as sim:
+        await sim.run_for(2)
+        for other in ("n2", "n3"):
+            await sim.start("n1", sim.node("n1").connect(sim.node(other).name))
+        yield sim
+
+
+def number_of(sim, key):
+    return sim.node("n1").singletons.status_of(key).partition.number
+
+
+@either_store
+@pytest.mark.parametrize("kind", [Room, Counter])
+def test_they_share_64_partitions_and_survive_a_kill(store, kind):
+    async def main():
+        async with cluster(kind, store) as sim:
+            assert {*await asyncio.gather(*(call(sim, key, kind.visit, kind) for key in KEYS))} == {1}
+            assert {number_of(sim, key) for key in KEYS} <= {*FEW}
+            assert len({one.owner for one in sim.node("n1").singletons.partitions()}) == 3
+            sim.kill("n3")
+            await sim.run_for(10)
+            assert {*await asyncio.gather(*(call(sim, key, kind.visit, kind) for key in KEYS))} == {2}
+
+    simulate(main)
+
+
+@pytest.mark.parametrize(("before", "after"), [(True, 64), (64, True), (64, False)])
+def test_a_singleton_keeps_the_choice_with_which_it_was_created(monkeypatch, before, after):
+    async def main():
+        async with cluster() as sim:
+            monkeypatch.setattr(Room, "partitioned", before)
+            await call(sim, "room/0")
+            number = number_of(sim, "room/0")
+            assert (number in FEW) == (before == 64)
+            monkeypatch.setattr(Room, "partitioned", after)
+            for change in (sim.node("n1").singletons.pause, sim.node("n1").singletons.resume):
+                await sim.start("n1", change("room/0"))
+            assert await call(sim, "room/0", via="n2") == 2
+            assert number_of(sim, "room/0") == number
+
+    simulate(main)
+
+
+def test_a_removal_leaves_nothing_and_a_namesake_has_a_higher_fence():
+    async def main():
+        async with cluster() as sim:
+            node = sim.node("n1")
+            await call(sim, "room/0")
+            ref, (_, fence) = node.singletons.ref_of("room/0"), await call(sim, "room/0", Room.read)
+            await sim.start("n1", node.singletons.remove("room/0"))
+            assert not node.store.peek_range(ENTITIES).value
+            with pytest.raises(NoProcess):
+                await sim.start("n1", ref.call(Room.read))
+            visits, later = await call(sim, "room/0", Room.read)
+            assert visits == 0 and later > fence
+
+    simulate(main)
+
+
+@either_store
+@pytest.mark.parametrize("partitioned", [True, 64])
+def test_a_partition_is_created_with_its_owner_and_a_start_writes_no_fence(monkeypatch, store, partitioned):
+    monkeypatch.setattr(Room, "partitioned", partitioned)
+
+    async def main():
+        async with cluster(store=store) as sim:
+            await asyncio.gather(*(call(sim, key, Room.read) for key in KEYS))
+            copy = sim.node("n1").store
+            assert not copy.peek_range(NEW_FENCES).value
+            for owner in copy.peek_range(OWNERS).value:
+                want = copy.peek(WANTS + owner.key.removeprefix(OWNERS)).value
+                assert want.create_revision == owner.create_revision
+
+    simulate(main)
+
+
+def test_new_singletons_get_the_old_form_while_an_old_node_is_a_member(monkeypatch, caplog):
+    member = MemberRecord._member
+
+    def old_on_n3(record):
+        one = member(record)
+        return replace(one, capabilities=one.capabilities - {CAN_FEW}) if "n3" in one.node else one
+
+    monkeypatch.setattr(MemberRecord, "_member", old_on_n3)
+
+    async def main():
+        async with cluster() as sim:
+            await call(sim, "room/0")
+            assert number_of(sim, "room/0") not in FEW
+            sim.kill("n3")
+            await sim.run_for(10)
+            await asyncio.gather(*(call(sim, key) for key in KEYS[1:20]))
+            assert {number_of(sim, key) for key in KEYS[1:20]} <= {*FEW}
+            assert "upgrade or stop" not in caplog.text
+            sim.restart("n3")
+            await sim.run_for(10)
+            assert "upgrade or stop sim@n3:9000" in caplog.text and "has 19 such singletons" in caplog.text
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("value", [2, 32, 128, -64, "few", "64"])
+def test_another_number_is_refused(value):
+    with pytest.raises(TypeError, match=r"Wrong\.partitioned must be False, 64, or True for 1,024"):
+        type("Wrong", (Room,), {"partitioned": value})
+
+
+def test_the_first_format_of_their_records_opens_and_is_unchanged():
+    codec, name = Codec(), encode_name("room/0")
+    records = unpack((Path(__file__).parents[2] / "released" / "few-partitions-1.msgpack").read_bytes())
+    specs = [decode_spec(codec, KeyValue(WANTS + name, value, 1, 1, 1, 0)) for value in records]
+    running = specs[0]
+    assert specs == [
+        running,
+        *(replace(running, **{flag: True}) for flag in ("paused", "removed", "retired")),
+    ]
+    assert running.partition(name) == b"p1026room"
+    assert [encode_spec(codec, one) for one in specs] == records

@@ -1,0 +1,70 @@
+"""The last release does not run singletons with `partitioned = 64`, starts no second instance of them, and keeps their states."""
+
+import subprocess
+import sys
+
+import pytest
+
+from .code import LAST, ROOT, environment, source_of
+
+pytestmark = pytest.mark.long
+
+PROGRAM = """
+import asyncio, sys
+from dataclasses import dataclass
+import quorate
+
+class Room(quorate.Singleton[int], name="room"):
+    partitioned = 64
+
+    def take_over(self, state):
+        self.value = state or 0
+
+    def hand_over(self):
+        return self.value
+
+    def add(self):
+        self.value += 1
+        return self.value
+
+@dataclass
+class Count:
+    value: int = 0
+
+class Counter(quorate.Durable[Count], name="counter"):
+    partitioned = 64
+
+    def add(self):
+        self.state.value += 1
+        return self.state.value
+
+async def add(node, kind, key):
+    try:
+        return await (await node.singleton(quorate.Name(kind, f"{kind.__name__}/{key}"))).within(30).call(kind.add)
+    except quorate.QuorateError as error:
+        return type(error).__name__
+
+async def main(*prefixes):
+    async with quorate.Node(store="sqlite://quorate.db", topology="none", preset="local", exports=[Room, Counter]) as node:
+        await node.ready()
+        for prefix in prefixes:
+            results = [add(node, kind, f"{prefix}/{number}") for kind in (Room, Counter) for number in range(100)]
+            print(prefix, *set(await asyncio.gather(*results)))
+        await node.drain(30)
+
+quorate.run(main(*sys.argv[1:]))
+"""
+
+
+def test_they_rest_during_a_rollback_and_return_with_their_states(tmp_path, tmp_path_factory):
+    def add(source, *prefixes):
+        command = [sys.executable, "program.py", *prefixes]
+        options = {"cwd": tmp_path, "env": environment(source), "timeout": 120}
+        return subprocess.run(
+            command, capture_output=True, text=True, check=True, **options
+        ).stdout.splitlines()
+
+    (tmp_path / "program.py").write_text(PROGRAM)
+    assert add(ROOT, "new") == ["new 1"]
+    assert add(source_of(LAST, tmp_path_factory), "old", "new") == ["old 1", "new DecodeError"]
+    assert add(ROOT, "old", "new") == ["old 2", "new 2"]
