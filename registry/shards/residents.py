@@ -91,12 +91,15 @@ class Residents(Keys):
 
     def _spec(self, key: bytes) -> SingletonSpec | None:
         """What this node's copy of the store says of a name, if it belongs here. Only this owner can delete the record."""
-        item = self._site.store.peek(WANTS + key).value
-        try:
-            spec = None if item is None else decode_spec(self._site.codec, item)
-        except DecodeError:  # the directory logs that
+        if (item := self._site.store.peek(WANTS + key).value) is None:
             return None
-        return spec if spec is not None and spec.partition(key) == self.shard.lease.name else None
+        spec = self._site.directory.partitioned.get(key)
+        if spec is None or spec.revision != item.mod_revision:
+            try:
+                spec = decode_spec(self._site.codec, item)
+            except DecodeError:  # the directory logs that
+                return None
+        return spec if spec.partition(key) == self.shard.lease.name else None
 
     def settle(self, key: bytes) -> None:
         """Start, stop or delete a singleton, as its record says, and deal with the messages that wait for it."""

@@ -11,8 +11,10 @@ from quorate import Durable, Name, NoProcess, Singleton
 from quorate.consensus import KeyValue
 from quorate.core import Codec, unpack
 from quorate.jepsen_like import Simulation, simulate
+from quorate.registry.placement.creations import left_by
+from quorate.registry.placement.wants import Wants
 from quorate.registry.records.capabilities import FEW as CAN_FEW
-from quorate.registry.records.keys import ENTITIES, NEW_FENCES, OWNERS, WANTS, encode_name
+from quorate.registry.records.keys import ASSIGNMENTS, ENTITIES, NEW_FENCES, OWNERS, WANTS, encode_name
 from quorate.registry.records.singleton_records import decode_spec, encode_spec
 from quorate.registry.singletons.member_record import MemberRecord
 
@@ -117,6 +119,26 @@ def test_a_removal_leaves_nothing_and_a_namesake_has_a_higher_fence():
                 await sim.start("n1", ref.call(Room.read))
             visits, later = await call(sim, "room/0", Room.read)
             assert visits == 0 and later > fence
+
+    simulate(main)
+
+
+def test_what_a_removed_plain_namesake_has_left_is_deleted(monkeypatch):
+    async def too_late(wants, name):
+        await asyncio.Event().wait()
+
+    monkeypatch.setattr(Wants, "clear", too_late)
+
+    async def main():
+        async with cluster() as sim:
+            node, name = sim.node("n1"), encode_name("room/0")
+            monkeypatch.setattr(Room, "partitioned", False)
+            await call(sim, "room/0")
+            await sim.start("n1", node.singletons.remove("room/0"))
+            assert node.store.peek(ASSIGNMENTS + name).value
+            monkeypatch.setattr(Room, "partitioned", 64)
+            assert await call(sim, "room/0") == 1
+            assert not any(node.store.peek(one.key).value for one in left_by(name))
 
     simulate(main)
 
