@@ -178,8 +178,6 @@ class PoolRef:
                 code, value, *_ = await kernel.call(
                     slot.runner, "work", (slot.ticket, kernel.name, kind, name, *args), kwargs, None
                 )
-                if cut is not None and cut.has_happened and code == EXITED:
-                    code, value = LOST, _WAITED
             except (NodeDown, NoProcess, CalleeExited) as error:
                 self._broken(fn, name, slot, turn, error)
             except QuorateError as error:
@@ -190,7 +188,9 @@ class PoolRef:
                 self._cancel_for(current_homes(), slot, name)
                 raise
             else:
-                if code != DONE:
+                if cut is not None and cut.has_happened and code == EXITED:
+                    self._not_done(fn, name, slot, turn, LOST, _WAITED)
+                elif code != DONE:
                     self._not_done(fn, name, slot, turn, code, value)
                 else:
                     if kind == RUN:
