@@ -59,7 +59,8 @@ class Charge:
 
 def payment_with(charge_card):
     names = globals() | {"charge_card": charge_card}
-    (code,) = blocks((DOCS / "outbox.md").read_text().split("## Call a provider")[1], "python")
+    section = (DOCS / "outbox.md").read_text().split("## Call a provider")[1].split("\n## ")[0]
+    (code,) = blocks(section, "python")
     exec(code + "\n    def status(self): return self.state.status", names)  # noqa: S102 -- our own text
     return names["Payment"]
 

@@ -581,7 +581,8 @@ def test_the_restore_of_the_manual_works_with_and_without_views(server, tmp_path
 
 
 def _queries(source):
-    blocks = re.findall(r"```sql\n(.*?)```", MANUAL.read_text(), re.DOTALL)
+    text = MANUAL.read_text() + MANUAL.with_name("rules-objects.md").read_text()
+    blocks = re.findall(r"```sql\n(.*?)```", text, re.DOTALL)
     return next(one for one in blocks if source in one).split(";")[:-1]
 
 

@@ -1,4 +1,4 @@
-"""The table "How a method ends" of `docs/objects.md`, as a program. It knows nothing of the library."""
+"""The table "How a method ends" of `docs/rules-objects.md`, as a program. It knows nothing of the library."""
 
 from typing import NamedTuple
 
