@@ -37,7 +37,7 @@ class RenamedFields:
                 self.problems[kind, name] = (
                     f"{kind.__qualname__} on version 2 ignores the field {name!r} that version 1 has stored, and uses the "
                     f"default of {added}. If you have renamed the field, keep its old name, or give it an alias "
-                    "(see `quorate docs state#changing-a-model`). Otherwise, add and remove fields in separate releases"
+                    "(see `quorate docs data#changing-a-model`). Otherwise, add and remove fields in separate releases"
                 )
 
 

@@ -252,6 +252,7 @@ def test_a_renamed_field_fails_the_seed(durable: bool) -> None:
     trial = rehearse(keeping(RenamedCount, durable=durable), old=keeping(Count, durable=durable))
     assert "RenamedCount on version 2 ignores the field 'value' that version 1 has stored" in problems(trial)
     assert "the default of 'total'" in problems(trial)
+    assert "`quorate docs data#changing-a-model`" in problems(trial)
 
 
 @pytest.mark.long
