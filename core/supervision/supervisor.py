@@ -123,8 +123,24 @@ class _Discard:
 
 
 class Supervisor(GenServer):
-    """Base class of supervisors. A subclass passes its children to `super().__init__`, and may set these
-    attributes:
+    """A process that starts its children in order, restarts those that crash, and stops them in reverse order.
+
+        class Stock(quorate.GenServer):
+            def __init__(self, left: int) -> None:
+                self.left = left
+
+            def take(self) -> int:
+                self.left -= 1
+                return self.left
+
+        class Shop(quorate.Supervisor):
+            def __init__(self) -> None:
+                super().__init__([quorate.child(Stock, 10).options(name="stock")])
+
+        await node.start(Shop)
+        await node.call("stock", Stock.take)  # 9. After a crash, a new Stock begins with 10.
+
+    A subclass passes its children to `super().__init__`, and may set these attributes:
 
     - `strategy`: which children are restarted when one exits. Only that one ("one_for_one", the default), also those
       that were started after it ("rest_for_one"), or all ("one_for_all").

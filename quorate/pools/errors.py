@@ -32,4 +32,4 @@ class BootFailed(PoolError):
 
 
 class RunnerLost(NodeDown):
-    """The runner, its child process or the link to it was lost during the work. The outcome is unknown."""
+    """The runner, its subprocess or the link to it was lost during the work. The outcome is unknown."""

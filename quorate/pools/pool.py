@@ -17,6 +17,11 @@ RUNNERS_LIMIT = 1000
 class Pool:
     """Nodes that are started when there is work for them, and exit when there is none. Put it into the `exports` of a `Node`.
 
+        images = quorate.Pool("images", quorate.pools.Subprocess("app:node"), max=2)
+        node = quorate.Node(store="sqlite://quorate.db", exports=[images, make_thumbnail])
+
+        small = await node.pool(images).run(make_thumbnail, data)
+
     * `name`: up to 30 lowercase letters, digits and hyphens. It identifies the pool in the cluster.
     * `backend`: starts and stops the runners: `Subprocess`, `Command`, or your own `Backend`.
     * `min`, `max`: the number of runners in the whole cluster. `min` of them stay when they are idle.
@@ -27,7 +32,7 @@ class Pool:
 
     Work is spread over the `min` runners. Beyond those, the oldest runner is filled first, so that the others can exit.
     Work that calls its own pool needs a second slot. If the application exports a `def` function, each runner imports it
-    twice, and once more for each further child process. A cancelled `def` function gets `SystemExit`, and SIGKILL after
+    twice, and once more for each further subprocess. A cancelled `def` function gets `SystemExit`, and SIGKILL after
     2 s. A runner without a manager exits when it has been idle for `idle_s`, and alone for `boot_s`.
 
     `max` counts all versions together. In a full pool, newer calls for other versions wait, so that a runner becomes idle

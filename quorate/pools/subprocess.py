@@ -63,7 +63,7 @@ class Subprocess:
     is in `ID.log` in that folder while it runs. If detached work has failed or was lost, the log stays for a week, as `ID.kept`.
 
     With nodes on several machines, a runner starts on the machine of the node that calls the back end. `list` and `stop` see only
-    that machine. Runners on other machines go on working, count for `max`, and exit by themselves.
+    that machine. Runners on other machines keep working, count for `max`, and exit by themselves.
 
     Raises `ConfigError` for invalid arguments.
     """

@@ -81,28 +81,37 @@ def cron(
         @quorate.cron("*/5 * * * *", tz="Europe/Berlin")
         async def report(self, at: datetime) -> None: ...
 
+    An expression has five fields: minute, hour, day of the month, month, and day of the week. An optional sixth field *in front*
+    selects the seconds. These forms are allowed:
+
+    - Lists, ranges and steps: `0, 30 9-17 * * *`, `*/5 * * * *`, `0 22-2 * * *`.
+    - Names, in upper or lower case: `0 7 * * mon-fri`, `0 7 * January Sat-Sun`. Sunday is also 0 and 7.
+    - Nicknames: `@hourly`, `@daily`, `@midnight`, `@weekly`, `@monthly`, `@yearly`, `@annually`.
+    - The last day of a month, `0 0 L * *`, and its last weekday, `0 0 LW * *`.
+    - The last Friday of a month, `0 0 * * 5L`, and its second Monday, `0 0 * * mon#2`.
+
+    The expression may have `?` for one of the days, as in Quartz; then name the weekdays, because Quartz numbers them
+    differently. If neither day field begins with `*`, a day must match either field. `@reboot` and years are refused. A
+    warning is logged if a sixth field looks as if it was meant to come last, or if a step exceeds its field.
+
     The default of `tz` is UTC, or `TIME_ZONE` in a project with `quorate.django`.
 
-    `at`, which may be left out, is the time for which it runs, in the zone `tz`. When clocks go back, the second pass of the
-    repeated hour has a fixed offset instead. So the times of two runs are never equal.
+    The optional parameter `at` is the time for which the run was scheduled, in the zone `tz`. When clocks go back, the second
+    pass of the repeated hour has a fixed offset instead. So the times of two runs are never equal.
 
     A function runs on one of the nodes that export it, as the singleton `name` (by default "module.function"). If it has a parameter
-    `own`, that is as for `only_one`. A plain `def` function runs in a child process. A method runs while its singleton does.
+    `own`, that is as for `only_one`. A plain `def` function runs in a subprocess. A method runs while its singleton does.
 
     `missed`: if times have passed without a run, it then runs for the latest ("once"), for each ("all"), or not at all ("skip").
 
     `repeat`: if its singleton or its node ends in the middle, the run is repeated with the same `at`, and given up after five
     attempts. With `repeat=False` or `missed="skip"` it is not repeated.
 
-    `timeout_s`: a run that takes longer is cancelled, and its child process is ended. Without it, a run that outlasts its period is logged.
+    `timeout_s`: a run that takes longer is cancelled, and its subprocess is ended. Without it, a run that outlasts its period is logged.
 
     An exception is logged, and the job runs again at its next time. If the clock of a node is set forward, a job may be up to a
     minute late. `node.jobs` lists and steers jobs.
     Raises `ValueError` for an invalid expression or time zone.
-
-    The expression may have `?` for one of the days, as in Quartz; then name the weekdays, because Quartz numbers them
-    differently. If neither day field begins with `*`, a day must match either field. `@reboot` and years are refused. A
-    warning is logged if a sixth field looks as if it was meant to come last, or if a step exceeds its field.
 
     If neither the minute nor the hour begins with `*`, a time that daylight saving skips runs at the change, and a repeated
     time runs once. Other jobs run whenever the clock shows a matching time.
@@ -116,9 +125,10 @@ def cron(
     If the owner's clock is behind the last recorded run by up to an hour (a minute with `missed="skip"`), the job waits. If
     the clock is further behind, the job follows the clock, and may run again for recorded times unless `repeat=False`.
 
-    A job that returns after a deploy without it skips its missed times. If its function or class was gone, this needs its
-    last node to have run without it for 10 s, under the same name. Otherwise the gap counts as an outage. While nodes with
-    different schedules own a job in turn, each change of the owner drops the missed times.
+    If one deploy removes a job and a later deploy brings it back, the job skips the times in between. If the job's whole function
+    or class was removed, that holds only if the job's last node has run without it for 10 s, under the same node name. Otherwise
+    the gap counts as an outage, and `missed` applies. While nodes with different schedules own a job in turn, each change of
+    the owner drops the missed times.
     """
     if not isinstance(expression, str):
         raise TypeError(f'cron() takes an expression, as in @cron("0 3 * * *"), not {expression!r:.100}')
