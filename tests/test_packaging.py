@@ -74,7 +74,7 @@ def test_a_class_has_one_identity() -> None:
 
 def test_the_version_is_the_same_everywhere():
     version = PROJECT["project"]["version"]
-    files = [ROOT / "deploy/Dockerfile", ROOT / "docs/deploy.md", *ROOT.glob("deploy/**/*.yaml")]
+    files = [ROOT / "deploy/Dockerfile", ROOT / "docs/rules-nodes.md", *ROOT.glob("deploy/**/*.yaml")]
 
     assert quorate.__version__ == version
     assert {tag for file in files for tag in re.findall(r"quorate:(\d+\.[\d.]+)", file.read_text())} == {
