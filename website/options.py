@@ -2,9 +2,10 @@
 
 import inspect
 import re
+import textwrap
 from collections.abc import Iterator
 from enum import Enum
-from pathlib import Path
+from itertools import takewhile
 from typing import Any
 
 import typer
@@ -12,10 +13,12 @@ import typer
 import quorate
 from quorate.cli.app import app
 
-PAGE = Path(__file__).resolve().parents[1] / "docs" / "options.md"
+from .generated import DOCS, prose
+
+PAGE = DOCS / "options.md"
 COMMON = ["--node", "--store", "--cookie-file", "--tls-cert", "--tls-key", "--tls-ca", "--json"]
-# Help texts are plain text. Their options, variables and wildcards become code, so that Markdown leaves them alone.
-LITERAL = re.compile(r"`[^`]*`|(?<![\w-])--[a-z][a-z-]*|\$[A-Z_]+|(?<= )\*(?= )")
+HEADING = re.compile(r"\*\*(.*)\*\*")
+ITEM = re.compile(r"^\* (.*?): (.*(?:\n  .*)*)", re.MULTILINE)
 TEMPLATE = """\
 # Options
 
@@ -23,7 +26,11 @@ TEMPLATE = """\
 
 ## Node
 
-`quorate.start` and `lifespan` take these arguments too.
+This is the text of `help(quorate.Node)`. `quorate.start` and `lifespan` take the same arguments.
+
+```python
+{example}
+```
 
 {node}
 
@@ -39,25 +46,33 @@ These are the texts of `quorate COMMAND --help`. The [reference](reference.md#co
 """
 
 
-def prose(text: str) -> str:
-    """A paragraph of a docstring or a help text as one line of Markdown."""
-    line = " ".join(text.split())
-    line = LITERAL.sub(lambda found: f"`{found[0].strip('`')}`", line)
-    return re.sub(r"`?docs/(\w+)\.md(#[\w-]+)?`?", r"[\1](\1.md\2)", line)
-
-
 def with_default(parameter: inspect.Parameter) -> str:
     default = parameter.default.value if isinstance(parameter.default, Enum) else parameter.default
     return f"`{parameter.name}`" if default in (None, (), "") else f"`{parameter.name}={default!r}`"
 
 
-def node_options() -> Iterator[str]:
-    """Each item in the docstring of `Node`, with the defaults from its signature."""
+def node_docstring() -> tuple[str, list[str]]:
+    """The example that follows the summary in the docstring of `Node`, and the paragraphs after the example."""
+    _, *parts = inspect.cleandoc(quorate.Node.__doc__ or "").split("\n\n")
+    code = list(takewhile(lambda part: part.startswith("    "), parts))
+    return re.sub(r"\n\n(?=\S)", "\n\n\n", textwrap.dedent("\n\n".join(code))), parts[len(code) :]
+
+
+def node_options(paragraphs: list[str]) -> Iterator[str]:
+    """The paragraphs as Markdown. A bold line becomes a heading, and each argument gets its default from the signature."""
     left = dict(inspect.signature(quorate.Node).parameters)
-    items = re.findall(r"^\* (.*?): (.*(?:\n  .*)*)", inspect.getdoc(quorate.Node) or "", re.MULTILINE)
-    for head, text in items:
+
+    def item(head: str, text: str) -> str:
         names = ", ".join(with_default(left.pop(name)) for name in re.findall(r"`(\w+)`", head))
-        yield f"- {names}: {prose(text)}"
+        return f"- {names}: {prose(text)}"
+
+    for paragraph in paragraphs:
+        if heading := HEADING.fullmatch(paragraph):
+            yield f"### {heading[1]}"
+        elif items := ITEM.findall(paragraph):
+            yield "\n".join(item(head, text) for head, text in items)
+        else:
+            yield prose(paragraph)
     if left:
         raise ValueError(f"the docstring of Node has no item for {', '.join(left)}")
 
@@ -136,8 +151,10 @@ def common_options(rows: set[str], common: dict[str, str]) -> Iterator[str]:
 def page() -> str:
     root: Any = typer.main.get_command(app)
     common = [one for one in root.commands["whereis"].params if spelling(one) in COMMON]
+    example, paragraphs = node_docstring()
     return TEMPLATE.format(
-        node="\n".join(node_options()),
+        example=example,
+        node="\n\n".join(node_options(paragraphs)),
         common=table(common),
         commands="\n\n".join(command_help(root, "quorate", {row(one): spelling(one) for one in common})),
     )
