@@ -110,15 +110,21 @@ class ConfigError(QuorateError):
 
 
 class CookieError(ConfigError):
-    """The cookie is missing, unsafe or unreadable."""
+    """The cookie is missing, unreadable or an unexpanded `$NAME`, or other users can read its file.
+
+    Put a long random cookie into a plain text file, and run `chmod 600` on the file. See `docs/security.md#the-cookie`.
+    """
 
 
 class DataDirError(ConfigError):
-    """The data directory cannot be used by this node; the message says why and what to do."""
+    """This node cannot use the data directory. The message says why, and what to do."""
 
 
 class EncodeError(QuorateError):
-    """A value cannot be sent or stored. `path` names the offending part, as in `args[1].socket`."""
+    """A value cannot be sent or stored. `error.path` names the offending part, as in `args[1].socket`.
+
+    Use a type that can be sent: see `docs/processes.md#what-can-be-sent-between-nodes`. In a model, a value must fit its field.
+    """
 
     outcome: ErrorOutcome = "no"
 
@@ -128,7 +134,13 @@ class EncodeError(QuorateError):
 
 
 class TooLarge(QuorateError):
-    """A value or frame of `size_bytes` is over `limit_bytes`: make it smaller."""
+    """A value or a frame has `error.size_bytes`, which is over the limit `error.limit_bytes`.
+
+    Split the value, or make it smaller. For all limits, see `docs/limits.md`.
+
+    The subclass `RowRefused` means that the database has refused a row. Change the key or the value, or else your index, constraint
+    or trigger: see `docs/rules-stores.md#a-row-that-the-database-refuses`.
+    """
 
     outcome: ErrorOutcome = "no"
 
@@ -139,30 +151,45 @@ class TooLarge(QuorateError):
 
 
 class Busy(QuorateError):
-    """The send queue or the mailbox of the receiver is full. The message was not sent: wait and send again."""
+    """A queue is full, such as a link's send queue or the receiver's mailbox. The message was not sent.
+
+    Wait, and send it again. For the sizes, see `docs/limits.md#limits-of-queues`.
+    """
 
     outcome: ErrorOutcome = "no"
 
 
 class DecodeError(QuorateError):
-    """Bytes from a peer or a file are invalid."""
+    """Bytes from a peer or a file are invalid, or have a type that this node does not export.
+
+    If you have renamed a type, export it with its former name: see `docs/data.md#renaming-a-class`. If a stored state does not fit
+    its model, upgrade the state: see `docs/data.md#versions`.
+    """
 
     outcome: ErrorOutcome = "no"
 
 
 class StoreError(QuorateError):
-    """Base class: the coordination store did not carry out an operation."""
+    """The coordination store did not carry out an operation. This is the base class of the store's errors.
+
+    If PostgreSQL or SQLite refuses the node, as for a wrong password, the traceback names the subclass `DatabaseProblem`.
+    """
 
     __module__ = "quorate.consensus.errors"  # a part of the name by which other nodes know the class
     outcome: ErrorOutcome = "no"
 
 
 class OutcomeUnknown(StoreError):
-    """A request was sent, but no reply arrived. It may or may not have happened, or may still happen.
+    """A request was sent, but no reply arrived. **The operation may have happened, or may still happen.**
 
-    The store raises this class itself. `except OutcomeUnknown` also catches the errors of a call whose outcome may be
-    unknown: any `CallTimeout` but `CallRefused`, `CalleeExited`, `SaveInterrupted`, and any `NodeDown` but `NotConnected`.
-    `except StoreError` does not catch those. A `CallTimeout` has the `outcome` "no" if its call was withdrawn.
+    Registrations and look-ups are safe to retry.
+
+    The store raises this class itself. `except OutcomeUnknown` also catches the errors of a call whose outcome may be unknown,
+    although `except StoreError` does not catch them:
+
+    * `CalleeExited` and `SaveInterrupted`;
+    * any `NodeDown` except `NotConnected`;
+    * any `CallTimeout` except `CallRefused`. If its call was withdrawn, its `outcome` is `"no"`.
     """
 
     __module__ = "quorate.consensus.errors"  # as above
@@ -187,44 +214,58 @@ class _CaughtByOutcome(type):
 
 
 class CallError(QuorateError):
-    """A call gave no result."""
+    """A call gave no result. This is the base class of the errors of calls."""
 
     outcome: ErrorOutcome = "unknown"
     outage = False  # in the subclasses that are an `OutcomeUnknown` too
 
 
 class CallTimeout(CallError, metaclass=_CaughtByOutcome):
-    """No reply in time. The outcome is unknown: the callee may still carry out the call.
+    """No reply arrived in time. The outcome is unknown: **the callee may still carry out the call.**
 
-    The `outcome` is "no" for a `CallRefused`, and for a call that still waited for an owner or a link, which is withdrawn.
+    To wait longer, use `ref.within(15)`. That allows 15 s, which is enough for a takeover with the default preset.
+
+    A call that still waits on the caller's node, for an owner or for a link, is *withdrawn*. It never runs, and `error.outcome` is
+    `"no"`, as it is for a `CallRefused`. A call in a mailbox, or in the send queue of an open link, is not withdrawn.
     """
 
 
 class CallRefused(CallTimeout, Busy):
-    """The callee gets more calls than it can serve, so this one was not sent. Nothing happened: call again later, or less often.
+    """The callee or the caller's node is overloaded, so the call was not sent. Nothing happened.
 
-    Refusals begin when a method's queue has grown for 1 to 2 s, and calls would no longer finish within their timeouts. From then on,
-    the queue is kept short until the overload ends. A call without a timeout is never refused. This is no `OutcomeUnknown`.
+    Call again later, or less often. A web application can answer with a 503: see `docs/integrations.md#web-applications`. Catch
+    `CallRefused` before its base classes, `CallTimeout` and `Busy`. `except OutcomeUnknown` does not catch it.
+
+    Refusals begin when a method's queue has grown for 1 to 2 s, and calls would no longer finish within their timeouts. From then
+    on, the queue is kept short until the overload ends. A call without a timeout is never refused.
     """
 
     outcome: ErrorOutcome = "no"
 
 
 class NoProcess(CallError):
-    """There is no such process. Nothing happened."""
+    """There is no such process. Nothing happened.
+
+    The process has exited, the name has no owner, the singleton was removed, or a node is stopping. Look the process up again, or
+    use a reference that follows the name: see `docs/rules-names.md#messages-to-a-name`.
+    """
 
     outcome: ErrorOutcome = "no"
 
 
 class NodeDown(CallError, metaclass=_CaughtByOutcome):
-    """The link to the callee's node was lost, or the caller's node is stopping.
+    """The link to the callee's node was lost during the call, or the caller's node is stopping.
 
-    The outcome is unknown, unless this is a `NotConnected`.
+    **The outcome is unknown,** unless the error is a `NotConnected`. A call of an object's `@idempotent` method is repeated up to
+    five times before it raises this error: see `docs/objects.md#calls`.
     """
 
 
 class CalleeExited(CallError, metaclass=_CaughtByOutcome):
-    """The callee exited with `reason` while it handled the call. The outcome is unknown."""
+    """The callee exited while it handled the call, and `error.reason` says why. **The outcome is unknown.**
+
+    A callee can also end because its node has lost its session, or because it moves: see `docs/rules-objects.md#moves`.
+    """
 
     def __init__(self, message: str, reason: object = None) -> None:
         super().__init__(message)
@@ -232,7 +273,14 @@ class CalleeExited(CallError, metaclass=_CaughtByOutcome):
 
 
 class CallCycle(CallError):
-    """The call would have waited for itself. Nothing happened. `path` holds the processes of the cycle."""
+    """Processes or objects were waiting for each other, and this call was refused to end the deadlock. Nothing happened.
+
+    `error.path` holds the processes of the cycle. Replace one call with `cast`, or with `after_save` (see `docs/outbox.md`). Or
+    mark the waiting method `@quorate.reentrant`.
+
+    A deadlock normally ends within a second, also across nodes. A deadlock that involves a lock, an event, a queue or a deferred
+    reply ends only by a timeout.
+    """
 
     outcome: ErrorOutcome = "no"
 
@@ -242,10 +290,12 @@ class CallCycle(CallError):
 
 
 class NotCallable(CallError):
-    """The process has no such public method, or has not begun it. Nothing happened.
+    """The process has no such public method, the arguments do not fit, or the process did not begin the call. Nothing happened.
 
-    `reason` is "no method" if `method` is missing, "late" if the call's deadline had passed, and "no entity" if a call of
-    `Entities.each` has found none. For other causes, such as wrong arguments, it is None.
+    Check that both nodes have the same version of the class.
+
+    `error.reason` is "no method" if the method `error.method` is missing, "late" if the call's deadline had passed, and "no entity"
+    if a call of `Entities.each` has found no entity. For other causes, such as wrong arguments, it is None.
     """
 
     outcome: ErrorOutcome = "no"
@@ -259,18 +309,27 @@ class NotCallable(CallError):
 
 
 class MailboxFull(Busy, CallError):
-    """The mailbox of the process is full. Nothing happened: wait and call again."""
+    """The callee's mailbox is full. Nothing happened: wait, and call again.
+
+    See `docs/rules-processes.md#mailboxes`.
+    """
 
 
 class TooManyProcesses(Busy, CallError):
-    """The other node runs as many processes for this one as it allows. Nothing was started: wait and try again."""
+    """This node has started as many processes on the other node as the other node allows. Nothing was started.
+
+    Wait, and try again. For the limit, see `docs/limits.md#limits-on-a-peer`.
+    """
 
 
 class RemoteError(CallError):
-    """The called method raised an exception, described by `type_name`, `text` and `traceback_text`.
+    """**The method ran,** and raised an exception. `error.type_name`, `error.text` and `error.traceback_text` describe it.
 
-    The outcome is "yes": the method ran until it raised. It is "unknown" if the exception is one of this library, which may
-    be about a write in doubt, or about the delivery of the call itself. A value that a `Durable`'s model refuses is neither.
+    To give the caller the exception itself, declare its class with `@raises`: see `docs/processes.md#servers`.
+
+    The outcome is `"yes"`, because the method ran until it raised. But it is `"unknown"` for most of Quorate's own exceptions. Such
+    an exception may concern a write that is in doubt, or the delivery of the call itself. If a `Durable`'s model has refused a
+    value, neither is the case, so the outcome is `"yes"`.
     """
 
     outcome: ErrorOutcome = "yes"
@@ -289,13 +348,20 @@ class RemoteError(CallError):
 
 
 class SaveInterrupted(RemoteError, metaclass=_CaughtByOutcome):
-    """The state store has refused a save, so the callee starts again. That interrupts a call, as `CalleeExited` does."""
+    """The callee's save has failed with `StaleFence`, so the callee starts again. **The outcome is unknown.**
+
+    The restart interrupts the call, as with `CalleeExited`. Both `except RemoteError` and `except OutcomeUnknown` catch this error.
+    """
 
     outcome: ErrorOutcome = "unknown"
 
 
 class ResultLost(CallError):
-    """The call was carried out, but its result is too large, or of a type that one of the two nodes does not export."""
+    """**The call was carried out,** but its result is too large, or has a type that one of the two nodes does not export.
+
+    Annotate the type of the result, or make the result smaller. A resumed stream can also raise this error, if its items have
+    changed: see `docs/outbox.md#continuing-a-stream-after-a-crash`.
+    """
 
     outcome: ErrorOutcome = "yes"
 
@@ -307,21 +373,22 @@ class HandlerExists(CallError):
 
 
 class NoHandler(CallError):
-    """The event manager has no such handler. Nothing happened."""
+    """The event manager has no such handler. Nothing happened. If the handler has crashed, the log says so."""
 
     outcome: ErrorOutcome = "no"
 
 
 class SupervisorError(CallError):
-    """A supervisor did not carry out a request."""
+    """A supervisor did not carry out a request. This is the base class of the errors of supervisors."""
 
     outcome: ErrorOutcome = "no"
 
 
 class ChildStartFailed(SupervisorError):
-    """The child `child` could not be started, for `reason`. If that is an exception, it is also the `__cause__`.
+    """The child `error.child` could not be started, and `error.reason` says why.
 
-    Everything that was started together with the child has been stopped again.
+    If the reason is an exception, it is also the `__cause__`. Everything that was started together with the child has been stopped
+    again.
     """
 
     def __init__(self, message: str, child: object = None, reason: object = None) -> None:
@@ -331,7 +398,10 @@ class ChildStartFailed(SupervisorError):
 
 
 class ChildExists(SupervisorError):
-    """There is already a child with that id. `pid` is its pid, or None if it is stopped. Nothing happened."""
+    """The supervisor already has a child with that id. Nothing happened.
+
+    `error.pid` is that child's pid, or None if the child is stopped.
+    """
 
     def __init__(self, message: str, pid: object = None) -> None:
         super().__init__(message)
@@ -339,7 +409,10 @@ class ChildExists(SupervisorError):
 
 
 class ChildRunning(SupervisorError):
-    """The child is running as `pid`, or is being restarted (None). Nothing happened: terminate it first."""
+    """The child is running, or is being restarted. Nothing happened: terminate the child first.
+
+    `error.pid` is the child's pid, or None during a restart.
+    """
 
     def __init__(self, message: str, pid: object = None) -> None:
         super().__init__(message)
@@ -347,7 +420,7 @@ class ChildRunning(SupervisorError):
 
 
 class NoSuchChild(SupervisorError):
-    """There is no such child. Nothing happened."""
+    """The supervisor has no such child. Nothing happened."""
 
 
 class TooManyChildren(SupervisorError):
@@ -355,7 +428,10 @@ class TooManyChildren(SupervisorError):
 
 
 class ApplicationFailed(QuorateError):
-    """An application could not be started, or has exited without being stopped. `reason` says why."""
+    """An application could not be started, or has exited without being stopped. `error.reason` says why.
+
+    See `docs/processes.md#applications`.
+    """
 
     outcome: ErrorOutcome = "no"
 
@@ -366,7 +442,7 @@ class ApplicationFailed(QuorateError):
 
 
 class LocalNameTaken(QuorateError):
-    """Another process of this node has that name; `owner` is its pid."""
+    """Another process of this node has that local name. `error.owner` is its pid."""
 
     outcome: ErrorOutcome = "no"
 
@@ -376,40 +452,57 @@ class LocalNameTaken(QuorateError):
 
 
 class LinkError(QuorateError):
-    """A connection to a peer could not be made. If it was `refused`, nothing listens at that address."""
+    """A connection to a peer could not be made, or this node cannot listen. This is the base class of the errors of links.
+
+    Check that the other node runs at that address, or that this node's port is free. If `error.refused` is true, nothing listens at
+    the peer's address.
+    """
 
     outcome: ErrorOutcome = "no"
     refused = False
 
 
 class NotConnected(NodeDown, LinkError):
-    """There is no link to the node, because it cannot be reached or a topology forbids it. Nothing was sent."""
+    """There is no link to the node, because it cannot be reached or a topology forbids the link. Nothing was sent.
+
+    Catch `NotConnected` before its base class `NodeDown`. For topologies, see `docs/security.md#who-links-with-whom`.
+    """
 
     outcome: ErrorOutcome = "no"
 
 
 class LinkForbidden(LinkError):
-    """The topology of this node or of the peer does not allow a link between them."""
+    """The topology of this node or of the peer forbids a link between them. See `docs/security.md#who-links-with-whom`."""
 
 
 class CookieMismatch(LinkError):
-    """The peer has a different cookie."""
+    """The peer has a different cookie. See `docs/security.md#the-cookie`."""
 
 
 class TLSMismatch(LinkError):
-    """Only one side uses TLS, or a certificate was refused."""
+    """Only one side uses TLS, or a certificate was refused.
+
+    Give both sides certificates of the same CA: see `docs/security.md#tls`.
+    """
 
 
 class VersionMismatch(LinkError):
-    """The peer supports none of this node's protocol versions."""
+    """The two nodes have no protocol version in common. Upgrade the older node."""
 
 
 class NameInUse(LinkError):
-    """A live node with that name is already connected."""
+    """A running node with that name is already connected."""
 
 
 class OtherCluster(LinkError):
-    """The peer belongs to another cluster. `cluster` is its id, and `led` says whether it had a leader at the last dial."""
+    """The peer belongs to another cluster.
+
+    Check the arguments `voters` and `cluster`. A node that once ran alone needs an empty data directory to join. Keep the old
+    directory, because the cluster does not get its states.
+
+    `error.cluster` is the id of the other cluster. `error.led` says whether that cluster had a leader when this node last dialled
+    it.
+    """
 
     def __init__(self, message: str, cluster: bytes = b"", led: bool = False) -> None:
         super().__init__(message)

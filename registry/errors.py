@@ -39,15 +39,16 @@ from quorate.core.errors import ErrorOutcome
 
 
 class RegistryError(QuorateError):
-    """Base class of the errors that the registry raises."""
+    """The base class of the errors about names and singletons, except `LocalNameTaken`."""
 
     outcome: ErrorOutcome = "no"
 
 
 class NameTaken(RegistryError):
-    """Another process, `owner`, has `name`, so nothing was registered. `fence` is the fence of that process's claim.
+    """Another process owns the name, so nothing was registered.
 
-    Use that process, or register with `wait=True` to get the name after it.
+    `error.name` is the name, `error.owner` is that process, and `error.fence` is the fence of its claim. Use that process, or
+    register with `wait=True` to get the name after it. You can also replace it: see `docs/rules-names.md#replacing-an-owner`.
     """
 
     name_taken = True
@@ -63,12 +64,16 @@ class NameTaken(RegistryError):
 
 
 class ClaimLost(RegistryError):
-    """The process no longer owns `name`, which it held with `fence`. It must stop acting as the owner.
+    """The process no longer owns the name or the singleton, usually because its node was paused or cut off.
 
-    Operations that need the claim raise this error. It is also the exit reason, or the message, that notifies
-    the owner of the loss. `owner` is the process that owns the name now, if known.
+    The process must stop acting as the owner: see `docs/names.md#when-a-claim-is-lost`. Operations that need the claim raise this
+    error. It is also the exit reason, or the message, that notifies the owner of the loss.
 
-    The outcome is "no", but "unknown" if an attempt to write a stored state or a reminder had got no reply before.
+    `error.name` is the name, and `error.fence` is the fence with which the process held it. `error.owner` is the process that owns
+    the name now, if that is known.
+
+    The outcome is `"no"`, with two exceptions. It is `"unknown"` for the block of a lock (see `docs/names.md#locks`). It is also
+    `"unknown"` if an earlier attempt to write a stored state or a reminder got no reply.
     """
 
     outage = True
@@ -90,29 +95,42 @@ class ClaimLost(RegistryError):
 
 
 class ConflictLost(ClaimLost):
-    """`owner` has taken `name` with `replace=True`; or both processes had this available name, and `owner` keeps it.
+    """The process has lost its name to another process, `error.owner`.
 
-    As an exit reason it is no failure: a transient child is not restarted, and the restart of a permanent one does not count.
-    If the restarted child exits with `NameTaken`, it is restarted with growing delays, which does not count either.
+    Either that process has taken the name with `replace=True`: see `docs/rules-names.md#replacing-an-owner`. Or both processes had
+    the same available name, and the other one has won the conflict: see `docs/names.md#available-names`.
+
+    As an exit reason, this error is no failure. A supervisor does not restart a transient child for it, and does not count the
+    restart of a permanent child. If the restarted child exits with `NameTaken`, it is restarted with growing delays. Those restarts
+    do not count either.
     """
 
     orderly = True
 
 
 class OwnerTimeout(CallTimeout, OutcomeUnknown):
-    """The owner of a name has not replied in time. It may still carry out the call."""
+    """The owner of a name has not replied in time. It may still carry out the call.
+
+    This is the `CallTimeout` of a call through `node.named(...)`.
+    """
 
 
 class OwnerUnreachable(NodeDown, OutcomeUnknown):
-    """The link to the owner of a name was lost during a call. It may have carried out the call."""
+    """The link to the owner of a name was lost during a call. The owner may have carried out the call.
+
+    This is the `NodeDown` of a call through `node.named(...)`.
+    """
 
 
 class OwnerExited(CalleeExited, OutcomeUnknown):
-    """The owner of a name exited with `reason` while it handled a call."""
+    """The owner of a name exited while it handled a call, and `error.reason` says why.
+
+    This is the `CalleeExited` of a call through `node.named(...)`.
+    """
 
 
 class NotLocal(RegistryError):
-    """The process `pid` belongs to another node, or is dead. A node registers only its own live processes."""
+    """The process `error.pid` is dead, or belongs to another node. A node registers only its own live processes."""
 
     def __init__(self, message: str, pid: Pid) -> None:
         super().__init__(message)
@@ -120,58 +138,90 @@ class NotLocal(RegistryError):
 
 
 class SingletonError(RegistryError):
-    """A request about a singleton failed."""
+    """A request about a singleton or an entity has failed. This is the base class of their errors, except `Retry`."""
 
 
 class NotASingleton(SingletonError):
-    """The class is not a `Singleton`, or this node has not exported it. Fix the program."""
+    """The class is not a `Singleton`, is missing from this node's `exports`, or cannot be used in this way.
+
+    For example, a class with jobs cannot be used for entities. Fix the program.
+    """
 
 
 class SingletonOverloaded(SingletonError, MailboxFull):
-    """Too many messages wait on this node for the owner of the singleton. Nothing happened: wait and call again."""
+    """Too many messages wait on this node for the singleton's owner. Nothing happened: wait, and call again."""
 
 
 class DoesNotStart(SingletonError, CallError):
-    """The singleton failed to start several times in a row, with the error in the message. The call was not handled.
+    """The singleton or entity has failed to start several times in a row. The call was not handled.
 
-    The message says when the start is tried again. Fix the cause, then call again.
+    The message names the cause, and says when the start is tried again. Fix the cause, and then call again: see
+    `docs/rules-objects.md#failed-starts`.
+
+    Quorate itself refuses a start in two cases. The message then has a line to add to the class:
+
+    * `roll_back_before`, if the start would undo an upgrade: see `docs/data.md#roll-an-upgrade-back`.
+    * `own_checkpoints`, if the start could copy the checkpoint of a former `Singleton` twice: see
+      `docs/upgrading.md#checkpoints-of-a-durable`.
     """
 
 
 class KeyReused(SingletonError, CallError):
-    """The key of a call was used before, with another method or other arguments. Nothing happened: use one key for each call."""
+    """The key of the call was used before, with another method or other arguments. Nothing happened.
+
+    Use a new key for each distinct call: see `docs/objects.md#calls-with-a-key`.
+    """
 
 
 class TooManyKeys(SingletonError, Busy, CallError):
-    """The object keeps as many keys of calls as its class allows, and none has expired. Nothing happened."""
+    """The object has reached its limit of keys or saved replies of `ref.once`, and none has expired. Nothing happened.
+
+    Raise the class's `once_limit`, or lower its `once_for_s`.
+    """
 
 
 class OutboxFull(SingletonError, Busy):
-    """The outbox of the object has 10,000 unsent messages, or 16 MiB. `after_save` has added nothing."""
+    """The object's outbox has reached its limit of unsent messages or bytes. `after_save` has added nothing.
+
+    Find out why the messages are not delivered: see `docs/troubleshooting.md#a-message-is-not-delivered`. For the limit, see
+    `docs/limits.md#limits-of-objects`.
+    """
 
 
 class PartlyDone(SingletonError, CallError):
-    """A call with a key has ended without a reply, after a part of its changes was saved. It is not run again."""
+    """A call with a key, or a message of an outbox, saved a part of its changes, and then failed or ended without a reply.
+
+    It is not run again. Read the object's state to find out what was saved: see `docs/rules-objects.md#how-a-method-ends`.
+
+    If the method for an outbox's message commits only a record of its refusal, set `refuses_after_commit = True` in its class.
+    """
 
     outcome: ErrorOutcome = "yes"
 
 
 class Retry(RegistryError):
-    """Raise it after an expected failure, in a method that runs for a reminder or for `Ref.after_save`.
+    """Your method raises this error after an expected failure, to have its reminder or its message of `Ref.after_save` repeated.
 
-    The uncommitted changes of the state are undone, and the method runs again after a growing delay. The object goes on, and no
-    traceback is logged. To give up, look at `delivery_attempt()`. In a call or a cast, it is an exception like any other.
+    The uncommitted changes of the state are undone, and the method runs again after a growing delay. The object keeps running, and
+    no traceback is logged. To decide when to give up, look at `delivery_attempt()`. See `docs/rules-objects.md#how-a-method-ends`.
+
+    In a call or a cast, `Retry` is an exception like any other.
     """
 
 
 class StateUnavailable(SingletonError):
-    """A `Durable` singleton or entity does not start, because its state cannot be loaded. Its callers get `DoesNotStart`."""
+    """A `Durable` singleton or entity does not start, because its state cannot be loaded. Its callers get `DoesNotStart`.
+
+    The state store does not reply, lacks the state, or belongs to another cluster. Check the database, and check that all nodes
+    have the same `states` and the same cluster. If the other cluster or the state is gone for good, run `quorate accept-states`.
+    See `docs/stores.md#state-stores`.
+    """
 
 
 class IncompleteListing(SingletonError):
-    """Some partitions have not answered, so the class may have more entities than the `found` ones.
+    """Some shards have not answered `node.entities(...)`, so the class may have more entities than those in `error.found`.
 
-    `missing` says why, by the number of each partition.
+    `error.missing` has the reason for each such shard, by its number. (The API calls a shard a `partition`.) Ask again.
     """
 
     def __init__(self, kind: str, missing: dict[int, str], found: int) -> None:
@@ -189,11 +239,17 @@ class IncompleteListing(SingletonError):
 
 
 class StaleFence(SingletonError):
-    """The state store has refused a write, because it has a higher fence, or has lost earlier writes.
+    """The state store has refused a write, because it has seen a later owner's fence, or has lost confirmed writes.
 
-    Nothing was stored. The outcome is "unknown" if an earlier attempt at this write had got no reply.
+    This attempt has stored nothing, and the object restarts from what the state store has. But if an earlier attempt at the same
+    write got no reply, that attempt may have happened, and the outcome is `"unknown"`. So read the state before you repeat the
+    call. See `docs/stores.md#state-stores`.
     """
 
 
 class SingletonConflict(SingletonError):
-    """A singleton, perhaps of another class, has the name. Use that singleton, or choose another name."""
+    """A singleton, perhaps of another class, has the name.
+
+    Use that singleton, or choose another name. In a look-up, give the `Name` that singleton's class. If you have renamed the class,
+    export it with its former name: see `docs/data.md#renaming-a-class`.
+    """

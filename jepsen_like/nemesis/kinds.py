@@ -18,7 +18,10 @@ largest minority. `order` is all nodes, in an order that matters. `none` is for 
 
 
 class PlanError(QuorateError):
-    """A fault, a plan or a selection of kinds is invalid. The message says which and why."""
+    """A fault, a plan or a selection of kinds of faults is invalid, or this computer cannot inject a fault.
+
+    The message says which and why. `quorate jepsen faults` lists the kinds.
+    """
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,14 +17,17 @@ from quorate.core import QuorateError
 
 
 class SimulationError(QuorateError):
-    """The simulation cannot continue, or cannot do what was requested."""
+    """The simulation cannot continue, or cannot do what was requested. See `docs/harness.md#the-simulation`.
+
+    A sandbox also raises this error if it had problems that no call has raised: see `docs/testing.md#a-unit-test`.
+    """
 
 
 class Hang(SimulationError):
     """The run cannot finish, or does not finish in time.
 
-    Usually tasks wait while nothing is scheduled: a lost wake-up, a deadlock, or a wait for a killed process. The
-    message has the stacks of the waiting tasks. Or a blocking function never sleeps, and the message has its line.
+    Usually tasks wait while nothing is scheduled. Look for a lost wake-up, a deadlock, or a wait for a killed process: the message
+    has the stacks of the waiting tasks. The other cause is a blocking function that never sleeps. The message then has its line.
     """
 
 
@@ -50,9 +53,11 @@ _OF_SOCKETS = (
 
 
 class NotSimulated(SimulationError):
-    """Code in the simulation used something real. The message names it, the line of the call, and what to write instead.
+    """Code in the simulation used something real, such as a socket or a subprocess.
 
-    It ends the run even if the code catches it, because the run would no longer test that code.
+    The message names what was used, the line of the call, and what to write instead. See `docs/harness.md#what-a-seed-decides`.
+
+    This error ends the run even if the code catches it, because the run would no longer test that code.
     """
 
     listener: ClassVar[Callable[[BaseException], None] | None] = None  # set while a simulation runs
@@ -164,11 +169,11 @@ def _is_users(frame: Any) -> bool:
 
 
 class NodeIsDown(SimulationError):
-    """The node is not running, or is not open yet. `await sim.up(name)` waits until it is."""
+    """The simulated node is not running, or is not open yet. `await sim.up(name)` waits until it is."""
 
 
 class NodeDied(SimulationError):
-    """The simulated process exited, was killed or lost power before the work was done. Its effects are unknown."""
+    """The simulated node exited, was killed or lost power before the work of `sim.start` was done. The work's effects are unknown."""
 
 
 def described(context: dict[str, Any]) -> str:

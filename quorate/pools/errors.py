@@ -14,7 +14,7 @@ from quorate.core.errors import ErrorOutcome
 
 
 class PoolError(CallError):
-    """The pool had no runner for the call. Nothing happened."""
+    """The pool had no runner for the call, and the message says why. Nothing happened."""
 
     outcome: ErrorOutcome = "no"
 
@@ -24,12 +24,18 @@ class PoolFull(PoolError, Busy):
 
 
 class PoolTimeout(PoolError):
-    """No slot was free within the pool's `wait_s`. Nothing happened."""
+    """No slot was free within the pool's `wait_s`. Nothing happened.
+
+    For a pool `video`, `await node.pool(video).status()` shows what holds the slots.
+    """
 
 
 class BootFailed(PoolError):
-    """A runner did not start. The message has the reason, and the end of the runner's output. Nothing happened."""
+    """A runner did not start. The message has the reason, and the end of the runner's output. Nothing happened.
+
+    The pool tries again after 0.5 to 30 s. Until then, calls fail immediately, unless the pool has another runner.
+    """
 
 
 class RunnerLost(NodeDown):
-    """The runner, its subprocess or the link to it was lost during the work. The outcome is unknown."""
+    """The runner, its subprocess or the link to the runner was lost during the work. **The outcome is unknown.**"""

@@ -1,4 +1,4 @@
-"""Each error has an entry in `docs/errors.md`, and leads its reader there."""
+"""Each error has an entry in `docs/errors.md`, and leads its reader there. `website/errors.py` writes that page."""
 
 import pickle
 import re
