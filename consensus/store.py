@@ -171,6 +171,8 @@ class Timing:
 
     The holder of a session counts `session_ttl_s * (1 - drift)` from the moment it sent a keepalive. So if the rate of
     each clock is off by at most `drift / 2`, the holder notices the loss before any other node acts on it.
+
+    For the meaning of each setting, see `docs/reference.md#timing`.
     """
 
     heartbeat_s: float = 0.1

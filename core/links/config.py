@@ -22,6 +22,8 @@ class LinkConfig:
     sent without a copy as an argument, a field, or one of the first 16 members of a list or dict. Beside other traffic,
     about 128 KiB are in flight, so a long round trip limits the throughput. A link closes if 128 MiB of replies wait for
     it.
+
+    For the meaning of each setting, see `docs/reference.md#linkconfig`.
     """
 
     heartbeat_s: float = 0.5  # between heartbeats on each lane

@@ -41,7 +41,10 @@ USUAL_LIMIT = MailboxLimit()
 
 @dataclass(frozen=True, slots=True)
 class ProcessConfig:
-    """Settings of a node's processes. Times are in seconds. Raises `ConfigError`."""
+    """Settings of a node's processes. Times are in seconds. Raises `ConfigError`.
+
+    For the meaning of each setting, see `docs/reference.md#processconfig`.
+    """
 
     call_timeout_s: float = 5.0  # for calls without `within`
     exit_deadline_s: float = 5.0  # for `finally` and `terminate`; then a process is abandoned; inf: never

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
+from types import ModuleType
 from typing import Any
 
 import pytest
@@ -19,7 +20,7 @@ import quorate
 from benchmarks.__main__ import COUNTS, GROUPS, chosen
 from quorate.cli.app import app
 from tests.docs.pages import DOCS, FENCED, PAGES, ROOT, blocks
-from website import options
+from website import errors, limits, options, settings
 from website.api import listed_names
 
 each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
@@ -143,8 +144,9 @@ def test_the_reference_lists_every_public_name_under_one_topic() -> None:
                 assert isinstance(value, type) and issubclass(value, quorate.QuorateError), name
 
 
-def test_the_page_of_options_is_current() -> None:
-    assert options.PAGE.read_text() == options.page(), "run `python -m website.options`"
+@pytest.mark.parametrize("generator", [errors, limits, options, settings], ids=lambda module: module.__name__)
+def test_a_generated_page_is_current(generator: ModuleType) -> None:
+    assert generator.PAGE.read_text() == generator.page(), f"run `python -m {generator.__name__}`"
 
 
 def test_the_reference_lists_every_command() -> None:
@@ -152,18 +154,32 @@ def test_the_reference_lists_every_command() -> None:
 
 
 @pytest.mark.parametrize(
-    "columns",
+    ("value", "placeholder", "text"),
     [
-        [quorate.Timing.local(), quorate.Timing.lan(), quorate.Timing.wan()],
-        [quorate.LinkConfig.local(), quorate.LinkConfig.lan(), quorate.LinkConfig.wan()],
-        [quorate.ProcessConfig()],
+        (10_000, "{NAME}", "10,000"),
+        (1023 << 10, "{NAME:size}", "1,023 KiB"),
+        (160, "{NAME:size}", "160 bytes"),
+        ((16 << 20) - 1024, "{NAME:rounded}", "16 MiB"),
+        (600.0, "{NAME:time}", "10 minutes"),
+        (3600.0, "{NAME:time}", "1 hour"),
+        (2.5, "{NAME * NAME:time}", "6.25 s"),
     ],
-    ids=lambda columns: type(columns[0]).__name__,
 )
-def test_the_page_of_settings_has_their_real_values(columns: list[object]) -> None:
-    section = REFERENCE.split(f"## {type(columns[0]).__name__}\n")[1].split("## ")[0]
-    rows = re.findall(r"^\| `(\w+)` \| ([\d., |]+) \|", section, re.MULTILINE)
-    assert rows
-    for name, values in rows:
-        printed = [float(value.replace(",", "")) for value in values.split(" | ")]
-        assert printed == [getattr(column, name) for column in columns], name
+def test_a_limit_follows_its_constant(
+    value: float, placeholder: str, text: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("quorate.consensus.OPS_LIMIT", value)
+    assert limits.filled(placeholder.replace("NAME", "quorate.consensus.OPS_LIMIT")) == text
+
+
+def test_the_page_of_limits_has_no_placeholder_left() -> None:
+    assert "{" not in limits.page()
+
+
+def test_a_table_of_settings_follows_their_values_and_needs_a_row_for_each() -> None:
+    changed = settings.with_table(REFERENCE, "ProcessConfig", [quorate.ProcessConfig(call_timeout_s=7.5)])
+    assert "| `call_timeout_s` | 7.5 |" in changed
+    with pytest.raises(ValueError, match="slow_s"):
+        settings.with_table(
+            re.sub(r"\| `slow_s`.*\n", "", REFERENCE), "ProcessConfig", [quorate.ProcessConfig()]
+        )
