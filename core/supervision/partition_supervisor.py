@@ -84,7 +84,9 @@ class PartitionSupervisor(Supervisor):
         number = partition_of(key, self._partitions)
         row = self._the_tree().row(str(number))
         if row.pid is None:
-            raise NoSuchChild(f"partition {number} is {row.status}; nothing happened, try again")
+            raise NoSuchChild(
+                f"the supervisor's partition {number} is {row.status}; nothing happened, try again"
+            )
         return row.pid
 
 

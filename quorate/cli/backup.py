@@ -508,7 +508,7 @@ def check_states(contents: "Contents", *, force: bool, of_backup: bool) -> None:
             "A backup has only the checkpoints of what was running. That does not concern `self.state` of Durable classes"
             if of_backup
             else "Start the nodes again, wait until these run, and drain all nodes at the same time. States over 1 MiB remain listed, "
-            "and so may partitions whose node was once killed. From data directories to a new one, `quorate restore` takes "
+            "and so may partitions of entities whose node was once killed. From data directories to a new one, `quorate restore` takes "
             "parked states along"
         )
         raise CommandFailed(

@@ -275,7 +275,7 @@ def _require_complete(missing: Sequence[Mapping[str, Any]]) -> None:
     sys.stdout.flush()
     for why, some in numbers.items():
         which = f"partition{'s' * (len(some) > 1)} {output.some_names(list(some))}"
-        output.say(f"quorate: the answer is incomplete for {which}: {why}", err=True)
+        output.say(f"quorate: the answer is incomplete for {which} of the entities: {why}", err=True)
     if numbers:
         raise typer.Exit(UNREACHABLE)
 

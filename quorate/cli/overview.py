@@ -8,7 +8,7 @@ GROUPS = {
         "node": "Run a node until SIGTERM or Ctrl-C.",
         "once": "Run a command while no other copy runs it, or on a schedule.",
         "runner": "Run a runner of a pool. Only the pool starts it.",
-        "demo": "Run three nodes here, kill and partition them, and check.",
+        "demo": "Run three nodes here, kill them, cut their network, and check.",
         "certs": "Make certificates for TLS.",
     },
     "Look": {

@@ -163,10 +163,10 @@ def _hidden_states(at: At, access: Access) -> tuple[object, str]:
     assert isinstance(hidden, dict)
     parts = {
         "states": "{:,} state(s) that the coordination store has",
-        "owners": "all states of {:,} singleton(s) or partition(s) that the state store lacks",
+        "owners": "all states of {:,} singleton(s) or partition(s) of entities that the state store lacks",
     }
     what = ", and ".join(text.format(hidden[key]) for key, text in parts.items() if hidden[key])
-    lacks = f"This hides {what}" if what else "The state store lacks no singleton or partition"
+    lacks = f"This hides {what}" if what else "The state store lacks no singleton or partition of entities"
     store = hidden.pop("store", "")
     return hidden, f"The node's states are in {store}. {lacks}" if store else lacks
 

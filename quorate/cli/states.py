@@ -150,7 +150,7 @@ def _address(text: str) -> str:
 
 
 def _line(found: Status) -> str:
-    count = "{done:,} of {total:,} partitions and singletons"
+    count = "{done:,} of {total:,} singletons and partitions of entities"
     text = {
         "listing": "listing what {source} has",
         "copying": f"copied and compared {count}, from {{source}} to {{target}}",

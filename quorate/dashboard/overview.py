@@ -171,7 +171,7 @@ class Overview:
             return f"{action} {name}: done"
         count = result["handed_over"]
         what = (
-            f"{count:,} of its singletons and partitions"
+            f"{count:,} of its singletons and partitions of entities"
             if cluster.summary(node)["partitions"]
             else counted(count, "singleton")
         )

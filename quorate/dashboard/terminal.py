@@ -259,7 +259,9 @@ class Drawing:
         return _facts(
             {
                 "entity": [f"{one['key']} ({one['class']})"],
-                "owner": [f"{self._node(one['owner']) or 'nobody'}, in partition {one['partition']}"],
+                "owner": [
+                    f"{self._node(one['owner']) or 'nobody'}, in partition {one['partition']} of its class"
+                ],
                 "phase": [f"running with fence {one['fence']}" if one["running"] else "not running"],
                 "reminders": [
                     f"{self._time(each['at'])} {each['name']} calls {each['method']}"

@@ -63,7 +63,7 @@ class OutboxOperations:
                 missing.append("no node that runs objects is up")
             elif count := len(tally.unowned) + len(tally.failing):
                 missing.append(
-                    f"singletons and partitions without a working owner cannot be asked ({count:,})"
+                    f"singletons and partitions of entities without a working owner cannot be asked ({count:,})"
                 )
         else:
             address = await self._address(kind, key)

@@ -124,7 +124,7 @@ class Catalog:
         if not self._has_warned:
             self._has_warned = True
             logging.getLogger("quorate.node").warning(
-                "an idle partition has no owner, so show() gives owner=None for its entities, and partitions() omits it. "
+                "an idle shard of entities has no owner, so show() gives owner=None for its entities, and partitions() omits it. "
                 "If you need an entity's owner, call the entity first"
             )
 
@@ -226,7 +226,7 @@ class Catalog:
         owner = await site.store.get(OWNERS + name)
         if owner is not None and not anyway:
             raise SingletonError(
-                f"the partition is starting or stopping on {decode_owner(site.codec, owner).node}"
+                f"the shard is starting or stopping on {decode_owner(site.codec, owner).node}"
             )
         return None
 

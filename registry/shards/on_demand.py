@@ -243,7 +243,7 @@ class OnDemand(Keys):
                 raise ClaimLost(shard.describe(key), fence)
             message.reply(await self._erase_stored(key, None, after_deletion) or existed)
         except QuorateError as error:
-            why = "its node has lost the partition" if isinstance(error, ClaimLost) else str(error)
+            why = "its node no longer owns its shard" if isinstance(error, ClaimLost) else str(error)
             text = f"{shard.describe(key)} may not have been deleted, or only in part: {why}"
             message.fail(CalleeExited(text, why))
         finally:

@@ -87,7 +87,7 @@ class OldNodes:
             if one.session not in self._skipping:
                 log.error(
                     "upgrade or stop %s. It has Quorate 0.6.0 or older, so singletons with `partitioned = 64` do not run in the "
-                    "partitions that it owns. The cluster has %d such singletons, and their saved states are kept",
+                    "shards that it owns. The cluster has %d such singletons, and their saved states are kept",
                     *(one.node, self._directory.in_few_partitions),
                 )
         self._skipping = {one.session for one in old}

@@ -171,7 +171,7 @@ class Adapted(CheckedStore):
                 self._explained = True
                 log.warning(
                     "%s has raised %s for the owner %r. Unless its database is down, make it accept any bytes as owners and keys: "
-                    'since 0.4.0, several owners begin with b"cluster", and a partition has a second owner, and the key b""',
+                    'since 0.4.0, several owners begin with b"cluster", and a shard of entities has a second owner, and the key b""',
                     *(type(self._store).__qualname__, type(error).__name__, owner),
                 )
             raise

@@ -9,7 +9,7 @@ export const counted = (count, thing) => `${number(count)} ${thing}${count === 1
 /** `count` things with an owner, of which some are partitions of entities. */
 export function placed(count, partitions) {
   const singletons = (count > partitions || !partitions) && counted(count - partitions, "singleton");
-  return [singletons, partitions && counted(partitions, "partition")].filter(Boolean).join(" and ");
+  return [singletons, partitions && `${counted(partitions, "partition")} of entities`].filter(Boolean).join(" and ");
 }
 
 export const bytes = known((size) => {

@@ -35,7 +35,7 @@ function now(page, { census, nodes, events, troubles: failures, jobs: ofJobs, po
     const shown =
       partitions && partitions === all
         ? figure(label, number(all), level, `partition${all === 1 ? "" : "s"} of entities`)
-        : figure(label, number(all - partitions), all ? level : "zero", partitions > 0 && `singletons, and ${counted(partitions, "partition")}`);
+        : figure(label, number(all - partitions), all ? level : "zero", partitions > 0 && `singletons, and ${counted(partitions, "partition")} of entities`);
     return h("a", { href: href({ view: "singletons", filter: state }) }, shown);
   };
   const event = (one) =>
@@ -104,7 +104,7 @@ function singletons(page, data) {
     heading(page, search(page, "Name, key, node or state"), orders(page, { changed: "Last changed", name: "Name", state: "Trouble first" })),
     h(
       open ? "div.split.open" : "div",
-      h("div.beside", parked(page, data.parked), story(page, data.story), card(null, list, pager(page, data, ROWS, data.partitions > 0 && `: ${placed(data.total, data.partitions)} of entities`))),
+      h("div.beside", parked(page, data.parked), story(page, data.story), card(null, list, pager(page, data, ROWS, data.partitions > 0 && `: ${placed(data.total, data.partitions)}`))),
       open && (data.open ? singleton(page, data.open) : panel(page, "Gone", note("This singleton does not exist any more."))),
     ),
     matchingEntities(page, data.entities),
@@ -178,7 +178,7 @@ function nodes(page, data) {
     ["PID", (row) => String(row.process_id ?? "–"), "num"],
     ["Version", (row) => row.version ?? "–", "wide"],
     ["Singletons", (row) => number(row.owned - row.partitions), "num"],
-    ...(data.rows.some((row) => row.partitions) ? [["Partitions", (row) => number(row.partitions), "num"]] : []),
+    ...(data.rows.some((row) => row.partitions) ? [["Entity partitions", (row) => number(row.partitions), "num"]] : []),
     ["Loop delay", measured("loop_delay_s", seconds), "num"],
     ["Fsync p99", measured("fsync_p99_s", seconds), "num"],
     ["Behind", measured("behind", number), "num"],
