@@ -211,7 +211,7 @@ def test_the_rules_and_the_board_use_only_metrics_that_exist() -> None:
 
 
 def test_the_page_names_exactly_the_metrics_that_exist() -> None:
-    page = (ROOT / "docs" / "monitoring.md").read_text().partition("\n## Logs\n")[0]
+    page = (ROOT / "docs" / "metrics.md").read_text()
     assert {*re.findall(r"`(quorate_\w+)`", page)} == METRICS
 
 
