@@ -13,7 +13,7 @@ from .reader import reading
 @pytest.mark.skipif(shutil.which("curl") is None, reason="curl is not installed")
 def test_the_commands_and_the_mounted_page_do_what_the_manual_says(tmp_path: Path) -> None:
     section = tmp_path / "section.md"
-    section.write_text((DOCS / "monitoring.md").read_text().split("\n## The operator's page\n")[1])
+    section.write_text((DOCS / "rules-monitoring.md").read_text().split("\n## The operator's page\n")[1])
     with reading(str(section), tmp_path) as reader:
         reader.type("quorate node")
         reader.look("quorate top singletons", lambda shown: "running" in shown)

@@ -101,7 +101,7 @@ def test_a_missing_or_unusable_folder_is_an_error(tmp_path: Path, monkeypatch: p
 @pytest.mark.long
 def test_the_workers_of_uvicorn_are_scraped_as_one(tmp_path: Path) -> None:
     at = asyncio.run(free_address())
-    page = (Path(__file__).parents[2] / "docs" / "monitoring.md").read_text()
+    page = (Path(__file__).parents[2] / "docs" / "rules-monitoring.md").read_text()
     program = page.split("### Several workers")[1].split("```")[1].removeprefix("python")
     (tmp_path / "shop.py").write_text(program.replace("0.0.0.0:9102", at))
     command = [sys.executable, "-m", "uvicorn", "shop:app", "--port", "0", "--workers", "2"]

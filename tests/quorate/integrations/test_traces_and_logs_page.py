@@ -1,4 +1,4 @@
-"""The programs about logs in `docs/monitoring.md` print what the page says."""
+"""The programs about logs in `docs/rules-monitoring.md` print what the page says."""
 
 import asyncio
 import re
@@ -10,7 +10,7 @@ import pytest
 
 from tests.quorate.node_in_thread import free_port
 
-MONITORING = (Path(__file__).parents[3] / "docs" / "monitoring.md").read_text()
+MONITORING = (Path(__file__).parents[3] / "docs" / "rules-monitoring.md").read_text()
 PAGE = MONITORING.split("\n## Logs\n")[1].split("\n## ")[0]
 PROGRAMS = re.findall(r"```python\n(.*?)```\n\n```text\n(.*?)```", PAGE, re.DOTALL)
 

@@ -1,4 +1,4 @@
-"""The programs and commands in `docs/monitoring.md` work as printed, on other ports."""
+"""The programs and commands in `docs/monitoring.md` and `docs/rules-monitoring.md` work as printed, on other ports."""
 
 import asyncio
 import os
@@ -32,9 +32,10 @@ class Page:
     def __init__(self, folder: Path) -> None:
         node, self.port = asyncio.run(free_ports(RealNetwork(), RealEntropy(), 2))
         ports = {"9101": str(node), "9102": str(self.port)}
-        self._text = re.sub(
-            "910[12]", lambda old: ports[old[0]], (ROOT / "docs" / "monitoring.md").read_text()
+        text = "".join(
+            (ROOT / "docs" / page).read_text() for page in ("monitoring.md", "rules-monitoring.md")
         )
+        self._text = re.sub("910[12]", lambda old: ports[old[0]], text)
         self._folder = folder
 
     def block(self, after: str) -> str:

@@ -31,6 +31,12 @@ pytestmark = pytest.mark.long
 ROOT = Path(__file__).parents[3]
 PAGE = (ROOT / "docs" / "troubleshooting.md").read_text()
 SECTIONS = dict(re.findall(r"^## (.*)\n((?:(?!## ).*\n)*)", PAGE, re.MULTILINE))
+RARER = (
+    (ROOT / "docs" / "rules-monitoring.md").read_text().split("\n## Rarer symptoms\n")[1].split("\n## ")[0]
+)
+SECTIONS["A drain does not finish"] += RARER.split("\n### A drained node in your own program\n")[1].split(
+    "\n#"
+)[0]
 PATIENCE_S = 60.0
 
 
@@ -333,5 +339,5 @@ def test_the_commands_print_what_the_page_says(
 def test_the_texts_that_the_tables_quote_are_in_the_source() -> None:
     folders = ("quorate", "core", "registry", "consensus")
     source = "".join(path.read_text() for folder in folders for path in (ROOT / folder).rglob("*.py"))
-    quoted = re.findall(r'"([a-z][^"]*)"', re.sub(r"```.*?```", "", PAGE, flags=re.DOTALL))
+    quoted = re.findall(r'"([a-z][^"]*)"', re.sub(r"```.*?```", "", PAGE + RARER, flags=re.DOTALL))
     assert [part for text in quoted for part in text.split(" … ") if part not in source] == []
