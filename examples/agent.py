@@ -1,4 +1,4 @@
-"""An agent that streams its answer to a browser, and goes on when its node dies in the middle.
+"""An agent that streams its answer to a browser, and continues when its node dies in the middle.
 
 Install `fastapi` and `uvicorn`. Then, in three terminals, in an empty directory:
 
@@ -7,7 +7,7 @@ Install `fastapi` and `uvicorn`. Then, in three terminals, in an empty directory
     python agent.py c
 
 Open http://127.0.0.1:9201/trip and ask something. Kill the node that says "answering" with `kill -9`. After a moment, the answer
-goes on with its next word. A tool call that was interrupted is repeated with the same key, so the tool does its work only once.
+continues with its next word. A tool call that was interrupted is repeated with the same key, so the tool does its work only once.
 Delete `agent-data` to begin anew.
 """
 
@@ -92,7 +92,7 @@ class Session(quorate.Durable[Transcript], name="session"):
     def __init__(self, services: Services) -> None:
         self.services = services
 
-    @quorate.idempotent  # if the owner dies, the stream goes on at the next one
+    @quorate.idempotent  # if the owner dies, the stream continues on the next one
     async def answer(self, turn: str, question: str, seen: int) -> AsyncIterator[str]:
         """The tokens of an answer after the first `seen`: those that are saved, and then new ones."""
         print(f"answering: {question}", flush=True)

@@ -10,6 +10,13 @@ In four terminals, in an empty directory:
 The fake service prints who connects. Stop a node with Ctrl-C or `kill -9`: its bots connect from the others, and the service
 refuses none. Pause one with Ctrl-Z: the service still holds its connections, and refuses the new ones until that node wakes up
 and closes them.
+
+Each account is a singleton. Its `run` is cancelled, and closes the connection, before it starts on another node.
+
+- A frozen node cannot close its socket, so the service may refuse the next owner. Keep the loop that reconnects.
+- Events may be lost or repeated between two connections. If the service can resume from an offset, keep the offset in a `Durable`.
+- To end a bot, take its name out of the program's list of accounts, and also call `node.singletons.remove`.
+- For thousands of accounts, set `partitioned = True` in the class.
 """
 
 import argparse

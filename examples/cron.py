@@ -7,7 +7,7 @@ In three terminals, in an empty directory (`pip install fastapi uvicorn`):
     python cron.py c
 
 http://127.0.0.1:9201, :9202 and :9203 all show the same reports. `curl -X POST http://127.0.0.1:9201/orders` counts an order for
-the next one. Kill the server that prints them: another one goes on, and makes up for a minute that was missed.
+the next one. Kill the server that prints them: another one takes over, and makes up for a minute that was missed.
 """
 
 import argparse

@@ -7,7 +7,16 @@ In three terminals, in an empty directory (`pip install fastapi uvicorn`):
     python document.py c
 
 Open http://127.0.0.1:9201/notes and http://127.0.0.1:9202/notes, and add lines in both. Any other word is another document.
-Kill any one server: the pages of the others go on after some seconds, with every line that they have shown.
+Kill any one server: the pages of the others continue after some seconds, with every line that they have shown.
+
+With `rooms = {}` in a web application, each worker would have its own lobby. Here each room is an entity, and the servers keep only
+the connections, so you need no sticky sessions. All users see the lines in the same order, and a line that any user has seen is never
+lost. `rooms/server.py` solves the same problem with singletons and websockets.
+
+- A connection closes when its server dies. The client must reconnect, and resend the lines that it has not got back. Give each line
+  an id, so that the room can ignore a repeat.
+- Check that the user may enter the room, and limit the length of a line.
+- For thousands of listeners, a list of who is present, or updates that may be lost, use a group. See `docs/websockets.md`.
 """
 
 import argparse

@@ -28,7 +28,7 @@ class Device(quorate.GenServer):
         self.answers: dict[str, asyncio.Future[str]] = {}
 
     @quorate.raises(TimeoutError)
-    @quorate.reentrant  # other commands, and `received`, go on while this one waits
+    @quorate.reentrant  # other commands, and `received`, continue while this one waits
     async def ask(self, command: str) -> str:
         number = str(next(self.numbers))
         self.answers[number] = asyncio.get_running_loop().create_future()

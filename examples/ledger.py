@@ -7,7 +7,7 @@ In three terminals, in an empty directory:
     python ledger.py c
 
 Each node posts 1 every second, and prints the balance and the node that runs the ledger. Stop that node with Ctrl-C or
-`kill -9`. After a moment the others go on, and no acknowledged posting is missing. Then start the node again: it rejoins.
+`kill -9`. After a moment the others continue, and no acknowledged posting is missing. Then start the node again: it rejoins.
 
 The same nodes without this `main`, started by the `quorate` command:
 

@@ -1,29 +1,40 @@
-"""The recipes of the manual and of `more_recipes.md` work as printed, including their kills."""
+"""The recipes of `examples/recipes/` and of `more_recipes.md` work as printed, including their kills."""
 
+import ast
 import re
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from itertools import groupby, pairwise
 from pathlib import Path
 
 import pytest
 
-from .pages import DOCS
+from .pages import DOCS, ROOT
 from .reader import Reader, reading
 
 pytestmark = pytest.mark.long
 
 
-@contextmanager
-def recipe(heading: str, folder: Path) -> Iterator[Reader]:
-    """Read one recipe, between the set-up and the last section, which all recipes share."""
-    _, set_up, *recipes, end = (DOCS / "recipes.md").read_text().split("\n## ")
-    recipes += Path(__file__).with_name("more_recipes.md").read_text().split("\n## ")[1:]
-    (section,) = [text for text in recipes if text.startswith(heading)]
+def follow(text: str, folder: Path) -> AbstractContextManager[Reader]:
+    """Read a recipe, after the set-up that all recipes share."""
     page = folder / "page.md"
-    page.write_text(set_up + section + end)
-    with reading(str(page), folder) as reader:
-        yield reader
+    page.write_text((DOCS / "recipes.md").read_text() + text)
+    return reading(str(page), folder)
+
+
+def recipe(heading: str, folder: Path) -> AbstractContextManager[Reader]:
+    sections = Path(__file__).with_name("more_recipes.md").read_text().split("\n## ")
+    (section,) = [text for text in sections if text.startswith(heading)]
+    return follow(section, folder)
+
+
+def example(name: str, folder: Path) -> AbstractContextManager[Reader]:
+    """Save all files of `examples/recipes/`, as the set-up does, and read the commands in the docstring of one."""
+    sources = {path.name: path.read_text() for path in (ROOT / "examples/recipes").glob("*.py")}
+    text = f"{ast.get_docstring(ast.parse(sources[name]))}\n"
+    for file, source in sources.items():
+        _, _docstring, code = source.split('"""', 2)
+        text += f"```python\n# {file}{code}```\n"
+    return follow(text, folder)
 
 
 def column(text: str, number: int) -> list[str]:
@@ -41,7 +52,7 @@ def seconds(time: str) -> int:
 
 
 def test_commands_reach_the_newest_connection_of_a_device(tmp_path: Path) -> None:
-    with recipe("A gateway", tmp_path) as reader:
+    with example("gateway.py", tmp_path) as reader:
         reader.type("python gateway.py serve")
         first = reader.look("blink", lambda out: "old lamp" in out)
         reader.type("kill -STOP")
@@ -52,7 +63,7 @@ def test_commands_reach_the_newest_connection_of_a_device(tmp_path: Path) -> Non
 
 
 def test_workers_take_a_lock_in_turn_and_a_dead_leader_has_a_successor(tmp_path: Path) -> None:
-    with recipe("A lock", tmp_path) as reader:
+    with example("worker.py", tmp_path) as reader:
         reader.type("python worker.py")
         reader.wait(lambda: "leads" in reader.read("work.log"))
         reader.type("kill -9")
@@ -110,7 +121,7 @@ def test_no_bot_is_refused_in_a_deploy_or_after_a_kill(tmp_path: Path) -> None:
 
 
 def test_turns_do_not_fork_and_only_the_interrupted_step_is_repeated(tmp_path: Path) -> None:
-    with recipe("One owner", tmp_path) as reader:
+    with example("agent.py", tmp_path) as reader:
         reader.type("python agent.py")
         reader.wait(lambda: reader.read("terminal").count("ready") >= 2)
         reader.wait(lambda: "Uvicorn running" in reader.read("terminal"))
