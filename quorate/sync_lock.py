@@ -86,7 +86,10 @@ class SyncClaim:
 
 
 class SyncLock:
-    """What `SyncClient.lock` returns. It can be used again, and by several threads or tasks at the same time."""
+    """What `SyncClient.lock` returns. It can be used again, and by several threads or tasks at the same time.
+
+    `async with` stops its block at a loss, and honours `stop_all_tasks`. A plain `with` stops nothing, so check `claim.valid()`.
+    """
 
     def __init__(self, client: _Client, find: Callable[[Node], Lock]) -> None:
         self._client = client

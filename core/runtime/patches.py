@@ -1,4 +1,4 @@
-"""Makes and undoes the library's changes to the application's process. `docs/integrations.md` lists them.
+"""Makes and undoes the library's changes to the application's process. `docs/rules-integrations.md` lists them.
 
 A feature makes its changes through a `Patches` when it first needs them, and calls `undo` at its end. What several nodes need
 is *shared*: the first one applies it, and the last one undoes it, in whichever threads they run.

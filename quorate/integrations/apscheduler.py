@@ -8,7 +8,7 @@
         ...
         await scheduler.close()
 
-`docs/integrations.md` says which runs may be lost.
+`docs/rules-integrations.md` says which runs may be lost.
 """
 
 import asyncio

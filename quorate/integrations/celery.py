@@ -9,7 +9,7 @@ It reads these settings from the Celery app, or else in capitals from the enviro
 * `quorate_name`: the name for which the beats compete. The default is `celery-beat/` and the name of the app.
 * `quorate_preset`: that of the cluster. The default is `lan`.
 
-The cookie and TLS are those of `quorate.connect`. `docs/integrations.md` says which runs may be lost.
+The cookie and TLS are those of `quorate.connect`. `docs/rules-integrations.md` says which runs may be lost.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""The code of `docs/fences.md` refuses old owners. The servers are `postgres`, `redis-server` and `minio`, from the path."""
+"""The code of `docs/fences.md` and `docs/rules-fences.md` refuses old owners. The servers are `postgres`, `redis-server` and `minio`, from the path."""
 
 import asyncio
 import os
@@ -43,7 +43,8 @@ ENDED = (
 
 def module(name: str) -> dict[str, Any]:
     found: dict[str, Any] = {}
-    exec(programs("fences.md")[f"fenced_{name}.py"], found)  # noqa: S102 -- our own text
+    printed = programs("fences.md") | programs("rules-fences.md")
+    exec(printed[f"fenced_{name}.py"], found)  # noqa: S102 -- our own text
     return found
 
 

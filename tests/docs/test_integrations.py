@@ -1,4 +1,4 @@
-"""The schedulers and the fault run of `integrations.md` work as printed, including their kills."""
+"""The schedulers of `rules-integrations.md` and the fault run of `integrations.md` work as printed, including their kills."""
 
 import os
 import shlex
@@ -15,7 +15,8 @@ from .reader import reading
 @pytest.mark.long
 def test_a_second_scheduler_takes_over_and_a_beat_that_wakes_up_sends_nothing(tmp_path: Path) -> None:
     page = tmp_path / "schedulers.md"
-    page.write_text((DOCS / "integrations.md").read_text().split("\n## Schedulers\n")[1].split("\n## ")[0])
+    rules = (DOCS / "rules-integrations.md").read_text()
+    page.write_text(rules.split("\n## Schedulers\n")[1].split("\n## ")[0])
     with reading(str(page), tmp_path) as reader:
 
         def sent(log: str) -> list[str]:

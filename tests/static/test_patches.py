@@ -1,4 +1,4 @@
-"""Only `core/runtime/patches.py` changes the application's process. A new change also needs a row in `docs/integrations.md`."""
+"""Only `core/runtime/patches.py` changes the application's process. A new change also needs a row in `docs/rules-integrations.md`."""
 
 import ast
 import re
