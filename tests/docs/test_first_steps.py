@@ -50,7 +50,7 @@ def test_the_faults_of_the_readme_are_injected_and_reported(tmp_path: Path) -> N
 
 
 def test_the_program_of_the_page_on_placement_hands_over_and_reconciles(tmp_path: Path) -> None:
-    text = (DOCS / "placement.md").read_text()
+    text = (DOCS / "placement.md").read_text().split("\n## A network partition and its heal\n")[1]
     save_program(text, "views.py", tmp_path)
     assert run("python -W error views.py 2>log", tmp_path) == (0, *blocks(text, "text"))
     assert "Traceback" not in (tmp_path / "log").read_text()
