@@ -119,7 +119,7 @@ class RealSpec:
         elif workload.leaves == "fixed keys":
             raise ConfigError(
                 f"{self.workload} could take the data of an earlier run for errors: set its attribute `leaves` "
-                f"(see {cited('testing#what-a-run-writes')})"
+                f"(see {cited('harness#what-a-run-writes')})"
             )
         for name, value in (
             ("attachment", attachment),

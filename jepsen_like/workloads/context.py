@@ -106,7 +106,7 @@ class RunContext:
 
     def _lacks(self, what: str) -> ConfigError:
         return ConfigError(
-            f"this part of the workload cannot use context.{what}: see `quorate docs testing#your-own-workload`"
+            f"this part of the workload cannot use context.{what}: see `quorate docs harness#your-own-workload`"
         )
 
     # -- the history ---------------------------------------------------------------------------------------

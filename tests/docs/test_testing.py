@@ -1,4 +1,4 @@
-"""The tutorial `testing.md` works as printed. Only the seed that finds the bug may be another one."""
+"""The tutorial `testing.md` and its sequel `harness.md` work as printed. Only the seed that finds the bug may be another one."""
 
 import re
 import shlex
@@ -7,21 +7,34 @@ from typing import Any
 
 import pytest
 
-from .pages import ROOT
+from .pages import ROOT, run
 from .reader import Reader, programs, reading, shapes
 
-PAGE = "testing.md"
+PAGE, HARNESS = "testing.md", "harness.md"
 
 
-@pytest.mark.parametrize("name", ["bank.py", "test_bank.py", "test_real.py"])
-def test_the_page_prints_the_example(name: str) -> None:
+@pytest.mark.parametrize(
+    ("page", "name"), [(PAGE, "bank.py"), (PAGE, "test_bank.py"), (HARNESS, "test_real.py")]
+)
+def test_the_page_prints_the_example(page: str, name: str) -> None:
     _docstring, code = (ROOT / "examples/testing" / name).read_text().split("\n\n", 1)
-    assert programs(PAGE)[name] == f"# {name}\n{code}"
+    assert programs(page)[name] == f"# {name}\n{code}"
 
 
-def test_the_unit_test_passes() -> None:
+@pytest.mark.long
+def test_the_unit_test_of_the_bank_passes_and_a_crash_would_find_the_bug(tmp_path: Path) -> None:
+    found = programs(PAGE)
+    (tmp_path / "bank.py").write_text(found["bank.py"])
+    (tmp_path / "test_unit.py").write_text(found["test_unit.py"])
+    (tmp_path / "test_crash.py").write_text(found["test_unit.py"].replace("restart()", "restart(crash=True)"))
+    _, output = run("python -m pytest -q test_unit.py test_crash.py", tmp_path)
+    assert "1 failed, 1 passed" in output and "FAILED test_crash.py" in output, output
+    assert "assert 20 == 10" in output
+
+
+def test_the_unit_test_of_the_cart_passes() -> None:
     page: dict[str, Any] = {"__name__": __name__}
-    exec(programs(PAGE)["test_cart.py"], page)  # noqa: S102 -- our own page
+    exec(programs(HARNESS)["test_cart.py"], page)  # noqa: S102 -- our own page
 
     page["test_a_cart_is_cleared_after_a_day"]()
 
@@ -51,7 +64,7 @@ def test_a_rehearsal_finds_the_new_argument_of_the_room(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PYTEST_ADDOPTS", "-p pytest_quorate --quorate-seed=1..2")
-    with reading(PAGE, tmp_path) as reader:
+    with reading(HARNESS, tmp_path) as reader:
         first = next(place for place, (command, _) in enumerate(reader.left) if "next_room.py" in command)
         reader.left = reader.left[first : first + 3]
         rehearse_the_deploy(reader)
@@ -69,6 +82,8 @@ def test_a_newcomer_finds_the_bug_of_the_bank_replays_it_and_fixes_it(
         wrong = re.findall(r"assert \d+ == 500", found)[0]
         assert wrong in reader.type("--quorate-seed")
         reader.look("sed", lambda _: True)
+
+    with reading(HARNESS, tmp_path) as reader:
         reader.look("test_calm.py", lambda _: True)
 
         rehearse_the_deploy(reader)

@@ -16,7 +16,7 @@ from quorate.jepsen_like.runs.rejudge import rejudge
 from quorate.jepsen_like.verdict import Verdict, judge
 
 VALID, INVALID, UNKNOWN, NO_VERDICT = 0, 1, 2, 254
-PAGE = Path(__file__).parents[2] / "docs/testing.md"
+PAGE = Path(__file__).parents[2] / "docs/harness.md"
 STALE_EDN = """
 {:process 0, :type :invoke, :f :write, :value 2}
 {:process 0, :type :ok, :f :write, :value 2}

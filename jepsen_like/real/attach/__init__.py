@@ -1,1 +1,1 @@
-"""Runs against a cluster that already runs elsewhere. The user's shell commands inject the faults: see docs/testing.md."""
+"""Runs against a cluster that already runs elsewhere. The user's shell commands inject the faults: see docs/harness.md."""

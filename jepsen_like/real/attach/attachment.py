@@ -1,6 +1,6 @@
 """The file of `--attach`: the nodes of a cluster, and the shell commands (hooks) that act on them.
 
-`docs/testing.md` has an example, and the hooks for kills, pauses and partitions. Further rules:
+`docs/harness.md` has an example, and the hooks for kills, pauses and partitions. Further rules:
 
 * `link-loss` needs the hooks `loss` (with `{percent}`), `mend` and `dropped`.
 * `link-latency` needs `delay` (with `{delay_ms}` and `{jitter_ms}`), and `link-bandwidth` needs `bandwidth` (with

@@ -131,7 +131,7 @@ def test_a_fault_without_an_effect_makes_the_run_unknown(monkeypatch: pytest.Mon
 @pytest.mark.long
 def test_the_documented_command_runs_a_program_as_the_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("QUORATE_STORE", "etcd://127.0.0.1:1/production")  # the nodes must not inherit it
-    (line,) = re.findall(r'--node-command "(.*)"', (ROOT / "docs/testing.md").read_text())
+    (line,) = re.findall(r'--node-command "(.*)"', (ROOT / "docs/harness.md").read_text())
     record = run("store", "kill-leader,partition-one", node_command=f"{sys.executable} -m {line}")
     assert record.outcome == "valid", told(record)
     assert record.leaders

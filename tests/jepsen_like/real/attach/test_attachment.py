@@ -48,7 +48,7 @@ def test_an_example_allows_four_groups_of_faults_and_its_hooks_are_shell_command
 
 
 def test_the_file_in_the_documentation_is_accepted(tmp_path: Path) -> None:
-    (text,) = blocks((DOCS / "testing.md").read_text(), "toml")
+    (text,) = blocks((DOCS / "harness.md").read_text(), "toml")
     assert choose(RealSpec(attach=str(saved(tmp_path, text)), faults="kill")).kinds
 
 
