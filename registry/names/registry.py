@@ -125,16 +125,49 @@ class Registered(NamedTuple, Generic[S]):
 class Registry:
     """Registers and finds the names of processes in the whole cluster. Each node has one, as `node.registry`.
 
+        cart = await node.start(Cart)
+        claim = await node.registry.register("carts/ada", cart)     # or NameTaken
+        found = await node.registry.whereis("carts/ada")            # on any node; None if it is free
+        await found.call(Cart.add, {"tea"})
+        await node.registry.unregister(claim)
+
     A name is in one of two scopes, which its `Name` or the argument `scope` chooses. Equal names in different scopes are
     different names.
 
     * `"strong"` (default): the name has one owner in the whole cluster, with a fence. A node without a majority cannot register.
-    * `"available"`: each side of a partition may have an owner. When they meet again, one of them loses the name.
+    * `"available"`: each side of a network partition may have an owner. When they meet again, one of them loses the name.
 
-    `docs/names.md` says what each operation promises.
+    To register, and to lock:
+
+        claim = await registry.register(name, ref, metadata={"zone": "eu"})
+        claim.valid(), claim.fence
+        claim = await registry.register(name, ref, wait=True)       # waits until the name is free
+        claim = await registry.register(name, ref, replace=True)    # takes the name from its owner
+        results = await registry.register_many([(name, ref), (other, ref, metadata)])   # not atomic
+        ref = await registry.whereis_or_start(Name(Cart, "carts/bob"))
+
+        async with registry.lock("invoices") as claim:
+            await write(rows, fence=claim.fence)
+
+    To find, list and watch:
+
+        entry = await registry.lookup(name)                     # with the fence and the metadata
+        await registry.compare_and_set(entry, {"locked": True}) # new metadata; False if `entry` is outdated
+        ref = registry.peek(name).value                         # this node's copy, without waiting
+        ref = await registry.wait_for(name, timeout_s=10)
+        ref = registry.named(name)                              # follows the name from owner to owner
+        entries = await registry.names("carts/")
+        page = await registry.page("carts/", limit=100)         # for more, pass `after=page.after`, unless it is None
+
+        async with registry.watch("carts/") as changes:         # existing names, then each change
+            async for change in changes:
+                print(change.before, "->", change.now)
+
+    `docs/names.md` is the guide, and `docs/rules-names.md` says exactly what each operation promises.
 
     Without `resolve_conflict`, a process that had an available name before a network partition wins against a process that
-    registered it in the partition's first two minutes. In all other conflicts, the node whose name sorts first wins.
+    registered it in the partition's first two minutes. In all other conflicts, either process may win; usually it is the one
+    on the node whose name sorts first.
     If the winner exits before `merge` has succeeded, the loser gets the name back.
     """
 
@@ -190,32 +223,36 @@ class Registry:
         strict_merge: bool = False,
         timeout_s: float | None = None,
     ) -> Claim:
-        """Register a process of this node under `name`. If the owner calls this again, the options are replaced.
+        """Register a process of this node under `name`, and return its `Claim`.
 
-        With `wait`, the process is a standby: the call returns when it has got the name, however long another process has it
-        or there is no majority. Each operation of the store may take `timeout_s` seconds (default: the store's). Standbys get a
-        strong name in the order of their arrival. If a standby's node loses its session, the standby goes to the end of the queue.
+            device = await node.start(Device)
+            try:
+                claim = await node.registry.register("device/17", device, metadata={"zone": "eu"})
+                print("registered with fence", claim.fence)
+            except quorate.NameTaken as taken:
+                print("it belongs to", taken.owner)
 
-        With `wait_s`, a standby waits at most so many seconds, and then tries one last time. With 0, it tries only once. If the
-        last attempt raises, the process does not get the name. Without a majority, that attempt may take another `timeout_s` (default: 1).
+        The parameters:
 
-        With `replace`, the process takes the name from its owner. First, the former claim becomes invalid, and its `on_lost` gets
-        `ConflictLost`; `"regain"` then means `"exit"`. The former process need not respond. If its whole node does not respond,
-        the call waits until that node's session ends, or for an available name until the link to that node is lost.
+        * `name`: text, another plain value such as `("cart", 17)`, or a `Name`.
+        * `process`: a live process of this node. If it owns the name already, the call replaces its options.
+        * `metadata`: a value that `lookup` shows on every node.
+        * `on_lost`: what happens to the process when it loses the name. The values are listed below.
+        * `wait`: the process is a standby. The call returns when the process has got the name, however long another process has it,
+          or there is no majority.
+        * `wait_s`: like `wait`, but for at most so many seconds. Then the standby tries one last time. With 0, it tries only once.
+        * `replace`: the process takes the name from its owner. A `wait_s` above 0 limits the time for that.
+        * `scope`: `"strong"` or `"available"`. The default is the scope of a `Name`, and otherwise `"strong"`.
+        * `resolve_conflict`: for an available name with two owners, `resolve_conflict(name, a, b)` returns the `Entry` that keeps the
+          name. `Registry` says who wins by default.
+        * `merge`: for an available name, the loser's node awaits `merge(loser, winner)` before `on_lost`. If the winner cannot be
+          reached, that call is repeated, so it must be safe to run twice.
+        * `strict_merge`: the loser's replies to others wait until `merge` has ended. By default, they wait only for a limited time.
+        * `timeout_s`: the seconds that each operation of the store may take. The default is the store's.
 
-        A replacement raises `NameTaken` if a concurrent replacer has won,
-        `wait_s` is over, or a node of 0.4.0 has the strong name. A call that gives up, or whose process exits, may have ended the former claim.
-
-        If the call is cancelled, as by `asyncio.timeout`, the process does not get the name. A registration that is under way
-        is undone, so other nodes may see it for a moment. Later registrations and `whereis` on this node wait for that.
-        A process that had the name before keeps it.
-
-        With the store in a database, a node that has just started raises `NameTaken` only after it has seen the owner's node renew
-        its session. If that node was killed, the call waits for the end of that session, and gets the name.
-
-        A strong claim is lost when this node's lease ends, because it was paused, or has not reached the store, for some seconds.
-        An available one is lost in a conflict. `on_lost` says what happens then; for a strong name, before any other
-        process can own it:
+        A strong claim is lost when this node's lease ends, because the node was paused, or has not reached the store, for some seconds.
+        An available claim is lost in a conflict. `on_lost` says what happens then. For a strong name, it happens before any other
+        process can own the name.
 
         * `"exit"`: the process gets an exit signal with the reason `ClaimLost`, which its supervisor does not count as a
           crash. This is the default, because a dead process cannot act as the owner.
@@ -231,16 +268,33 @@ class Registry:
         If a node loses tens of thousands of claims at the same time, notifying all processes may take longer.
         `claim.valid()` is False for all of them immediately.
 
-        For an available name, `resolve_conflict(name, a, b)` returns the `Entry` that keeps the name; by default, the earlier
-        owner does. Before `on_lost`, the loser's node awaits `merge(loser, winner)`. If the winner cannot be reached, that is
-        repeated, so it must be safe to run twice. Give all owners of a name the same functions. While `merge` runs, the loser's
-        answers to others wait for a limited time, or with `strict_merge` until its end: see `docs/names.md`.
-        A loser that has other available names does not exit, but is notified.
+        **Standbys** get a strong name in the order of their arrival. If a standby's node loses its session, the standby goes to the end
+        of the queue. If the last attempt after `wait_s` raises, the process does not get the name. Without a majority, that attempt may
+        take another `timeout_s` (default: 1).
 
-        Raises `NameTaken` (with the owner), `SingletonConflict` (a singleton has the name), `NotLocal` (not a
-        live process of this node), `NoQuorum` (nothing was registered), `OutcomeUnknown` (the process may own
-        the name now; call again to find out), `ClaimLost` (won and lost immediately, so `on_lost` does not apply;
-        never with `wait`), `EncodeError`, `TooLarge`, `ConfigError`.
+        **In a replacement,** the former claim first becomes invalid, and its `on_lost` gets `ConflictLost`; `"regain"` then means
+        `"exit"`. The former process need not respond. If its whole node does not respond, the call waits until that node's session ends,
+        or for an available name until the link to that node is lost. A replacement raises `NameTaken` if a concurrent replacer has won,
+        `wait_s` is over, or a node of 0.4.0 has the strong name. A call that gives up, or whose process exits, may have ended the former claim.
+
+        **For an available name,** give all owners the same `resolve_conflict` and `merge`. A loser that has other available names does
+        not exit, but is notified. `docs/rules-names.md` has the rules of a merge.
+
+        **If the call is cancelled,** as by `asyncio.timeout`, the process does not get the name. A registration that is under way
+        is undone, so other nodes may see it for a moment. Later registrations and `whereis` on this node wait until it is undone.
+        A process that had the name before keeps it.
+
+        **With the store in a database,** a node that has just started raises `NameTaken` only after it has seen the owner's node renew
+        its session. If the owner's node was killed, the call waits for the end of that session, and gets the name.
+
+        It raises these errors:
+
+        * `NameTaken`, with the `owner`, or `SingletonConflict` if a singleton has the name.
+        * `NotLocal`: `process` is not a live process of this node.
+        * `NoQuorum`: nothing was registered.
+        * `OutcomeUnknown`: the process may own the name now. Call again to find out.
+        * `ClaimLost`: the name was won and lost immediately, so `on_lost` does not apply. This never happens with `wait`.
+        * `EncodeError`, `TooLarge` and `ConfigError`.
         """
         _check_options(on_lost, resolve_conflict, merge, strict_merge)
         if wait_s is not None:
@@ -291,23 +345,29 @@ class Registry:
 
         `metadata` is a value that `lookup` shows on every node while the lock is held, such as who holds it.
 
+        If the block starts a task, a thread or a subprocess, pass `stop_all_tasks=True`:
+
+            async with node.registry.lock("backup", stop_all_tasks=True):
+                dump = await asyncio.create_subprocess_exec("pg_dump", "--file=app.sql", "app")
+                await dump.wait()
+
         It waits as a standby of `register` does, by default without a limit, and raises the same errors. If the task holds the
         lock already, or the block that holds it has started this task and waits for it, it raises `RuntimeError`.
 
         If the claim is lost, the block is cancelled at its `await`, and again each second until it ends. `ClaimLost` is then
         raised, unless the block has an error of its own, or was also cancelled by the caller. Code between two `await`s, threads
-        and requests that were sent go on, so pass `claim.fence` to what the lock protects.
+        and requests that were sent keep running, so pass `claim.fence` to what the lock protects.
 
-        After a loss, the tasks that the block awaits are cancelled. After a loss, a cancellation or a timeout, the threads and commands that it
-        was waiting for end before the release, within `exit_deadline_s`. Whatever else it has started may be shared, as a pool or a
-        tunnel is. That goes on, unless `stop_all_tasks` is set.
+        With `stop_all_tasks`, a loss, a cancellation or a timeout ends all that the block has started. The release waits for that, for
+        up to `exit_deadline_s`. Without it, only the work that the block was waiting for ends, because other work may be shared, as a
+        pool or a tunnel is. `docs/rules-fences.md` has the exact rules.
 
         A block cannot wait for the store, so the claim ends with the lease even on a node with `grace_s`.
 
         A replacement or the node's stop ends the claim immediately, but frees the name only when the block has ended. A stop
         waits `exit_deadline_s` for that, and then warns.
 
-        Releasing never fails. After a cancellation, or if the store does not reply within a second, it goes on in the background.
+        Releasing never fails. After a cancellation, or if the store does not reply within a second, it continues in the background.
         """
         from quorate.registry.names.lock import Lock
 
