@@ -14,11 +14,11 @@ import asyncpg
 from crc32c import crc32c
 
 from quorate import Node
-from quorate.registry.due.pages import FAR_LIMIT, is_page
 from quorate.registry.records.keys import annex_of, encode_name, entities_partition, sized
-from quorate.registry.states import replica
-from quorate.registry.states.hints import DUE, FRONT
-from quorate.registry.states.port import StateWrite
+from quorate.registry.state.due.pages import FAR_LIMIT, is_page
+from quorate.registry.state.stores import replica
+from quorate.registry.state.stores.hints import DUE, FRONT
+from quorate.registry.state.stores.port import StateWrite
 
 from .worker import LIMIT_S, for_each
 

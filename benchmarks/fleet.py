@@ -12,7 +12,7 @@ from typing import Any, Literal
 
 from quorate import Node, QuorateError
 from quorate.registry.records.keys import PARTITIONS, encode_name, partition_of
-from quorate.registry.states import replica
+from quorate.registry.state.stores import replica
 
 from .harness import Figure, Target
 from .peers import postgres

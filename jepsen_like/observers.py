@@ -5,9 +5,9 @@ from collections.abc import Iterable
 from quorate.core.values.exports import Exports, Factory, declared, is_pool
 from quorate.node import Node
 from quorate.registry.description import description_of
-from quorate.registry.shards.activation import Activation
-from quorate.registry.shards.message import Message
-from quorate.registry.shards.site import ShardListener, Site
+from quorate.registry.singletons.shards.activation import Activation
+from quorate.registry.singletons.shards.message import Message
+from quorate.registry.singletons.shards.site import ShardListener, Site
 
 
 def site_of(node: Node) -> Site:

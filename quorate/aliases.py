@@ -23,8 +23,12 @@ import sys
 import warnings
 from collections.abc import Callable, Collection, Iterable, Mapping
 from importlib.machinery import ModuleSpec
+from importlib.util import find_spec
 from types import ModuleType, SimpleNamespace
 from typing import TYPE_CHECKING, Any
+
+from quorate import lazy
+from quorate.moved import FOLDERS, present_name
 
 if TYPE_CHECKING:
     import ssl
@@ -91,7 +95,7 @@ def install_in_module(name: str) -> None:
         "quorate.consensus.engines.raft.store": _install_raft_store,
         "quorate.consensus.storage": _install_storage,
         "quorate.core.admin.client": _install_admin_client,
-        "quorate.registry.models.table": _install_table,
+        "quorate.registry.state.models.table": _install_table,
         "quorate.registry.objects.stored_state": _install_stored_state,
     }[name]
     install(sys.modules[name])
@@ -242,7 +246,7 @@ def _install_stored_state(module: Any) -> None:
         on_lost_change: Function = lambda _: None,
     ) -> tuple[Any, Any]:
         host = SimpleNamespace(alive=alive, refused=on_refusal, warn=on_lost_change)
-        policies = importlib.import_module("quorate.registry.transactions.policies")
+        policies = importlib.import_module("quorate.registry.state.transactions.policies")
         journal = policies.PlainJournal(owned, key, codec, clock, host)
         journal.view = module.PlainView(codec, host)
         return journal, journal.view
@@ -320,22 +324,34 @@ def _exported_later(module_name: str, old: str, load: Callable[[], object], new:
 
 
 class _MovedModules:
-    """Keeps modules of `quorate`: `old="new other"`. Each has the names of the modules that now have its content."""
+    """Keeps modules of `quorate`: `old="new other"`. Each has the names of the modules that now have its content.
+
+    It also keeps the folders of `FOLDERS`. An old folder is an empty package, whose modules are those of the new folder.
+    """
 
     def __init__(self, **homes: str) -> None:
         self._homes = {f"quorate.{old}": new.split() for old, new in homes.items()}
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         loader: Any = self
-        return ModuleSpec(name, loader) if name in self._homes else None
+        today = present_name(name)
+        if name in self._homes or name in FOLDERS or (today != name and find_spec(today)):
+            return ModuleSpec(name, loader, is_package=name in FOLDERS)
+        return None
 
     def create_module(self, spec: ModuleSpec) -> None:
         return None
 
     def exec_module(self, module: ModuleType) -> None:
-        for home in self._homes[module.__name__]:
-            names = vars(importlib.import_module(f"quorate.{home}"))
-            vars(module).update({name: one for name, one in names.items() if not name.startswith("__")})
+        old = module.__name__
+        if old in FOLDERS:
+            vars(module)["__getattr__"], _ = lazy.exports(old, {})
+        elif old in self._homes:
+            for home in self._homes[old]:
+                names = vars(importlib.import_module(f"quorate.{home}"))
+                vars(module).update({name: one for name, one in names.items() if not name.startswith("__")})
+        else:
+            sys.modules[old] = importlib.import_module(present_name(old))  # the import returns this one
 
 
 def _added(kind: type, old: str, new: str, function: Function) -> None:

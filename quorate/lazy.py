@@ -17,31 +17,31 @@ from importlib.util import find_spec
 # For a node with a data directory, or whose store is not in a database.
 OWN_STORE = """
     consensus.storage consensus.storage.session_file consensus.engines.raft.store consensus.engines.raft.backup
-    consensus.engines.raft.renaming consensus.engines.member.store consensus.engines.memory.store registry.states.voters
+    consensus.engines.raft.renaming consensus.engines.member.store consensus.engines.memory.store registry.state.stores.voters
     configuration.rejoining
 """
 # For a program that defines a `Singleton` or a `Durable`.
 CLASSES = """
-    registry.objects.durable registry.objects.children registry.due.shared_reminders
-    registry.due.pages registry.entities.entities registry.outbox.control registry.routing.once
-    registry.shards.on_demand registry.shards.residents registry.states.key_index registry.states.transfer
+    registry.objects.durable registry.objects.children registry.state.due.shared_reminders
+    registry.state.due.pages registry.singletons.entities.entities registry.state.outbox.control registry.routing.once
+    registry.singletons.shards.on_demand registry.singletons.shards.residents registry.state.stores.key_index registry.state.stores.transfer
 """
 # For a program that defines a periodic job.
-JOBS = "registry.objects.job_runner registry.shards.job_keeper registry.records.job_statuses"
+JOBS = "registry.objects.job_runner registry.singletons.shards.job_keeper registry.records.job_statuses"
 # For a loop or a job that is a plain `def`.
 CHILDREN = "registry.objects.blocking"
 # For a node that exports a pool.
 POOLS = "pools.handle pools.runner"
 # Each is loaded by the call, the setting or the operator's command that needs it.
 ON_USE = """
-    registry.stories.cells registry.entities.contents registry.entities.mask operations.objects
+    registry.singletons.stories.cells registry.singletons.entities.contents registry.singletons.entities.mask operations.objects
     configuration.runner consensus.engines.etcd.address consensus.engines.sql.bulk_sqlite core.authentication.pem
     core.processes.tasks.multicall core.processes.tasks.task_stream monitoring.troubles monitoring.vitals operations.footprint
     operations.inspection operations.typed_names registry.names.bulk registry.names.listing registry.namespace
-    registry.names.replacements registry.placement.forecast registry.states.acceptance registry.states.address watchdog.keeper
+    registry.names.replacements registry.placement.forecast registry.state.stores.acceptance registry.state.stores.address watchdog.keeper
     operations.names registry.names.survey registry.names.standbys registry.names.lock registry.names.sentry
     registry.names.block_work registry.names.errands registry.names.nesting
-    registry.durable.way_back registry.entities.imports registry.entities.lines
+    registry.objects.durable.way_back registry.singletons.entities.imports registry.singletons.entities.lines
 """
 
 _exported: list[str] = []  # the modules that were given to `exports`

@@ -22,12 +22,12 @@ from quorate.core import Clock, ConfigError, RealClock
 from quorate.core.values.passwords import without_password
 from quorate.core.values.saved_text import setting
 from quorate.registry import StateStore
-from quorate.registry.states.layout import COORDINATION, NEEDS_PASSWORD, TABLES, VOTERS
-from quorate.registry.states.redis_url import is_redis_url
-from quorate.registry.states.tables import begins_with_tables
+from quorate.registry.state.stores.layout import COORDINATION, NEEDS_PASSWORD, TABLES, VOTERS
+from quorate.registry.state.stores.redis_url import is_redis_url
+from quorate.registry.state.stores.tables import begins_with_tables
 
 if TYPE_CHECKING:
-    from quorate.registry.states.voters import VoterStates
+    from quorate.registry.state.stores.voters import VoterStates
 
 URLS_VARIABLE = "QUORATE_STATES_URLS"
 
@@ -59,7 +59,7 @@ class StateStores:
         module = "redis" if is_redis_url(address) else "postgres" if is_postgres_url(address) else ""
         if module and isinstance(clock, RealClock):  # a simulation has no threads
             with suppress(ImportError):  # `open` names the cure
-                await asyncio.to_thread(import_module, f"quorate.registry.states.{module}")
+                await asyncio.to_thread(import_module, f"quorate.registry.state.stores.{module}")
 
     def open(self, address: str) -> StateStore:
         setup = self._settings.setup

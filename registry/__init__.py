@@ -42,46 +42,46 @@ from .objects.jobs import cron, every
 from .objects.only_one import only_one
 from .objects.singleton import Parked, Singleton, factory
 from .objects.versions import Versioned
-from .outbox.delivery import delivery_key
 from .records.keys import MEMBERS, encode_name
 from .records.members import Labels, Where, decode_member
 from .records.statuses import DrainReport, SingletonStatus
 from .routing.router import idempotent
-from .shards.site import HostConfig
 from .singletons.jobs import Jobs
 from .singletons.service import Singletons
-from .states.port import Fence, StateStore, StateWrite
-from .transactions.way import delivery_attempt
+from .singletons.shards.site import HostConfig
+from .state.outbox.delivery import delivery_key
+from .state.stores.port import Fence, StateStore, StateWrite
+from .state.transactions.way import delivery_attempt
 
 if TYPE_CHECKING:
-    from .entities.entities import Entities, EntityInfo, EntityResult
-    from .models.table import Table
     from .names.listing import Listed, names_page
     from .names.lock import Lock
     from .namespace import Namespace
     from .objects.blocking import Own
     from .objects.durable import Durable, yields_unsaved
     from .objects.stored_state import StoredState
-    from .outbox.refusals import Refused, on_refused
     from .records.job_statuses import JobStatus
-    from .states.address import state_store
-    from .transactions.blocks import commit, transaction
+    from .singletons.entities.entities import Entities, EntityInfo, EntityResult
+    from .state.models.table import Table
+    from .state.outbox.refusals import Refused, on_refused
+    from .state.stores.address import state_store
+    from .state.transactions.blocks import commit, transaction
 else:
     __getattr__, __dir__ = _lazy.exports(
         __name__,
         {
-            ".entities.entities": "Entities EntityInfo EntityResult",
-            ".models.table": "Table",
+            ".singletons.entities.entities": "Entities EntityInfo EntityResult",
+            ".state.models.table": "Table",
             ".names.listing": "Listed names_page",
             ".names.lock": "Lock",
             ".namespace": "Namespace",
             ".objects.blocking": "Own",
             ".objects.durable": "Durable yields_unsaved",
             ".objects.stored_state": "StoredState",
-            ".outbox.refusals": "Refused on_refused",
+            ".state.outbox.refusals": "Refused on_refused",
             ".records.job_statuses": "JobStatus",
-            ".states.address": "state_store",
-            ".transactions.blocks": "commit transaction",
+            ".state.stores.address": "state_store",
+            ".state.transactions.blocks": "commit transaction",
         },
     )
 

@@ -6,6 +6,7 @@ from pathlib import PurePath
 from types import ModuleType
 
 from quorate.core.runtime.program import KNOWN_AS, SCRIPT
+from quorate.moved import released_name
 
 LIBRARY = "quorate."  # begins the names of its own types
 
@@ -36,7 +37,7 @@ def name_of_module(module: str) -> str:
     """The first part of a default name. The child process of a blocking function uses the same one as its parent."""
     if module == SCRIPT:
         return getattr(sys.modules.get(module), KNOWN_AS, module)
-    return name_of_main(sys.modules.get(module)) if module == "__main__" else module
+    return name_of_main(sys.modules.get(module)) if module == "__main__" else released_name(module)
 
 
 def name_of_main(main: ModuleType | None) -> str:

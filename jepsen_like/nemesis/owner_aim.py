@@ -9,7 +9,7 @@ from functools import partial
 
 from quorate.jepsen_like.observers import ShardObserver, owning_nodes, site_of
 from quorate.jepsen_like.simulation import SimEvent, Simulation
-from quorate.registry.shards.message import Message
+from quorate.registry.singletons.shards.message import Message
 
 from .fault import OWN_WORK, OWNER, Moment
 

@@ -8,9 +8,8 @@ from quorate.jepsen_like.history import History
 from quorate.jepsen_like.record import StoryLine, StoryRecord
 from quorate.jepsen_like.simulation import SimEvent, Simulation
 from quorate.jepsen_like.simulation.clock import EPOCH_S
-from quorate.registry.outbox.rows import Address, describe
 from quorate.registry.records.keys import decode_name
-from quorate.registry.stories.story import (
+from quorate.registry.singletons.stories.story import (
     CAST,
     CRASH,
     ENDS,
@@ -24,6 +23,7 @@ from quorate.registry.stories.story import (
     Line,
     Story,
 )
+from quorate.registry.state.outbox.rows import Address, describe
 
 OBJECTS_LIMIT = 5000
 LINES_LIMIT = 3000  # of each object; the latest are kept

@@ -10,7 +10,7 @@ from typing import Any, Literal, TypeVar
 from quorate.core import Disk
 from quorate.jepsen_like.simulation.disk import SimDisk
 from quorate.node import Node
-from quorate.registry.states.replica import SCHEMA
+from quorate.registry.state.stores.replica import SCHEMA
 
 from .clock import SimClock
 from .loop import Group, acting_for

@@ -15,7 +15,7 @@ from quorate.consensus.state.commands import TTL_LIMIT_S
 from quorate.core import LinkConfig, Links, Runtime
 from quorate.core.authentication.cookie import keys_of
 from quorate.node import Node
-from quorate.registry.states.layout import COORDINATION, TABLES, VOTERS
+from quorate.registry.state.stores.layout import COORDINATION, TABLES, VOTERS
 
 from .clock import SimClock
 from .hosts import SimNode

@@ -14,9 +14,9 @@ from quorate.core import Clock, ConfigError, LinkConfig, Runtime, sleep
 from quorate.jepsen_like.simulation.disk import SimDisk
 from quorate.node import Node
 from quorate.presets import Preset
-from quorate.registry.durable.convoy import ConvoyCell
 from quorate.registry.errors import NotASingleton
-from quorate.registry.states.layout import VOTERS
+from quorate.registry.objects.durable.convoy import ConvoyCell
+from quorate.registry.state.stores.layout import VOTERS
 
 from .children import SimChild
 from .clock import SimClock, WorldClock

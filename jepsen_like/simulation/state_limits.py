@@ -14,9 +14,9 @@ from quorate.consensus.state.commands import COMMAND_LIMIT_BYTES
 from quorate.core import ConfigError, DecodeError, Subject, TooLarge
 from quorate.core.values.passwords import without_password
 from quorate.registry.records.keys import decode_name, sized
-from quorate.registry.states import buckets, journal
-from quorate.registry.states.layout import COORDINATION, TABLES, VOTERS
-from quorate.registry.states.port import Changes, Fence, StateWrite
+from quorate.registry.state.stores import buckets, journal
+from quorate.registry.state.stores.layout import COORDINATION, TABLES, VOTERS
+from quorate.registry.state.stores.port import Changes, Fence, StateWrite
 
 from .state_tables import Ask, SimStates
 from .tables import Tables

@@ -8,9 +8,9 @@ from typing import Protocol, TypeVar
 from quorate.consensus.engines.sql.patience import repeat
 from quorate.consensus.engines.sql.state_tables import StateTables
 from quorate.core import Clock, Entropy
-from quorate.registry.states.checked import LOWEST, CheckedStore, must_exist, why_left_out
-from quorate.registry.states.port import Changes, Fence, StateWrite
-from quorate.registry.states.tables import TABLES
+from quorate.registry.state.stores.checked import LOWEST, CheckedStore, must_exist, why_left_out
+from quorate.registry.state.stores.port import Changes, Fence, StateWrite
+from quorate.registry.state.stores.tables import TABLES
 
 from .tables import Tables
 

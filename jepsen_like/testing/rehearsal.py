@@ -28,10 +28,10 @@ from quorate.registry import DoesNotStart
 from quorate.registry.records.failures import Address
 from quorate.registry.records.state_events import WHY_DROPPED, Drop
 from quorate.registry.records.troubles import DROP, OUTBOX, REMINDER, REPEATED, stored_text
-from quorate.registry.shards.activation import Activation
-from quorate.registry.shards.interruptions import is_interruption
-from quorate.registry.shards.message import Message
-from quorate.registry.shards.site import Site
+from quorate.registry.singletons.shards.activation import Activation
+from quorate.registry.singletons.shards.interruptions import is_interruption
+from quorate.registry.singletons.shards.message import Message
+from quorate.registry.singletons.shards.site import Site
 
 from .mistakes import require_list
 from .outcomes import explain_error

@@ -4,9 +4,9 @@ from collections.abc import Iterator
 
 from quorate.node import Node
 from quorate.registry.records.keys import decode_name
-from quorate.registry.shards.intake import Work, work_of
-from quorate.registry.shards.lifecycle import Stage
-from quorate.registry.shards.shard import Shard
+from quorate.registry.singletons.shards.intake import Work, work_of
+from quorate.registry.singletons.shards.lifecycle import Stage
+from quorate.registry.singletons.shards.shard import Shard
 
 
 def unfinished(node: Node) -> Iterator[str]:

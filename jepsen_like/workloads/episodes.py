@@ -15,9 +15,9 @@ from quorate.core import sleep
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.registry import Name, Parked, Singleton, idempotent
-from quorate.registry.custody.histories import EXPIRY_S
-from quorate.registry.custody.machine import AWAY_S
-from quorate.registry.shards.site import HostConfig
+from quorate.registry.singletons.custody.histories import EXPIRY_S
+from quorate.registry.singletons.custody.machine import AWAY_S
+from quorate.registry.singletons.shards.site import HostConfig
 from quorate.registry.singletons.transactions import ACQUIRE_S
 
 from .context import RunContext

@@ -13,7 +13,7 @@ from quorate.jepsen_like.losses import LOG_LOST
 from quorate.jepsen_like.simulation.clock import WorldClock
 from quorate.registry import StaleFence, StateStore
 from quorate.registry.records.keys import encode_name
-from quorate.registry.states.port import Changes, Fence, StateWrite, stale
+from quorate.registry.state.stores.port import Changes, Fence, StateWrite, stale
 
 from .base import PlannedOp
 from .context import RunContext

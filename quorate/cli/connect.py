@@ -19,7 +19,7 @@ from .failures import CommandFailed
 from .options import ACCESS, Access
 
 if TYPE_CHECKING:
-    from quorate.registry.states.replica import Page
+    from quorate.registry.state.stores.replica import Page
 
 NODE_VARIABLE = "QUORATE_NODE"
 DEFAULT_NODE = "127.0.0.1:9100"
@@ -121,7 +121,7 @@ async def backup_of_states(client: Client, node: str | None, floor: int) -> "Asy
 
     Raises `CommandFailed`, and the errors of `ask`.
     """
-    from quorate.registry.states.replica import Page  # slow to import
+    from quorate.registry.state.stores.replica import Page  # slow to import
 
     number = 0
     while True:

@@ -13,8 +13,8 @@ from decimal import Decimal
 from typing import Any, NamedTuple
 
 from quorate.core import QuorateError, RemoteError, TooLarge
-from quorate.registry.entities.lines import LINE_CHARACTERS, TOO_LONG, key_of
-from quorate.registry.entities.tags import TOO_DEEP
+from quorate.registry.singletons.entities.lines import LINE_CHARACTERS, TOO_LONG, key_of
+from quorate.registry.singletons.entities.tags import TOO_DEEP
 
 from . import output
 from .failures import DONE, FAILED, UNREACHABLE

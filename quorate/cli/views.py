@@ -29,7 +29,7 @@ def views(
     """
     from quorate.registry import Durable
     from quorate.registry.description import description_of
-    from quorate.registry.views.script import Source, creation, removal  # slow to import
+    from quorate.registry.state.views.script import Source, creation, removal  # slow to import
 
     if drop == bool(classes):
         raise typer.BadParameter("give either classes, such as shop.orders:Order, or --drop")

@@ -34,9 +34,9 @@ from quorate.hashing import WEIGHT_LIMIT
 from quorate.members import checked_labels
 from quorate.presets import preset_named, times_of
 from quorate.registry import Labels, StateStore
-from quorate.registry.states.checked import CheckedStore
-from quorate.registry.states.layout import TABLES
-from quorate.registry.states.tables import tables_of
+from quorate.registry.state.stores.checked import CheckedStore
+from quorate.registry.state.stores.layout import TABLES
+from quorate.registry.state.stores.tables import tables_of
 from quorate.topology.policy import Topology
 
 from .move import checked_names

@@ -29,7 +29,7 @@ from quorate.core.authentication.ident import Ident
 from quorate.core.goals import reachable
 from quorate.core.runtime.background import own_task
 from quorate.registry.records import state_files
-from quorate.registry.states import replica
+from quorate.registry.state.stores import replica
 
 log = logging.getLogger("quorate.consensus")
 

@@ -9,11 +9,11 @@ from quorate.consensus.engines.kinds import is_etcd, is_replica
 from quorate.consensus.engines.sql.store import SqlStore
 from quorate.consensus.node_session import NodeSession
 from quorate.registry import Singletons
-from quorate.registry.states.layout import Layout
-from quorate.registry.states.records import LAYOUT
+from quorate.registry.state.stores.layout import Layout
+from quorate.registry.state.stores.records import LAYOUT
 
 if TYPE_CHECKING:
-    from quorate.registry.states.voters import VoterStates
+    from quorate.registry.state.stores.voters import VoterStates
 
 
 @dataclass(frozen=True, slots=True)

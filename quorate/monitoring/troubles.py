@@ -10,7 +10,6 @@ from typing import Any
 
 from quorate.consensus import Store
 from quorate.registry import JobStatus
-from quorate.registry.entities.literals import text_of_key
 from quorate.registry.placement.versions import overfull
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.drops import decode_drops
@@ -36,6 +35,7 @@ from quorate.registry.records.troubles import (
     Trouble,
     decode_troubles,
 )
+from quorate.registry.singletons.entities.literals import text_of_key
 from quorate.registry.singletons.trouble_record import REFUSED
 
 from .job_census import JobCounts

@@ -10,10 +10,10 @@ from typing import Any
 
 from quorate.core import ProcessNode, QuorateError, slices
 from quorate.registry import NotASingleton, Singletons
-from quorate.registry.entities.catalog import AT_ONCE
-from quorate.registry.entities.coverage import Coverage, partitions_by_class
 from quorate.registry.placement.identities import identity_of
 from quorate.registry.records.keys import decode_name, encode_prefix, partition_of
+from quorate.registry.singletons.entities.catalog import AT_ONCE
+from quorate.registry.singletons.entities.coverage import Coverage, partitions_by_class
 
 PAGE_KEYS, PAGE_CHARACTERS = 10_000, 512 * 1024  # in one reply
 STATE_BYTES = 1024 * 1024
@@ -101,7 +101,7 @@ class EntityOperations:
 
     async def _keys(self, args: Any) -> object:
         """The cursor `after` is the number of a partition, and the last key that was listed of it."""
-        from quorate.registry.entities.literals import text_of_key
+        from quorate.registry.singletons.entities.literals import text_of_key
 
         kind, prefix, after, limit = args
         coverage, limit = await self._coverage(kind), max(1, min(int(limit), PAGE_KEYS))
@@ -124,8 +124,8 @@ class EntityOperations:
         return {"keys": texts, "after": b"", "missing": _by_reason(missing)}
 
     async def _show(self, args: Any) -> object:
-        from quorate.registry.entities.contents import plain_state
-        from quorate.registry.entities.literals import key_in, text_of_key
+        from quorate.registry.singletons.entities.contents import plain_state
+        from quorate.registry.singletons.entities.literals import key_in, text_of_key
 
         kind, text, limit_bytes = args
         coverage, key = await self._coverage(kind), key_in(str(text))
@@ -150,8 +150,8 @@ class EntityOperations:
         }
 
     async def _export(self, args: Any) -> object:
-        from quorate.registry.entities.lines import line_of
-        from quorate.registry.entities.literals import key_in
+        from quorate.registry.singletons.entities.lines import line_of
+        from quorate.registry.singletons.entities.literals import key_in
 
         kind, text, limit_bytes = args
         coverage, key = await self._coverage(kind), key_in(str(text))
@@ -162,7 +162,7 @@ class EntityOperations:
 
     async def _import(self, args: Any) -> object:
         """The outcome of each line, and a remark. A line that is too long for a request arrives compressed."""
-        from quorate.registry.entities.lines import LINE_CHARACTERS
+        from quorate.registry.singletons.entities.lines import LINE_CHARACTERS
 
         kind, texts, options = args
         entities = self._singletons().entities_named(await self.identity(kind), IMPORT_S)
@@ -185,7 +185,7 @@ class EntityOperations:
         return await asyncio.gather(*map(one, texts))
 
     async def _delete(self, args: Any) -> object:
-        from quorate.registry.entities.literals import key_in
+        from quorate.registry.singletons.entities.literals import key_in
 
         kind, text = args
         coverage = await self._coverage(kind)

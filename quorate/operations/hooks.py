@@ -5,7 +5,7 @@ from typing import Any
 from quorate.core.goals import is_library
 from quorate.registry import Registry
 from quorate.registry.objects.singleton import Singleton
-from quorate.registry.shards.site import Site
+from quorate.registry.singletons.shards.site import Site
 
 SERVICE = "quorate.hooks"
 HOOKS = ("take_over", "hand_over", "reconcile")

@@ -8,7 +8,6 @@ from typing import Any
 from quorate.consensus import Store
 from quorate.core import ConfigError, DecodeError, ProcessNode, safe_repr
 from quorate.registry import Registry, Singletons
-from quorate.registry.entities.literals import text_of_key
 from quorate.registry.names.survey import (
     AVAILABLE,
     GROUP,
@@ -20,6 +19,7 @@ from quorate.registry.names.survey import (
     Sighting,
 )
 from quorate.registry.records.keys import WANTS, encode_name
+from quorate.registry.singletons.entities.literals import text_of_key
 from quorate.registry.survey import shown
 
 from . import inspection

@@ -24,7 +24,7 @@ from .stories import StoryOperations
 
 if TYPE_CHECKING:
     from quorate.consensus import RaftStore
-    from quorate.registry.states.voters import VoterStates
+    from quorate.registry.state.stores.voters import VoterStates
 
 SHOWN_SINGLETONS = 200  # in `quorate status`; `quorate singletons` lists all
 

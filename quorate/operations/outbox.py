@@ -14,10 +14,10 @@ from typing import Any, TypeVar
 
 from quorate.core import NotCallable, ProcessNode, QuorateError, Ref, Request, node_itself
 from quorate.registry import NotASingleton, SingletonError, Singletons
-from quorate.registry.entities.coverage import ATTEMPT_S, why_no_answer
-from quorate.registry.outbox.post import SHOWN_BYTES, Post
-from quorate.registry.outbox.rows import Address, Unsent, describe, is_entity
 from quorate.registry.records.keys import decode_name, partition_named
+from quorate.registry.singletons.entities.coverage import ATTEMPT_S, why_no_answer
+from quorate.registry.state.outbox.post import SHOWN_BYTES, Post
+from quorate.registry.state.outbox.rows import Address, Unsent, describe, is_entity
 
 from .pools import is_runner
 
@@ -114,7 +114,7 @@ class OutboxOperations:
 
     async def _unsent(self, args: Any) -> object:
         """All messages of one object, those that have failed first."""
-        from quorate.registry.outbox import control
+        from quorate.registry.state.outbox import control
 
         address = await self._address(*args)
         found = sorted(await self._call(address, control.unsent), key=lambda one: not one.attempts)
@@ -129,7 +129,7 @@ class OutboxOperations:
 
     async def _change(self, args: Any) -> object:
         """Retry or drop a message, or with None all that have failed. Returns their number."""
-        from quorate.registry.outbox import control
+        from quorate.registry.state.outbox import control
 
         action, kind, key, message = args
         change = {"retry": control.retry, "drop": control.drop}[action]
@@ -172,13 +172,13 @@ def failing_here(node: ProcessNode, post: Post, address: Address | None, values:
 
 
 def _shown(node: ProcessNode, arguments: bytes) -> Any:
-    from quorate.registry.entities.mask import Mask
+    from quorate.registry.singletons.entities.mask import Mask
 
     return Mask(node.exports).decode(arguments) if 0 < len(arguments) <= SHOWN_BYTES else None
 
 
 def _described(address: Address, one: Unsent, shown: Any, *, values: bool) -> Plain:
-    from quorate.registry.entities.literals import text_of_key, text_of_name
+    from quorate.registry.singletons.entities.literals import text_of_key, text_of_name
 
     (shard, key), entity = address, is_entity(address)
     args, kwargs = shown if isinstance(shown, list) else (None, None)

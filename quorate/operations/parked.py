@@ -3,11 +3,11 @@
 from collections.abc import Iterator
 from typing import Any
 
-from quorate.registry.custody.contents import objects_in
-from quorate.registry.custody.keeper import Keeper
 from quorate.registry.description import description_of
-from quorate.registry.outbox.rows import Address
-from quorate.registry.shards.ledger import Ledger, decoded, waits_since
+from quorate.registry.singletons.custody.contents import objects_in
+from quorate.registry.singletons.custody.keeper import Keeper
+from quorate.registry.singletons.shards.ledger import Ledger, decoded, waits_since
+from quorate.registry.state.outbox.rows import Address
 from quorate.registry.survey import shown
 
 EVENTS_SHOWN = 20  # of one object

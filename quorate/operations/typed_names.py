@@ -13,8 +13,8 @@ from warnings import catch_warnings
 from quorate.core import EncodeError, TooLarge
 from quorate.core.runtime.escapes import printable
 from quorate.registry import SingletonError
-from quorate.registry.entities.literals import key_in, text_of_name
 from quorate.registry.records.keys import decode_name, encode_name
+from quorate.registry.singletons.entities.literals import key_in, text_of_name
 
 
 def readings(text: str) -> list[object]:

@@ -6,10 +6,10 @@ from inspect import isawaitable, iscoroutine
 from typing import Any
 
 from quorate.core import call_method, reentrant
-from quorate.registry.due.delivery import REENTRANT_REMINDER, Due, ReminderRun
-from quorate.registry.outbox.delivery import UnmarkedDelivery
-from quorate.registry.outbox.protocol import DELIVER, Attempt
 from quorate.registry.routing.messages import REMINDER
+from quorate.registry.state.due.delivery import REENTRANT_REMINDER, Due, ReminderRun
+from quorate.registry.state.outbox.delivery import UnmarkedDelivery
+from quorate.registry.state.outbox.protocol import DELIVER, Attempt
 
 Method = Callable[..., Any]
 

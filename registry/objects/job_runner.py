@@ -29,7 +29,7 @@ from quorate.registry.records.job_records import (
     Run,
 )
 from quorate.registry.records.troubles import stored_text
-from quorate.registry.transactions.journal import running_journal
+from quorate.registry.state.transactions.journal import running_journal
 
 from .children import ChildFailed
 from .crontab import local_time

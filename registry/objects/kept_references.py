@@ -13,7 +13,7 @@ from itertools import islice
 from types import CellType, FunctionType, MemberDescriptorType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
-from quorate.registry.models.records import ATOMS
+from quorate.registry.state.models.records import ATOMS
 
 DEPTH = 4  # of helpers within helpers
 WIDTH = 64  # members of each helper

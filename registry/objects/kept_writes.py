@@ -8,11 +8,11 @@ from collections.abc import Callable, Mapping, Sized
 from typing import Any
 from weakref import ref
 
-from quorate.registry.models.guard import Guard
-from quorate.registry.models.records import attributes, shape_of
-from quorate.registry.models.state import STATE, ModelState
-from quorate.registry.models.table import Table, Use
-from quorate.registry.models.unstorable import Unstorable
+from quorate.registry.state.models.guard import Guard
+from quorate.registry.state.models.records import attributes, shape_of
+from quorate.registry.state.models.state import STATE, ModelState
+from quorate.registry.state.models.table import Table, Use
+from quorate.registry.state.models.unstorable import Unstorable
 
 from .kept_references import KeptReferences
 

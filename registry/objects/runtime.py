@@ -20,21 +20,21 @@ from quorate.core import (
 )
 from quorate.core.scheduling import cleanup
 from quorate.core.scheduling.call_context import current_process
-from quorate.registry.outbox.post import Post
 from quorate.registry.records.job_records import FUNCTION
-from quorate.registry.states.owned import Owned
+from quorate.registry.state.outbox.post import Post
+from quorate.registry.state.stores.owned import Owned
 
 from .schedule import Work, apart
 from .versions import marked, upgraded
 
 if TYPE_CHECKING:
-    from quorate.registry.due.own_writes import OwnWrites
-    from quorate.registry.due.row_reminders import RowReminders
-    from quorate.registry.due.shared_reminders import Reminders
-    from quorate.registry.due.state_reminders import StateReminders
-    from quorate.registry.outbox.mail import Mail
-    from quorate.registry.transactions.journal import Journal
-    from quorate.registry.transactions.listener import ObjectListener
+    from quorate.registry.state.due.own_writes import OwnWrites
+    from quorate.registry.state.due.row_reminders import RowReminders
+    from quorate.registry.state.due.shared_reminders import Reminders
+    from quorate.registry.state.due.state_reminders import StateReminders
+    from quorate.registry.state.outbox.mail import Mail
+    from quorate.registry.state.transactions.journal import Journal
+    from quorate.registry.state.transactions.listener import ObjectListener
 
     from .children import Children
     from .job_runner import Records

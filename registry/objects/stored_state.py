@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from quorate import aliases as _aliases
 from quorate.core import Codec, QuorateError
-from quorate.registry.models.table import Table
 from quorate.registry.records.keys import decode_name, encode_name
 from quorate.registry.routing.done import Done
-from quorate.registry.transactions.journal import RUNNING, Host, Journal
-from quorate.registry.transactions.parts import Changes
-from quorate.registry.transactions.transaction_machine import Savepoint, Transaction
+from quorate.registry.state.models.table import Table
+from quorate.registry.state.transactions.journal import RUNNING, Host, Journal
+from quorate.registry.state.transactions.parts import Changes
+from quorate.registry.state.transactions.transaction_machine import Savepoint, Transaction
 
 from .copies import IMMUTABLE, Copies
 

@@ -24,16 +24,23 @@ from weakref import ref
 from quorate.core import CallerError, Timer, slices
 from quorate.core.runtime.real import RealClock
 from quorate.core.scheduling.cleanup import PROGRAM
-from quorate.registry.models.copies import detached
-from quorate.registry.models.records import ATOMS
-from quorate.registry.models.schema import Schema
-from quorate.registry.models.state import ModelState
-from quorate.registry.models.table import Table
-from quorate.registry.models.upgrades import AT_ONCE, plain_state, upgraded_parts
-from quorate.registry.transactions import parts
-from quorate.registry.transactions.journal import EXCLUSIVE, OVER, RUNNING, Host, Journal, running_journal
-from quorate.registry.transactions.parts import Changes
-from quorate.registry.transactions.transaction_machine import Savepoint, Transaction, TransactionMachine
+from quorate.registry.state.models.copies import detached
+from quorate.registry.state.models.records import ATOMS
+from quorate.registry.state.models.schema import Schema
+from quorate.registry.state.models.state import ModelState
+from quorate.registry.state.models.table import Table
+from quorate.registry.state.models.upgrades import AT_ONCE, plain_state, upgraded_parts
+from quorate.registry.state.transactions import parts
+from quorate.registry.state.transactions.journal import (
+    EXCLUSIVE,
+    OVER,
+    RUNNING,
+    Host,
+    Journal,
+    running_journal,
+)
+from quorate.registry.state.transactions.parts import Changes
+from quorate.registry.state.transactions.transaction_machine import Savepoint, Transaction, TransactionMachine
 
 from .awaitables import Done
 from .kept_references import KeptReferences, Reference

@@ -108,7 +108,7 @@ class Member:
     `since`: the node has not started again since this revision, and still knows all states that it has had since then. 0
     says nothing.
 
-    `states_version`: the latest format of states in the coordination store that the node can read (`states/buckets.py`).
+    `states_version`: the latest format of states in the coordination store that the node can read (`stores/buckets.py`).
     Only nodes of 0.4.0 use it.
 
     `library`: its version of Quorate, only for display. `has_states`: it runs `Durable` classes on the cluster's state store.

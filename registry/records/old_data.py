@@ -1,6 +1,6 @@
 """Reads what earlier releases have stored in a form that the registry no longer writes.
 
-A missing field or record needs nothing here: its reader has a default. See `states/setting.py` and `states/tenancy.py`.
+A missing field or record needs nothing here: its reader has a default. See `stores/setting.py` and `stores/tenancy.py`.
 
 No `History` lists the parked states of 0.1.0, `parked/<hash of the name>-<fence>.parked`. `custody/unlisted.py` delivers them.
 Each file is one record: length, CRC-32C, and `[name, fence, node, state]`. That release listed the opposite in the store: the

@@ -33,7 +33,7 @@ from quorate.registry.grace import resumptions
 from quorate.registry.records.capabilities import TOO_OLD
 from quorate.registry.records.keys import MEMBERS
 from quorate.registry.records.members import Member, decode_member, member_key
-from quorate.registry.states.owned import Stores
+from quorate.registry.state.stores.owned import Stores
 
 log = logging.getLogger("quorate.registry")
 

@@ -13,8 +13,8 @@ from collections.abc import Sequence
 from quorate.registry.placement.versions import have_one_form, version_order
 from quorate.registry.records.keys import entities_partition, possible_partitions
 from quorate.registry.records.members import Member
-from quorate.registry.shards.fitness import fingerprint
-from quorate.registry.shards.site import Site
+from quorate.registry.singletons.shards.fitness import fingerprint
+from quorate.registry.singletons.shards.site import Site
 
 log = logging.getLogger("quorate.registry")
 

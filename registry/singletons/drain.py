@@ -13,7 +13,6 @@ from typing import Self
 from quorate.consensus import Delete, Put, StoreError
 from quorate.core import sleep, slices, timeout
 from quorate.core.goals import reachable
-from quorate.registry.partitions.exodus import Exodus
 from quorate.registry.records.keys import (
     MEMBERS,
     WORKING,
@@ -24,11 +23,12 @@ from quorate.registry.records.keys import (
 from quorate.registry.records.singleton_records import assignment
 from quorate.registry.records.statuses import DrainReport
 from quorate.registry.routing.demand import SEND_S, Demand
-from quorate.registry.shards.deadline import Deadline
-from quorate.registry.shards.intake import LOOK_S, Work
-from quorate.registry.shards.lease import RETRY_S
-from quorate.registry.shards.pacer import while_falling
-from quorate.registry.shards.site import Site
+from quorate.registry.singletons.partitions.exodus import Exodus
+from quorate.registry.singletons.shards.deadline import Deadline
+from quorate.registry.singletons.shards.intake import LOOK_S, Work
+from quorate.registry.singletons.shards.lease import RETRY_S
+from quorate.registry.singletons.shards.pacer import while_falling
+from quorate.registry.singletons.shards.site import Site
 
 from .host import Host
 from .owner import ShardOwner

@@ -12,7 +12,7 @@ from quorate.core import timeout
 from quorate.registry.records.drops import DropEntry, decode_drops, encode_drops, merged, own_entries
 from quorate.registry.records.keys import DROPS
 from quorate.registry.records.troubles import DROP
-from quorate.registry.shards.site import Site
+from quorate.registry.singletons.shards.site import Site
 
 from .trouble_record import LOOK_S, renewal_s
 

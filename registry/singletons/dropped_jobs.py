@@ -12,7 +12,7 @@ from quorate.core import DecodeError, QuorateError, Timer
 from quorate.registry.logs import log_about
 from quorate.registry.records.job_records import decode_jobs, encode_jobs, undeclared
 from quorate.registry.records.keys import JOBS, MEMBERS, decode_name
-from quorate.registry.shards.site import Site
+from quorate.registry.singletons.shards.site import Site
 
 SETTLE_S = 10.0  # after a change of the members: a program may export classes after its start
 

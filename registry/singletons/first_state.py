@@ -9,8 +9,8 @@ from quorate.registry.objects.singleton import Singleton, state_types
 from quorate.registry.objects.versions import marked
 from quorate.registry.records.keys import CHECKPOINTS, entity_key
 from quorate.registry.records.singleton_records import Checkpoint, SingletonSpec, encode_checkpoint
-from quorate.registry.shards.ledger import CREATOR, fence_bytes
-from quorate.registry.shards.site import Site
+from quorate.registry.singletons.shards.ledger import CREATOR, fence_bytes
+from quorate.registry.singletons.shards.site import Site
 
 
 class FirstState:

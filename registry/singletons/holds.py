@@ -7,12 +7,12 @@ A write of the singleton's spec, as by `quorate resume`, ends the wait. Partitio
 from quorate.consensus import Put, absent
 from quorate.consensus.node_session import NodeSession
 from quorate.core.goals import reachable
-from quorate.registry.custody.histories import Histories
 from quorate.registry.records.deaths import NO_DEATHS, Death, Row
 from quorate.registry.records.keys import FAILURES, HISTORIES, OWNERS, holds_singletons, is_partition
 from quorate.registry.records.singleton_records import STEADY_S, StartFailure, decode_failure, encode_failure
-from quorate.registry.shards.lease import revision_of
-from quorate.registry.shards.site import Site
+from quorate.registry.singletons.custody.histories import Histories
+from quorate.registry.singletons.shards.lease import revision_of
+from quorate.registry.singletons.shards.site import Site
 
 QUICK_S = 3.0  # a shorter life has hardly begun
 NOTICED_S = 20.0  # at most, from a death until the end of its session

@@ -8,11 +8,8 @@ from itertools import islice
 from typing import Any
 
 from quorate.core import Backlog, Pid, ProcessControl
-from quorate.registry.custody.keeper import Keeper
 from quorate.registry.description import description_of
 from quorate.registry.grace import stop_waiting
-from quorate.registry.partitions.partition_machine import PartitionMachine
-from quorate.registry.partitions.releases import Releases
 from quorate.registry.placement.departures import Departures
 from quorate.registry.placement.referrals import Referrals
 from quorate.registry.records.parking import Parking
@@ -27,8 +24,11 @@ from quorate.registry.routing.messages import (
     ParkedStateRefused,
     ParkedStateRequest,
 )
-from quorate.registry.shards.shard import Shard
-from quorate.registry.shards.site import Site
+from quorate.registry.singletons.custody.keeper import Keeper
+from quorate.registry.singletons.partitions.partition_machine import PartitionMachine
+from quorate.registry.singletons.partitions.releases import Releases
+from quorate.registry.singletons.shards.shard import Shard
+from quorate.registry.singletons.shards.site import Site
 
 from .holds import Holds
 from .owner import ShardOwner

@@ -29,9 +29,9 @@ from quorate.registry.routing.messages import (
     unpack_content,
 )
 from quorate.registry.routing.route_machine import CONFIRMED
-from quorate.registry.shards.message import Origin
-from quorate.registry.shards.shard import Shard
-from quorate.registry.shards.site import Site
+from quorate.registry.singletons.shards.message import Origin
+from quorate.registry.singletons.shards.shard import Shard
+from quorate.registry.singletons.shards.site import Site
 
 
 class Inbox:

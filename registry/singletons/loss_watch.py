@@ -2,7 +2,7 @@
 
 An owner notices a loss at its next read or write, and the oldest member by its `Audit`. That node puts the record `LOSS`. Then all
 owners check their claims, the objects of an ended claim start again, and `partitions/alarms.py` starts the released partitions.
-For the claims that end, see `states/losses.py`.
+For the claims that end, see `stores/losses.py`.
 """
 
 import logging
@@ -12,16 +12,16 @@ from functools import partial
 from math import inf
 
 from quorate.consensus import Event, Put, StoreError, Watch
-from quorate.registry.outbox.post import Failing, Stalled, can_save
-from quorate.registry.shards.activation import Activation
-from quorate.registry.shards.shard import Shard
-from quorate.registry.shards.site import Site
-from quorate.registry.states.checked import Adapted
-from quorate.registry.states.homes import States
-from quorate.registry.states.losses import NO_PART, Audit, history_of
-from quorate.registry.states.port import Fence
-from quorate.registry.states.records import LOSS
-from quorate.registry.states.tenancy import Tenancy
+from quorate.registry.singletons.shards.activation import Activation
+from quorate.registry.singletons.shards.shard import Shard
+from quorate.registry.singletons.shards.site import Site
+from quorate.registry.state.outbox.post import Failing, Stalled, can_save
+from quorate.registry.state.stores.checked import Adapted
+from quorate.registry.state.stores.homes import States
+from quorate.registry.state.stores.losses import NO_PART, Audit, history_of
+from quorate.registry.state.stores.port import Fence
+from quorate.registry.state.stores.records import LOSS
+from quorate.registry.state.stores.tenancy import Tenancy
 
 log = logging.getLogger("quorate.registry")
 

@@ -8,11 +8,11 @@ from contextlib import suppress
 from quorate.consensus import Put, SessionLost, StoreError, unchanged
 from quorate.core import sleep, timeout
 from quorate.registry.description import description_of
-from quorate.registry.partitions.releases import releases_if_new
 from quorate.registry.placement.deploy_end import DeployEnds
 from quorate.registry.placement.identities import Identities
 from quorate.registry.records.members import Labels, Member, encode_member, member_key
-from quorate.registry.states import buckets
+from quorate.registry.singletons.partitions.releases import releases_if_new
+from quorate.registry.state.stores import buckets
 
 from .admission import Admission
 from .comparison import compare, watch_others

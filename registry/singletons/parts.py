@@ -16,17 +16,12 @@ from quorate.core import DecodeError, Disk, Pid, ProcessNode, Ref, Timer, sleep
 from quorate.core.errors import cited
 from quorate.core.runtime.hurry import pace_of
 from quorate.core.runtime.timers import call_routinely
-from quorate.registry.custody.unlisted import offer_unlisted
 from quorate.registry.description import description_of
-from quorate.registry.entities.catalog import Catalog
 from quorate.registry.errors import RegistryError
 from quorate.registry.grace import subscribe_pauses, why_lost
 from quorate.registry.logs import log_about
 from quorate.registry.names.registration import Name
 from quorate.registry.objects.singleton import Singleton
-from quorate.registry.outbox.entrance import Entrance
-from quorate.registry.partitions.alarms import HintSearch, Released
-from quorate.registry.partitions.appointments import Appointments
 from quorate.registry.placement.controller import Controller
 from quorate.registry.placement.creations import Creations
 from quorate.registry.placement.identities import identity_of
@@ -43,13 +38,18 @@ from quorate.registry.routing.messages import Probe, ProbeReply
 from quorate.registry.routing.probes import Probes
 from quorate.registry.routing.router import Router
 from quorate.registry.routing.transport import REPLIES, SingletonTransport
-from quorate.registry.shards.shard import Shard
-from quorate.registry.shards.site import HostConfig, Site
-from quorate.registry.states.mover import Mover
-from quorate.registry.states.owned import Owned
-from quorate.registry.states.port import StateStore
-from quorate.registry.states.sweeper import Sweeper
-from quorate.registry.stories.stories import Stories
+from quorate.registry.singletons.custody.unlisted import offer_unlisted
+from quorate.registry.singletons.entities.catalog import Catalog
+from quorate.registry.singletons.partitions.alarms import HintSearch, Released
+from quorate.registry.singletons.partitions.appointments import Appointments
+from quorate.registry.singletons.shards.shard import Shard
+from quorate.registry.singletons.shards.site import HostConfig, Site
+from quorate.registry.singletons.stories.stories import Stories
+from quorate.registry.state.outbox.entrance import Entrance
+from quorate.registry.state.stores.mover import Mover
+from quorate.registry.state.stores.owned import Owned
+from quorate.registry.state.stores.port import StateStore
+from quorate.registry.state.stores.sweeper import Sweeper
 
 from .drop_record import DropRecord
 from .dropped_jobs import DroppedJobs
@@ -73,7 +73,7 @@ Get = Callable[[Name[Any]], Awaitable[object]]
 
 
 async def _import(shard: Shard, key: bytes, args: tuple[object, ...], *, runs: bool) -> object:
-    from quorate.registry.entities.imports import carry_out
+    from quorate.registry.singletons.entities.imports import carry_out
 
     return await carry_out(shard, key, args, runs=runs)
 
@@ -435,6 +435,6 @@ class Parts:
 
 
 def _copier() -> Callable[[Any], Any]:
-    from quorate.registry.models.copies import detached
+    from quorate.registry.state.models.copies import detached
 
     return detached

@@ -24,7 +24,6 @@ from quorate.core import (
     Ref,
 )
 from quorate.registry.description import description_of
-from quorate.registry.entities.coverage import CONCURRENCY, PATIENCE_S
 from quorate.registry.errors import NotASingleton, SingletonError
 from quorate.registry.grace import end_grace, outlasting
 from quorate.registry.names.registration import Name, term_of
@@ -51,10 +50,11 @@ from quorate.registry.records.members import (
 )
 from quorate.registry.records.singleton_records import SingletonSpec, decode_spec
 from quorate.registry.records.statuses import DrainReport, SingletonStatus, status_of
-from quorate.registry.shards.site import HostConfig
-from quorate.registry.states.homes import Opener
-from quorate.registry.states.port import StateStore
-from quorate.registry.states.sweeper import Hidden
+from quorate.registry.singletons.entities.coverage import CONCURRENCY, PATIENCE_S
+from quorate.registry.singletons.shards.site import HostConfig
+from quorate.registry.state.stores.homes import Opener
+from quorate.registry.state.stores.port import StateStore
+from quorate.registry.state.stores.sweeper import Hidden
 from quorate.registry.survey import Survey
 
 from .access import Access
@@ -288,7 +288,7 @@ class Singletons:
         self, kind: type[S], *, concurrency: int = CONCURRENCY, timeout_s: float = PATIENCE_S
     ) -> "quorate.Entities[S]":
         """Return all entities of a class. See `Node.entities`."""
-        from quorate.registry.entities.entities import Entities
+        from quorate.registry.singletons.entities.entities import Entities
 
         self._check_entity(kind)
         known = partial(self._identity_of, kind)
@@ -296,7 +296,7 @@ class Singletons:
 
     def entities_named(self, identity: str, timeout_s: float = 10.0) -> "quorate.Entities[Any]":
         """`entities` for the command line, with the name under which the entities of a class are stored."""
-        from quorate.registry.entities.entities import Entities
+        from quorate.registry.singletons.entities.entities import Entities
 
         return Entities(
             self.catalog, self._router, lambda: identity, self.confirmed_identity, timeout_s=timeout_s

@@ -19,9 +19,6 @@ from quorate.consensus import (
     unchanged,
 )
 from quorate.core import Codec, Pid
-from quorate.registry.custody.keeper import Keeper
-from quorate.registry.custody.machine import after_release
-from quorate.registry.custody.tenure import Tenure
 from quorate.registry.placement.referrals import Referral
 from quorate.registry.records.deaths import NO_DEATHS, Row
 from quorate.registry.records.keys import ASSIGNMENTS, CHECKPOINTS, FAILURES, HISTORIES, OWNERS
@@ -37,7 +34,10 @@ from quorate.registry.records.singleton_records import (
     encode_owner,
 )
 from quorate.registry.records.txn_groups import TxnGroups
-from quorate.registry.shards.lease import Lease, revision_of
+from quorate.registry.singletons.custody.keeper import Keeper
+from quorate.registry.singletons.custody.machine import after_release
+from quorate.registry.singletons.custody.tenure import Tenure
+from quorate.registry.singletons.shards.lease import Lease, revision_of
 
 Answer = tuple[OwnerRecord | None, int]
 

@@ -9,12 +9,12 @@ from itertools import islice
 from math import inf
 
 from quorate.consensus import Delete, Put, StoreError
-from quorate.registry.outbox.protocol import STILL_RUNNING
-from quorate.registry.outbox.rows import Address, Row, describe, is_entity
 from quorate.registry.records.keys import TROUBLES
 from quorate.registry.records.troubles import DROP, OUTBOX, REPEATED, Trouble, encode_troubles
-from quorate.registry.shards.hangs import look_for_hangs
-from quorate.registry.shards.site import Site
+from quorate.registry.singletons.shards.hangs import look_for_hangs
+from quorate.registry.singletons.shards.site import Site
+from quorate.registry.state.outbox.protocol import STILL_RUNNING
+from quorate.registry.state.outbox.rows import Address, Row, describe, is_entity
 
 LOOK_S = 2.0
 RENEW_S = 15.0  # between two writes that only bring the counts up to date, for each ten members

@@ -5,7 +5,7 @@ import pytest
 import quorate
 from quorate.consensus import Delete, Put
 from quorate.registry.records.keys import RELEASES
-from quorate.registry.states.records import SETTING
+from quorate.registry.state.stores.records import SETTING
 from tests.modelled import either_state, fields, for_this_case
 
 from .probes import DurableProbe, Probe

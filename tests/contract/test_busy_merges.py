@@ -7,8 +7,8 @@ import pytest
 
 import quorate
 from quorate.jepsen_like import simulate
-from quorate.registry.custody.merge_marks import mark_key
 from quorate.registry.records.keys import ENTITIES, MERGE_MARKS
+from quorate.registry.singletons.custody.merge_marks import mark_key
 from tests.registry.support import next_write
 
 from .stage import FIRST, KINDS, SECOND, on_stage, staged, subject_of

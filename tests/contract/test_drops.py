@@ -133,7 +133,7 @@ async def test_an_intended_end_drops_nothing(stage, end):
 @pytest.mark.parametrize("room", [0, 1])
 @on_stage(Ends)
 async def test_a_state_that_is_set_aside_is_reported(stage, caplog, monkeypatch, room):
-    monkeypatch.setattr("quorate.registry.shards.merges.KEPT_LIMIT", room)
+    monkeypatch.setattr("quorate.registry.singletons.shards.merges.KEPT_LIMIT", room)
     await stage.tell("note", "a")
     stage.world.broken = "merge"
     await stage.ask("plain", "store")

@@ -7,7 +7,7 @@ import pytest
 
 import quorate
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.shards.interruptions import is_interruption
+from quorate.registry.singletons.shards.interruptions import is_interruption
 
 from .stage import on_stage
 from .test_interruptions import ERRORS, Failures

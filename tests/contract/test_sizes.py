@@ -8,11 +8,11 @@ import pytest
 import quorate
 from quorate.consensus import NoQuorum
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.custody.tenure import Tenure
 from quorate.registry.records.keys import PIECES
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
 from quorate.registry.routing.messages import ParkedStateRequest
-from quorate.registry.shards.by_key import StatesByKey
+from quorate.registry.singletons.custody.tenure import Tenure
+from quorate.registry.singletons.shards.by_key import StatesByKey
 
 from .probes import Probe
 from .stage import CLIENT, FIRST, SECOND, on_stage

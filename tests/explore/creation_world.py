@@ -30,7 +30,7 @@ from quorate.registry.records.singleton_records import (
     decode_owner,
     encode_checkpoint,
 )
-from quorate.registry.shards.lease import revision_of
+from quorate.registry.singletons.shards.lease import revision_of
 from quorate.registry.singletons.transactions import Transactions
 from tests.registry.custody.support import plain_histories
 

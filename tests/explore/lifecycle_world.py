@@ -29,13 +29,13 @@ from quorate.registry.description import Description
 from quorate.registry.errors import ClaimLost
 from quorate.registry.objects.runtime import Runtime
 from quorate.registry.records.keys import encode_name
-from quorate.registry.shards.activation import Activation, Handed
-from quorate.registry.shards.fitness import Fitness
-from quorate.registry.shards.lifecycle import OVER, Stage
-from quorate.registry.shards.on_demand import OnDemand
-from quorate.registry.shards.policy import ON_DEMAND, SOLO
-from quorate.registry.shards.shard import SAVED, Keys, Policy, Shard
-from quorate.registry.shards.sleepers import Sleepers
+from quorate.registry.singletons.shards.activation import Activation, Handed
+from quorate.registry.singletons.shards.fitness import Fitness
+from quorate.registry.singletons.shards.lifecycle import OVER, Stage
+from quorate.registry.singletons.shards.on_demand import OnDemand
+from quorate.registry.singletons.shards.policy import ON_DEMAND, SOLO
+from quorate.registry.singletons.shards.shard import SAVED, Keys, Policy, Shard
+from quorate.registry.singletons.shards.sleepers import Sleepers
 
 from .world import State, Step, World
 

@@ -22,7 +22,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
-from quorate.registry.shards.merge_machine import Phase
+from quorate.registry.singletons.shards.merge_machine import Phase
 from tests.registry.custody.merge_model import (
     DOUBLED,
     FETCHED,

@@ -38,8 +38,6 @@ from quorate.consensus.state.commands import Command, ExpireSessions, OpenSessio
 from quorate.consensus.state.machine import Outcome, StoreMachine, error_of
 from quorate.core import Codec, Pid
 from quorate.registry.errors import ClaimLost
-from quorate.registry.partitions.partition_machine import PartitionMachine
-from quorate.registry.partitions.releases import as_idle
 from quorate.registry.records.deaths import NO_DEATHS
 from quorate.registry.records.keys import ASSIGNMENTS, CHECKPOINTS, HISTORIES, OWNERS, encode_name
 from quorate.registry.records.singleton_records import (
@@ -49,9 +47,11 @@ from quorate.registry.records.singleton_records import (
     decode_checkpoint,
     decode_owner,
 )
-from quorate.registry.shards.lease import GuardedRecord, Lease, Write
 from quorate.registry.singletons import ownership_machine as o
 from quorate.registry.singletons.ownership_machine import Ownership, Phase
+from quorate.registry.singletons.partitions.partition_machine import PartitionMachine
+from quorate.registry.singletons.partitions.releases import as_idle
+from quorate.registry.singletons.shards.lease import GuardedRecord, Lease, Write
 from quorate.registry.singletons.transactions import Transactions
 from tests.registry.custody.support import plain_histories
 

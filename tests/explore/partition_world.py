@@ -17,9 +17,9 @@ from dataclasses import dataclass, field
 from types import SimpleNamespace
 
 from quorate.consensus import KeyValue
-from quorate.registry.shards.by_key import state_in
-from quorate.registry.shards.ledger import Ledger, Left, decoded, fence_bytes
-from quorate.registry.shards.reconciliation import Merge, Restart
+from quorate.registry.singletons.shards.by_key import state_in
+from quorate.registry.singletons.shards.ledger import Ledger, Left, decoded, fence_bytes
+from quorate.registry.singletons.shards.reconciliation import Merge, Restart
 
 from .world import State, Step, World
 

@@ -20,7 +20,6 @@ from typing import Any, NamedTuple
 from quorate.consensus import Delete, Put, unchanged
 from quorate.consensus.state.commands import ExpireSessions, pack_txn
 from quorate.core import Pid
-from quorate.registry.partitions.partition_machine import Idle, PartitionMachine
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.keys import (
     ASSIGNMENTS,
@@ -33,9 +32,10 @@ from quorate.registry.records.keys import (
 )
 from quorate.registry.records.members import Member, encode_member, member_key
 from quorate.registry.records.singleton_records import SingletonSpec, assignment, encode_spec
-from quorate.registry.shards.lease import revision_of
+from quorate.registry.singletons.partitions.partition_machine import Idle, PartitionMachine
+from quorate.registry.singletons.shards.lease import revision_of
 from quorate.registry.singletons.transactions import Transactions
-from quorate.registry.states.hints import Hint
+from quorate.registry.state.stores.hints import Hint
 from tests.registry.custody.support import plain_histories
 
 from .ownership_world import CODEC, Store

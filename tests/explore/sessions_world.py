@@ -30,7 +30,7 @@ from quorate.consensus.state.commands import ExpireSessions, OpenSession, Prolon
 from quorate.consensus.state.machine import Outcome, StoreMachine
 from quorate.core import Pid
 from quorate.registry.names.claim import Claim
-from quorate.registry.shards.site import Site
+from quorate.registry.singletons.shards.site import Site
 
 from .clocks import FAST, GRACE_S, MUCH_LATER, SLOW, TIMING, TickClock
 from .world import State, Step, World

@@ -19,7 +19,7 @@ from .custody_world import (
 from .plants import assert_found, edited, mutant
 from .search import explore
 
-MACHINE = "registry/custody/machine.py"
+MACHINE = "registry/singletons/custody/machine.py"
 
 MUTANTS = {
     "a state merged while one that it contains is being merged": (OVERLAPPING, "counts twice"),

@@ -4,15 +4,15 @@ from unittest.mock import patch
 
 import pytest
 
-from quorate.registry.shards import activation
-from quorate.registry.shards.lifecycle import MAY_SAVE, NEXT, Event, Stage
+from quorate.registry.singletons.shards import activation
+from quorate.registry.singletons.shards.lifecycle import MAY_SAVE, NEXT, Event, Stage
 from tests.planted.bugs import BUGS
 
 from .lifecycle_world import ENTITY, SINGLETON, SMALL, Life
 from .plants import assert_found, edited
 from .search import explore
 
-ACTIVATION, SHARD = "registry/shards/activation.py", "registry/shards/shard.py"
+ACTIVATION, SHARD = "registry/singletons/shards/activation.py", "registry/singletons/shards/shard.py"
 
 # A stage, an event, and the wrong stage after it.
 TRANSITIONS = {

@@ -24,7 +24,7 @@ from .merge_world import (
 from .plants import assert_found, edited, mutant
 from .search import explore
 
-MERGE, CUSTODY = "registry/shards/merge_machine.py", "registry/custody/machine.py"
+MERGE, CUSTODY = "registry/singletons/shards/merge_machine.py", "registry/singletons/custody/machine.py"
 
 MUTANTS = {
     "hooks run around the merge of an object that holds something": (HOLDING, "a hook runs"),

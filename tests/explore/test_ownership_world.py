@@ -51,7 +51,7 @@ def test_a_mutant_is_found(name: str, world: Owners, violation: str) -> None:
             id="a commit without its fence",
         ),
         pytest.param(
-            "registry/shards/lease.py",
+            "registry/singletons/shards/lease.py",
             "[unchanged(owner, fence), *guards]",
             "guards",
             Owners(("move to b",), faults=1, saves=1),

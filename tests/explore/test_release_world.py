@@ -6,7 +6,7 @@ from .plants import assert_found, edited
 from .release_world import CALL, REMINDER, RESTORE, SMALL, Releasing
 from .search import explore
 
-MACHINE = "registry/partitions/partition_machine.py"
+MACHINE = "registry/singletons/partitions/partition_machine.py"
 NO_TIME = "neither an owner nor a time"
 
 BUGS = {

@@ -7,11 +7,11 @@ from unittest.mock import patch
 
 import quorate
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.custody.machine import Custody, Outlook
-from quorate.registry.custody.tenure import Tenure
-from quorate.registry.shards import holdings, merge_message
-from quorate.registry.shards.merge_machine import MergeMachine, Phase, Undo
-from quorate.registry.shards.merge_message import _Attempt
+from quorate.registry.singletons.custody.machine import Custody, Outlook
+from quorate.registry.singletons.custody.tenure import Tenure
+from quorate.registry.singletons.shards import holdings, merge_message
+from quorate.registry.singletons.shards.merge_machine import MergeMachine, Phase, Undo
+from quorate.registry.singletons.shards.merge_message import _Attempt
 
 
 def _restarts_before_merges(applies):

@@ -16,7 +16,7 @@ from quorate.jepsen_like.simulation import Simulation, simulate
 from quorate.registry import Claim, Name, Singleton
 from quorate.registry.names.claim import Held
 from quorate.registry.names.strong import StrongNames
-from quorate.registry.shards.site import Site
+from quorate.registry.singletons.shards.site import Site
 
 Planted = AbstractContextManager[Any]
 

@@ -2,9 +2,9 @@
 
 from unittest.mock import patch
 
-from quorate.registry.shards import interruptions
-from quorate.registry.shards.merge_machine import MergeMachine, Phase, Undo
-from quorate.registry.shards.merge_message import _Attempt
+from quorate.registry.singletons.shards import interruptions
+from quorate.registry.singletons.shards.merge_machine import MergeMachine, Phase, Undo
+from quorate.registry.singletons.shards.merge_message import _Attempt
 
 
 def failed_call_crashes():

@@ -8,8 +8,8 @@ from unittest.mock import patch
 
 from quorate.core import CallError, reentrant
 from quorate.registry import Durable, transaction
-from quorate.registry.outbox.receiver import MarkedDelivery, Receiver
-from quorate.registry.outbox.sender import Sender
+from quorate.registry.state.outbox.receiver import MarkedDelivery, Receiver
+from quorate.registry.state.outbox.sender import Sender
 
 
 def sent_before_the_commit():

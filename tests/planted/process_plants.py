@@ -20,29 +20,29 @@ from quorate.core.distribution.pending_calls import PendingCalls
 from quorate.core.distribution.remote import RemoteProcesses
 from quorate.core.processes.calls import PendingCall
 from quorate.registry import Claim
-from quorate.registry.custody.machine import Custody
-from quorate.registry.due.own_writes import OwnWrites
-from quorate.registry.due.reminder import Reminder
-from quorate.registry.durable.runtime import DurableRuntime
 from quorate.registry.groups.copies import Copies
 from quorate.registry.groups.group_machine import Page
 from quorate.registry.names.merge_runs import MergeRuns
 from quorate.registry.names.registration import RegistrationRequest
 from quorate.registry.names.strong import StrongNames
+from quorate.registry.objects.durable.runtime import DurableRuntime
 from quorate.registry.objects.runtime import Runtime
 from quorate.registry.records.parking import ParkedState, Parking
 from quorate.registry.records.singleton_records import History, Missing
 from quorate.registry.routing.messages import ParkedStateOffer
-from quorate.registry.shards.activation import Activation, Handed
-from quorate.registry.shards.by_key import StatesByKey
-from quorate.registry.shards.fences import Fences
-from quorate.registry.shards.ledger import Left, fence_in
-from quorate.registry.shards.lifecycle import DELETED
-from quorate.registry.shards.policy import ON_DEMAND
-from quorate.registry.shards.shard import Shard
-from quorate.registry.shards.site import Site
-from quorate.registry.states.owned import Pending
-from quorate.registry.transactions.journal import Journal
+from quorate.registry.singletons.custody.machine import Custody
+from quorate.registry.singletons.shards.activation import Activation, Handed
+from quorate.registry.singletons.shards.by_key import StatesByKey
+from quorate.registry.singletons.shards.fences import Fences
+from quorate.registry.singletons.shards.ledger import Left, fence_in
+from quorate.registry.singletons.shards.lifecycle import DELETED
+from quorate.registry.singletons.shards.policy import ON_DEMAND
+from quorate.registry.singletons.shards.shard import Shard
+from quorate.registry.singletons.shards.site import Site
+from quorate.registry.state.due.own_writes import OwnWrites
+from quorate.registry.state.due.reminder import Reminder
+from quorate.registry.state.stores.owned import Pending
+from quorate.registry.state.transactions.journal import Journal
 
 Planted = AbstractContextManager[Any]
 LATER_S = 0.2

@@ -3,9 +3,9 @@
 from unittest.mock import patch
 
 from quorate.registry import Durable
-from quorate.registry.due.times import Times
-from quorate.registry.partitions import partition_machine
-from quorate.registry.states.hints import DUE, IMMEDIATELY, Front, Hint
+from quorate.registry.singletons.partitions import partition_machine
+from quorate.registry.state.due.times import Times
+from quorate.registry.state.stores.hints import DUE, IMMEDIATELY, Front, Hint
 
 
 def reminder_without_a_hint():

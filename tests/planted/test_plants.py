@@ -40,11 +40,11 @@ from quorate.core.processes.calls import PendingCall
 from quorate.jepsen_like.simulation import Simulation, simulate
 from quorate.jepsen_like.simulation.disk import SimDisk
 from quorate.registry import Claim, Name
-from quorate.registry.durable.runtime import DurableRuntime
 from quorate.registry.names.strong import StrongNames
+from quorate.registry.objects.durable.runtime import DurableRuntime
 from quorate.registry.records.keys import OWNERS
 from quorate.registry.records.parking import ParkedState, Parking
-from quorate.registry.shards.site import Site
+from quorate.registry.singletons.shards.site import Site
 from tests.consensus.engines.raft.virtual import run_virtual
 from tests.consensus.engines.raft.world import World as StoreWorld
 from tests.consensus.engines.raft.world import put

@@ -13,7 +13,7 @@ from quorate.consensus import Delete
 from quorate.core import NameInUse
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.members import decode_member, member_key
-from quorate.registry.states.records import SETTING
+from quorate.registry.state.stores.records import SETTING
 from tests.core.links.support import free_port, until
 from tests.quorate.test_node_database import COOKIE, PATIENT
 from tests.registry.states.support import Database

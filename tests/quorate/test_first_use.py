@@ -99,7 +99,12 @@ def test_threads_use_their_first_names_concurrently():
 @pytest.mark.long
 def test_a_node_on_sqlite_with_one_loop_loads_no_unused_feature(tmp_path):
     loaded = fresh(Path(loop_app.__file__).read_text(), bytes(tmp_path / "quorate.db"))
-    assert not loaded & {"cronsim", "pydantic", "quorate.consensus.raft.raft", "quorate.registry.models"}
+    assert not loaded & {
+        "cronsim",
+        "pydantic",
+        "quorate.consensus.raft.raft",
+        "quorate.registry.state.models",
+    }
 
 
 BUSY = """

@@ -19,10 +19,10 @@ from quorate.consensus.engines.sql.copying import reading, write_keys
 from quorate.consensus.engines.sql.store import new_identity
 from quorate.core.runtime.real import RealClock, RealEntropy
 from quorate.registry.records.keys import PARTS, STORED, sized
-from quorate.registry.states import buckets
-from quorate.registry.states.layout import Layout, Location, Phase
-from quorate.registry.states.records import Place
-from quorate.registry.states.tables import TABLES
+from quorate.registry.state.stores import buckets
+from quorate.registry.state.stores.layout import Layout, Location, Phase
+from quorate.registry.state.stores.records import Place
+from quorate.registry.state.stores.tables import TABLES
 from tests import servers
 from tests.consensus.engines.etcd.members import Members
 from tests.support import run

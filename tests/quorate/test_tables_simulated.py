@@ -9,9 +9,9 @@ from quorate.consensus import Delete
 from quorate.jepsen_like import Simulation, simulate
 from quorate.jepsen_like.simulation.database import WHERE, DatabaseServer
 from quorate.jepsen_like.simulation.state_tables import SimStates
-from quorate.registry.states.port import Fence
-from quorate.registry.states.records import SETTING
-from quorate.registry.states.tenancy import ID_BYTES, LASTING, TENANT
+from quorate.registry.state.stores.port import Fence
+from quorate.registry.state.stores.records import SETTING
+from quorate.registry.state.stores.tenancy import ID_BYTES, LASTING, TENANT
 
 from .test_admission import Account, post, start
 

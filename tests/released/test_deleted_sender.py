@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from quorate.registry.outbox.rows import Row, after_deletion, decode_row, encode, row_part
+from quorate.registry.state.outbox.rows import Row, after_deletion, decode_row, encode, row_part
 
 from .code import environment, source_of
 

@@ -7,10 +7,10 @@ from contextlib import closing
 
 import pytest
 
-from quorate.registry.durable.kept_replies import expire_stored
-from quorate.registry.outbox.protocol import BEGUN, BY_CALL
-from quorate.registry.outbox.rows import Mark, decode_mark, encode
-from quorate.registry.states.hints import EXPIRING
+from quorate.registry.objects.durable.kept_replies import expire_stored
+from quorate.registry.state.outbox.protocol import BEGUN, BY_CALL
+from quorate.registry.state.outbox.rows import Mark, decode_mark, encode
+from quorate.registry.state.stores.hints import EXPIRING
 from tests.registry.states.support import Database
 from tests.registry.states.test_durable import simulate
 from tests.registry.states.test_way_back import double, order

@@ -12,8 +12,8 @@ from quorate.cli.failures import DONE
 from quorate.consensus import Delete
 from quorate.jepsen_like import simulate
 from quorate.registry.names.replacements import PRECEDENCE_S
-from quorate.registry.outbox.control import unsent
 from quorate.registry.records.keys import NAMES
+from quorate.registry.state.outbox.control import unsent
 from tests.support import run
 
 from . import hotel

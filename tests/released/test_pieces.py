@@ -7,7 +7,7 @@ from quorate.core import Codec, unpack
 from quorate.registry.records.parking import decode_deposit
 from quorate.registry.records.pieces import DEPOSITED, Pieces, is_complete, joined, shard_of
 from quorate.registry.records.singleton_records import History, Missing, decode_history
-from quorate.registry.shards.ledger import Ledger
+from quorate.registry.singletons.shards.ledger import Ledger
 from tests.explore.partition_world import Records
 
 VERSION_1 = Path(__file__).parent / "pieces-1.msgpack.xz"

@@ -12,8 +12,8 @@ from quorate.consensus.engines.sql.port import DatabaseProblem
 from quorate.jepsen_like.simulation import Simulation, simulate
 from quorate.jepsen_like.simulation.database import SimLog
 from quorate.jepsen_like.simulation.hosts import SimNode
-from quorate.registry.custody.inquiry import LINK_S
 from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
+from quorate.registry.singletons.custody.inquiry import LINK_S
 from tests.registry.conftest import no_bugs_in_the_log
 
 __all__ = ["no_bugs_in_the_log"]

@@ -19,8 +19,8 @@ OWN_ANNOTATIONS = {
 CATCH_NAME_ERRORS = {
     "core/values/changed_fields.py",
     "core/values/message_types.py",
-    "registry/models/declared.py",
-    "registry/models/mentions.py",
+    "registry/state/models/declared.py",
+    "registry/state/models/mentions.py",
 }
 
 

@@ -12,5 +12,5 @@ def name_of(node: ast.AST) -> str | None:
 
 
 def test_the_folder_of_partitions_does_not_reach_the_site():
-    for path in (ROOT / "registry/partitions").glob("*.py"):
+    for path in (ROOT / "registry/singletons/partitions").glob("*.py"):
         assert {*NAMES, "Site"}.isdisjoint(map(name_of, ast.walk(ast.parse(path.read_text())))), path

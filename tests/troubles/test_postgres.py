@@ -442,7 +442,7 @@ def test_states_that_are_given_as_an_object_count_towards_the_four_connections(p
 
 @pytest.mark.parametrize("user", ["log", "states", "both", "two logins"])
 def test_silent_connections_are_replaced_and_their_processes_ended(place, user, monkeypatch):
-    monkeypatch.setattr("quorate.registry.states.shared.SHARED_S", 1.0)
+    monkeypatch.setattr("quorate.registry.state.stores.shared.SHARED_S", 1.0)
 
     async def main():
         relay = Relay(place)

@@ -25,7 +25,7 @@ from quorate.jepsen_like.workloads.episodes import (
 )
 from quorate.jepsen_like.workloads.operated import DRAFTS, SLOW, check_chores, check_drafts
 from quorate.jepsen_like.workloads.stores import Database
-from quorate.registry.states.port import Changes, Fence
+from quorate.registry.state.stores.port import Changes, Fence
 
 
 def require_valid(record: RunRecord) -> None:

@@ -6,7 +6,7 @@ import quorate
 from quorate.consensus import KeyValue
 from quorate.core import pack
 from quorate.dashboard.names import Names
-from quorate.registry.shards.ledger import decoded, waits_since
+from quorate.registry.singletons.shards.ledger import decoded, waits_since
 
 from .support import VIEWER, Operator, operating
 

@@ -10,10 +10,10 @@ from typing_extensions import TypedDict
 import quorate
 from quorate.core.values.message_types import NoMessages
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.entities.mask import Mask
-from quorate.registry.models.declared import Types
-from quorate.registry.models.mentions import secret_names
-from quorate.registry.stories.wording import of_state
+from quorate.registry.singletons.entities.mask import Mask
+from quorate.registry.singletons.stories.wording import of_state
+from quorate.registry.state.models.declared import Types
+from quorate.registry.state.models.mentions import secret_names
 from tests.registry.models.support import Stored
 
 from .support import VIEWER, Operator, operating

@@ -252,7 +252,7 @@ def test_a_reminder_that_hangs_is_listed_until_it_returns(monkeypatch):
         assert (one["title"], one["brief"]) == ("Cart.hang hangs", "it has not returned within 10 s")
         assert await listed(operator, 10) == {}
 
-    monkeypatch.setattr("quorate.registry.shards.hangs.HANGS_S", 10.0)
+    monkeypatch.setattr("quorate.registry.singletons.shards.hangs.HANGS_S", 10.0)
     operated(test)()
 
 

@@ -9,11 +9,11 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
 
-from quorate.registry.custody import machine
-from quorate.registry.custody.machine import Found, held_by
 from quorate.registry.records.singleton_records import History, Missing
 from quorate.registry.routing.messages import ParkedStateOffer
-from quorate.registry.shards.merge_machine import MergeMachine, Past, Phase
+from quorate.registry.singletons.custody import machine
+from quorate.registry.singletons.custody.machine import Found, held_by
+from quorate.registry.singletons.shards.merge_machine import MergeMachine, Past, Phase
 from tests.registry.custody.model import NODES, OVERLAP, SMALL, Node, Owner, Part, World, changes
 
 # For `World.note`:

@@ -13,14 +13,14 @@ from functools import partial
 from typing import Any
 
 from quorate.core import Pid
-from quorate.registry.custody import machine
-from quorate.registry.custody.keeper import REFUSALS_LIMIT, offer_of
-from quorate.registry.custody.machine import Custody, Fate, Found, Refuse
 from quorate.registry.records.members import Member
 from quorate.registry.records.parking import ParkedState
 from quorate.registry.records.singleton_records import History, Missing
 from quorate.registry.routing.messages import ParkedStateOffer, StateTransfer
-from quorate.registry.shards.reconciliation import Merge, Restart
+from quorate.registry.singletons.custody import machine
+from quorate.registry.singletons.custody.keeper import REFUSALS_LIMIT, offer_of
+from quorate.registry.singletons.custody.machine import Custody, Fate, Found, Refuse
+from quorate.registry.singletons.shards.reconciliation import Merge, Restart
 
 NODES = "abc"
 HOST = Pid("a@h:1", 1, 1)

@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from quorate.registry.custody.histories import Histories
+from quorate.registry.singletons.custody.histories import Histories
 
 
 def plain_histories(site):

@@ -5,9 +5,9 @@ from types import SimpleNamespace
 from quorate import Singleton
 from quorate.consensus import TxnResult
 from quorate.registry.description import Description
-from quorate.registry.shards.by_key import PERHAPS_SAVED, StatesByKey
-from quorate.registry.shards.lease import Write
-from quorate.registry.shards.ledger import Left, decoded, fence_bytes
+from quorate.registry.singletons.shards.by_key import PERHAPS_SAVED, StatesByKey
+from quorate.registry.singletons.shards.lease import Write
+from quorate.registry.singletons.shards.ledger import Left, decoded, fence_bytes
 from tests.explore.partition_world import Records
 from tests.support import run
 

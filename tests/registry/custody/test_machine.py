@@ -9,10 +9,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from quorate.registry.custody.machine import Custody
 from quorate.registry.records.singleton_records import History, Missing
 from quorate.registry.routing.messages import ParkedStateOffer
-from quorate.registry.shards.reconciliation import NOT_KNOWN, Merge
+from quorate.registry.singletons.custody.machine import Custody
+from quorate.registry.singletons.shards.reconciliation import NOT_KNOWN, Merge
 from tests.registry.custody.model import HOST, NODES, NONE, World
 
 LEFT_ON_A = "acquire a, use, cut_off"

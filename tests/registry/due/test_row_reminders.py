@@ -8,13 +8,13 @@ import pytest
 from quorate import Durable, Ref, TooLarge
 from quorate.consensus import Delete
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.due import moves
-from quorate.registry.due.rows import PREFIX
-from quorate.registry.due.shared_reminders import Reminders
 from quorate.registry.records.keys import PARTS, encode_name
-from quorate.registry.states import reminder_place
-from quorate.registry.states.hints import DUE
-from quorate.registry.states.records import SETTING
+from quorate.registry.state.due import moves
+from quorate.registry.state.due.rows import PREFIX
+from quorate.registry.state.due.shared_reminders import Reminders
+from quorate.registry.state.stores import reminder_place
+from quorate.registry.state.stores.hints import DUE
+from quorate.registry.state.stores.records import SETTING
 from tests.registry.states import test_reminder_failures as failures
 from tests.registry.states import test_reminders as basics
 from tests.registry.states.support import Database, both, cluster
@@ -117,7 +117,7 @@ def test_rows_keep_the_rules_of_the_coordination_store(test, entity, monkeypatch
         lists = {name: [] for name in ("rang", "starts", "failures", "begun")}
         monkeypatch.setattr(module, kind.__name__, type("Stored", (kind, Durable), lists, name="stored"))
         monkeypatch.setattr(module, "cluster", partial(cluster, states=database))
-    monkeypatch.setattr("quorate.registry.due.reminder.REPEAT_AFTER_S", (0.0, 0.2, 0.4, 0.8))
+    monkeypatch.setattr("quorate.registry.state.due.reminder.REPEAT_AFTER_S", (0.0, 0.2, 0.4, 0.8))
     test(*(entity, caplog)[: test.__code__.co_argcount])
     assert any(part.startswith(PREFIX) for changes in database.written for part in changes)
 

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 import quorate
 from quorate.jepsen_like import Simulation
 from quorate.registry import StaleFence
-from quorate.registry.outbox import control
+from quorate.registry.state.outbox import control
 
 from .cases import (
     CALL,

@@ -19,8 +19,8 @@ from quorate.cli.json_text import json_text
 from quorate.core import Codec
 from quorate.core.values.codec import ELEMENTS_LIMIT
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.entities import lines
-from quorate.registry.entities.mask import STARS
+from quorate.registry.singletons.entities import lines
+from quorate.registry.singletons.entities.mask import STARS
 
 
 class Size(Enum):

@@ -10,10 +10,10 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from quorate.core import Codec
-from quorate.registry.entities.catalog import Look
-from quorate.registry.entities.contents import plain_state
-from quorate.registry.entities.literals import key_in, text_of_key
 from quorate.registry.records.keys import encode_name
+from quorate.registry.singletons.entities.catalog import Look
+from quorate.registry.singletons.entities.contents import plain_state
+from quorate.registry.singletons.entities.literals import key_in, text_of_key
 from tests.support import run
 
 LEAVES = st.text() | st.text("'\"(b)[1.-, \\") | st.integers() | st.floats(allow_nan=False) | st.binary()

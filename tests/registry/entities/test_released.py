@@ -9,11 +9,11 @@ import pytest
 import quorate
 from quorate.consensus import Delete
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.partitions.partition_machine import KEEP_HISTORY
 from quorate.registry.records.keys import RELEASES
 from quorate.registry.routing.delivery_machine import Delivery
-from quorate.registry.shards.site import Site
 from quorate.registry.singletons import host
+from quorate.registry.singletons.partitions.partition_machine import KEEP_HISTORY
+from quorate.registry.singletons.shards.site import Site
 from tests.registry.states.support import Database
 
 RELEASED_S = 4  # an entity stops within two seconds, and its partition rests for one

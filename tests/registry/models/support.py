@@ -5,9 +5,9 @@ from copy import deepcopy
 from dataclasses import field, make_dataclass
 
 from quorate.core import Codec, Exports
-from quorate.registry.models.schema import Schema
-from quorate.registry.models.state import ModelState
-from quorate.registry.transactions.parts import Parts
+from quorate.registry.state.models.schema import Schema
+from quorate.registry.state.models.state import ModelState
+from quorate.registry.state.transactions.parts import Parts
 
 
 def holding(hint, default=None):

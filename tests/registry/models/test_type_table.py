@@ -21,8 +21,8 @@ from quorate.core import Code, Codec, DecodeError, EncodeError, Exports, RemoteE
 from quorate.core.values.canonical import fingerprint
 from quorate.core.values.message_types import CONVERSIONS
 from quorate.jepsen_like import simulate
-from quorate.registry.entities.mask import Mask
-from quorate.registry.models.layout import Layout
+from quorate.registry.singletons.entities.mask import Mask
+from quorate.registry.state.models.layout import Layout
 
 from .support import Stored, codec_for, holding, sent
 from .test_messages import call, cluster, start

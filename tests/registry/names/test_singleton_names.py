@@ -28,7 +28,7 @@ from quorate import (
 from quorate.consensus import Delete
 from quorate.jepsen_like import Simulation
 from quorate.registry.records.keys import WANTS
-from quorate.registry.shards.by_key import StatesByKey
+from quorate.registry.singletons.shards.by_key import StatesByKey
 from tests.consensus.engines.etcd.members import Members
 from tests.registry.groups.support import Box, simulated
 

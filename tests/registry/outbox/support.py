@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 import quorate
 from quorate.jepsen_like import simulate
-from quorate.registry.outbox import control
+from quorate.registry.state.outbox import control
 from tests.contract.stage import CLIENT, staged, subject_of
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from quorate import Durable
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.outbox.sender import PLACES
+from quorate.registry.state.outbox.sender import PLACES
 
 
 @pytest.mark.long

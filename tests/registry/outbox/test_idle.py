@@ -6,9 +6,9 @@ from itertools import count, islice
 import pytest
 
 from quorate.operations.outbox import failing_here
-from quorate.registry.outbox import receiver
-from quorate.registry.outbox.rows import MARKS
 from quorate.registry.records.keys import encode_name
+from quorate.registry.state.outbox import receiver
+from quorate.registry.state.outbox.rows import MARKS
 from tests.contract.stage import CLIENT, FIRST
 
 from .support import Methods, Plain, with_pair

@@ -4,7 +4,7 @@ import pytest
 
 import quorate
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.outbox import control
+from quorate.registry.state.outbox import control
 
 
 class Log(quorate.Durable):

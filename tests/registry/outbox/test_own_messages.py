@@ -8,7 +8,7 @@ import pytest
 
 import quorate
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.outbox import attempts, control, delivery
+from quorate.registry.state.outbox import attempts, control, delivery
 
 
 @dataclass

@@ -9,9 +9,9 @@ import pytest
 
 import quorate
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.outbox import control, receiver
-from quorate.registry.states.checked import LOWEST, Adapted
-from quorate.registry.states.port import stale
+from quorate.registry.state.outbox import control, receiver
+from quorate.registry.state.stores.checked import LOWEST, Adapted
+from quorate.registry.state.stores.port import stale
 from tests.registry.states.support import Database
 
 pytestmark = pytest.mark.long

@@ -9,12 +9,12 @@ import pytest
 import quorate
 from quorate.jepsen_like import Simulation, simulate
 from quorate.monitoring.troubles import list_troubles
-from quorate.registry.partitions.partition_machine import PartitionMachine
 from quorate.registry.placement.deploy_end import AFTER_DRAIN_S, ALONE_S, DeployEnds
 from quorate.registry.placement.placement import LONGEST_WAIT, SETTLE_S
 from quorate.registry.placement.versions import Versions
 from quorate.registry.records.capabilities import UNSTATED
 from quorate.registry.records.members import EndedDeploy, Labels
+from quorate.registry.singletons.partitions.partition_machine import PartitionMachine
 from tests.registry.placement.placement_model import World
 from tests.registry.placement.test_placement import member, running, wanted
 

@@ -3,7 +3,7 @@ from pathlib import Path
 from quorate.consensus import KeyValue
 from quorate.core import Codec
 from quorate.registry.records.members import Starts, decode_member
-from quorate.registry.shards.fitness import Fitness, fingerprint
+from quorate.registry.singletons.shards.fitness import Fitness, fingerprint
 
 STORED = Path(__file__).parents[2] / "released" / "member-unfit.msgpack"
 

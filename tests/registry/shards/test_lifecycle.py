@@ -1,6 +1,14 @@
 """The life of an activation, for all stages and all orders of events."""
 
-from quorate.registry.shards.lifecycle import DELETED, MAY_HANDLE, MAY_SAVE, NEXT, OVER, Event, Stage
+from quorate.registry.singletons.shards.lifecycle import (
+    DELETED,
+    MAY_HANDLE,
+    MAY_SAVE,
+    NEXT,
+    OVER,
+    Event,
+    Stage,
+)
 
 
 def reachable(*stages):

@@ -1,6 +1,6 @@
 """What `tests/explore/merge_world.py` does not ask of the machine: whether `reconcile` was called, and an object that retires."""
 
-from quorate.registry.shards.merge_machine import MergeMachine, Past, Phase
+from quorate.registry.singletons.shards.merge_machine import MergeMachine, Past, Phase
 
 
 def test_a_merge_has_begun_only_once_reconcile_is_next() -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from quorate import Durable, Name, Singleton
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.states.losses import AUDITED
+from quorate.registry.state.stores.losses import AUDITED
 from tests.registry.states.support import Database
 from tests.support import run
 

@@ -194,8 +194,8 @@ def test_a_class_leaves_a_node_on_which_it_has_worked(has_state):
 @pytest.fixture
 def short_verdicts(monkeypatch):
     """The first lasts 10 s, and "not ready" 5 s more."""
-    monkeypatch.setattr("quorate.registry.shards.fitness.FIRST_S", 10.0)
-    monkeypatch.setattr("quorate.registry.shards.fitness.CONFIRM_S", 5.0)
+    monkeypatch.setattr("quorate.registry.singletons.shards.fitness.FIRST_S", 10.0)
+    monkeypatch.setattr("quorate.registry.singletons.shards.fitness.CONFIRM_S", 5.0)
     monkeypatch.setattr("quorate.registry.placement.exclusions.FIRST_S", 10.0)
 
 
@@ -243,7 +243,9 @@ def test_a_broken_canary_is_not_ready_until(kind, end):
 @pytest.mark.long
 @pytest.mark.usefixtures("short_verdicts")
 def test_a_canary_stays_not_ready_while_each_try_fails_after_the_start(monkeypatch):
-    monkeypatch.setattr("quorate.registry.shards.fitness.CONFIRM_S", 15.0)  # a good start takes 10 s
+    monkeypatch.setattr(
+        "quorate.registry.singletons.shards.fitness.CONFIRM_S", 15.0
+    )  # a good start takes 10 s
 
     class Feed(quorate.Singleton, name="feed"):
         async def run(self):

@@ -10,8 +10,8 @@ import pytest
 
 from quorate import Fence, Name, Node, Ref
 from quorate.jepsen_like import Simulation
-from quorate.registry.states.port import Changes, stale
-from quorate.registry.states.voters import VoterStates
+from quorate.registry.state.stores.port import Changes, stale
+from quorate.registry.state.stores.voters import VoterStates
 
 both = pytest.mark.parametrize("entity", [False, True], ids=["singleton", "entity"])
 

@@ -14,9 +14,9 @@ from quorate import ConfigError, Fence
 from quorate.consensus.engines.sql.address import database_at
 from quorate.consensus.engines.sql.sqlite_connection import SqliteConnection
 from quorate.registry import state_store
-from quorate.registry.states.redis import RedisStates
-from quorate.registry.states.redis_url import client_url
-from quorate.registry.states.sqlite import SqliteStates
+from quorate.registry.state.stores.redis import RedisStates
+from quorate.registry.state.stores.redis_url import client_url
+from quorate.registry.state.stores.sqlite import SqliteStates
 from tests import servers
 from tests.core.links.support import free_port
 from tests.support import run

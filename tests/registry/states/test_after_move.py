@@ -5,7 +5,7 @@ import pytest
 from quorate import ConfigError, DoesNotStart, Node, StateUnavailable
 from quorate.consensus import Delete, Put
 from quorate.registry.records.keys import PARTS, STORED
-from quorate.registry.states.records import LAYOUT, SETTING
+from quorate.registry.state.stores.records import LAYOUT, SETTING
 from tests.quorate.test_tables_simulated import clone
 
 from . import test_move

@@ -11,8 +11,8 @@ import pytest
 from quorate import CalleeExited, Durable, Name, RemoteError, StateWrite, raises, reentrant
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.keys import PARTITIONS, PARTS, encode_name, partition_of
-from quorate.registry.states.checked import Adapted, checked, save_all_of
-from quorate.registry.states.postgres import PostgresStates
+from quorate.registry.state.stores.checked import Adapted, checked, save_all_of
+from quorate.registry.state.stores.postgres import PostgresStates
 
 from .support import Database, cluster, kill_owner
 

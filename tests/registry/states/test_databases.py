@@ -19,7 +19,7 @@ from redis.exceptions import ReadOnlyError
 from quorate import CallError, DoesNotStart, Fence, Node, StaleFence
 from quorate.cli import main as command
 from quorate.registry import state_store
-from quorate.registry.states.port import StateWrite
+from quorate.registry.state.stores.port import StateWrite
 from tests import servers
 from tests.consensus.engines.etcd.members import Members
 from tests.core.links.support import free_port

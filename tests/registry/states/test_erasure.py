@@ -9,7 +9,7 @@ import pytest
 
 import quorate
 from quorate.registry.routing.once import DIGEST_BYTES, FORGOTTEN, ONCE, Variant
-from quorate.registry.states.hints import EXPIRY, FRONT
+from quorate.registry.state.stores.hints import EXPIRY, FRONT
 from tests.support import run
 
 from .support import Database, cluster, find

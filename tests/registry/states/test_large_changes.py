@@ -8,8 +8,8 @@ import pytest
 from quorate.hashing import hash64
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.errors import StaleFence
-from quorate.registry.states import buckets
-from quorate.registry.states.port import Fence
+from quorate.registry.state.stores import buckets
+from quorate.registry.state.stores.port import Fence
 
 pytestmark = pytest.mark.long
 

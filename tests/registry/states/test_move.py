@@ -21,8 +21,8 @@ from quorate.registry.records.keys import (
     encode_name,
     entities_partition,
 )
-from quorate.registry.states.checked import LOWEST
-from quorate.registry.states.journal import FLOOR
+from quorate.registry.state.stores.checked import LOWEST
+from quorate.registry.state.stores.journal import FLOOR
 
 from .support import Database
 

@@ -9,8 +9,8 @@ import pytest
 
 from quorate import Timing
 from quorate.cli import main
-from quorate.registry.states.records import SETTING
-from quorate.registry.states.tables import names_tables
+from quorate.registry.state.stores.records import SETTING
+from quorate.registry.state.stores.tables import names_tables
 from tests import servers
 from tests.core.links.support import free_port
 from tests.support import run

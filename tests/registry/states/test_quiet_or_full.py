@@ -13,8 +13,8 @@ from redis.asyncio import Redis
 from quorate import Node
 from quorate.consensus.engines.sql.postgres_url import read_url
 from quorate.core.runtime.tcp_keepalive import TcpKeepalive
-from quorate.registry.states import availability
-from quorate.registry.states.address import state_store
+from quorate.registry.state.stores import availability
+from quorate.registry.state.stores.address import state_store
 from tests import servers
 from tests.core.links.support import free_port
 from tests.support import run

@@ -6,7 +6,7 @@ import pytest
 
 import quorate
 from quorate.registry.errors import StateUnavailable
-from quorate.registry.states.sqlite import SqliteStates
+from quorate.registry.state.stores.sqlite import SqliteStates
 from tests.quorate.node_in_thread import free_port
 from tests.support import run
 

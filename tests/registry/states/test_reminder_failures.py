@@ -10,7 +10,7 @@ import pytest
 from quorate import Singleton
 from quorate.core import pack, unpack
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.due.reminder import ATTEMPTS, PAUSE_S, Reminder, ReminderStatus
+from quorate.registry.state.due.reminder import ATTEMPTS, PAUSE_S, Reminder, ReminderStatus
 
 from .support import both, cluster, find, move, owner
 
@@ -65,7 +65,7 @@ def _forget(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture
 def _hurry(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("quorate.registry.due.reminder.REPEAT_AFTER_S", (0.0, 0.2, 0.4, 0.8))
+    monkeypatch.setattr("quorate.registry.state.due.reminder.REPEAT_AFTER_S", (0.0, 0.2, 0.4, 0.8))
 
 
 @pytest.mark.long

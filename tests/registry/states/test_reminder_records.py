@@ -12,7 +12,7 @@ from quorate.core import TooLarge
 from quorate.hashing import hash64
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.records.keys import PARTITIONS, encode_name
-from quorate.registry.states.owned import Owned
+from quorate.registry.state.stores.owned import Owned
 
 
 @pytest.mark.parametrize("trouble", ["raise", "kill"])

@@ -10,7 +10,7 @@ from quorate import Durable, Fence, StateWrite, TooLarge
 from quorate.consensus import Put
 from quorate.jepsen_like import simulate
 from quorate.registry.records.keys import PARTS
-from quorate.registry.states import buckets
+from quorate.registry.state.stores import buckets
 from tests.support import run
 
 from .support import cluster, find, kill_owner

@@ -7,7 +7,7 @@ import pytest
 
 from quorate import CallError, DoesNotStart
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.states.tenancy import TENANT
+from quorate.registry.state.stores.tenancy import TENANT
 
 from .ledger import Ledger
 from .support import Database, both, cluster, find

@@ -16,10 +16,10 @@ from quorate.cli.backup import _restore
 from quorate.cli.failures import CommandFailed
 from quorate.consensus import KeyValue, Overloaded
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.states import journal, replica, tail, voters
-from quorate.registry.states.journal import FLOOR, RECORDS, Progress
-from quorate.registry.states.port import Changes
-from quorate.registry.states.voters import VoterStates
+from quorate.registry.state.stores import journal, replica, tail, voters
+from quorate.registry.state.stores.journal import FLOOR, RECORDS, Progress
+from quorate.registry.state.stores.port import Changes
+from quorate.registry.state.stores.voters import VoterStates
 from tests.core.links.support import free_port
 from tests.support import run
 

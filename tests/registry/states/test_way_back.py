@@ -9,8 +9,8 @@ from itertools import count
 import pytest
 
 import quorate
-from quorate.registry.states.buckets import by_bucket
-from quorate.registry.transactions.parts import FORMER
+from quorate.registry.state.stores.buckets import by_bucket
+from quorate.registry.state.transactions.parts import FORMER
 
 from .support import Database, cluster, find
 from .test_durable import deploy, simulate

@@ -6,7 +6,7 @@ import pytest
 
 import quorate
 from quorate.jepsen_like import simulate
-from quorate.registry.states.hints import EXPIRING
+from quorate.registry.state.stores.hints import EXPIRING
 from tests.quorate.integrations.test_otel import Spans
 from tests.registry.states.support import Database, cluster, find, owner
 

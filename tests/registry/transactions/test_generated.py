@@ -16,7 +16,7 @@ from unittest.mock import patch
 import pytest
 
 import quorate
-from quorate.registry.models import state as model_state
+from quorate.registry.state.models import state as model_state
 
 from .support import Bench, Refusal, Scripted, on_bench
 

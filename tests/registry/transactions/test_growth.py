@@ -6,9 +6,9 @@ from unittest.mock import patch
 import pytest
 
 import quorate
-from quorate.registry.models import stored_table
-from quorate.registry.models.snapshot import Snapshot
-from quorate.registry.transactions.parts import Parts
+from quorate.registry.state.models import stored_table
+from quorate.registry.state.models.snapshot import Snapshot
+from quorate.registry.state.transactions.parts import Parts
 
 from .support import Refusal, Typed, on_bench
 

@@ -7,10 +7,10 @@ from unittest.mock import patch
 import pytest
 
 import quorate
-from quorate.registry.models import state
-from quorate.registry.models.rows import Rows
-from quorate.registry.models.snapshot import Snapshot
-from quorate.registry.transactions import journal, parts
+from quorate.registry.state.models import state
+from quorate.registry.state.models.rows import Rows
+from quorate.registry.state.models.snapshot import Snapshot
+from quorate.registry.state.transactions import journal, parts
 
 from .support import Purse, Refusal, Typed, on_bench
 from .test_convoy import add, outcomes, queued, refuse_next_write

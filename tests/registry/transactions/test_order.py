@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from quorate.registry.records import key_order
 from quorate.registry.records.keys import decode_name, encode_name
-from quorate.registry.transactions import parts
+from quorate.registry.state.transactions import parts
 
 KEYS = {
     "counted": list(range(500)),

@@ -6,9 +6,9 @@ import pytest
 
 import quorate
 from quorate.consensus import Delete, Put
-from quorate.registry.durable.conversion import CHECKPOINTERS
+from quorate.registry.objects.durable.conversion import CHECKPOINTERS
 from quorate.registry.records.keys import RELEASES
-from quorate.registry.states.records import SETTING
+from quorate.registry.state.stores.records import SETTING
 
 from .support import Typed, Untyped, on_bench
 from .test_convoy import add

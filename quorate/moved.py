@@ -1,0 +1,37 @@
+"""The folders that had another place in an earlier release.
+
+`aliases.py` keeps their old paths importable. The classes in them keep their old names on the wire and on disk.
+"""
+
+FOLDERS = {
+    "quorate.registry.custody": "quorate.registry.singletons.custody",
+    "quorate.registry.entities": "quorate.registry.singletons.entities",
+    "quorate.registry.partitions": "quorate.registry.singletons.partitions",
+    "quorate.registry.shards": "quorate.registry.singletons.shards",
+    "quorate.registry.stories": "quorate.registry.singletons.stories",
+    "quorate.registry.durable": "quorate.registry.objects.durable",
+    "quorate.registry.due": "quorate.registry.state.due",
+    "quorate.registry.models": "quorate.registry.state.models",
+    "quorate.registry.outbox": "quorate.registry.state.outbox",
+    "quorate.registry.states": "quorate.registry.state.stores",
+    "quorate.registry.transactions": "quorate.registry.state.transactions",
+    "quorate.registry.views": "quorate.registry.state.views",
+}
+"""Today's name of each folder, by its released name."""
+
+_RELEASED = {today: released for released, today in FOLDERS.items()}
+
+
+def released_name(module: str) -> str:
+    """The name that a module had before its folder moved. Any other name is returned as it is."""
+    return _renamed(module, _RELEASED)
+
+
+def present_name(module: str) -> str:
+    """The opposite of `released_name`."""
+    return _renamed(module, FOLDERS)
+
+
+def _renamed(module: str, folders: dict[str, str]) -> str:
+    folder, _, file = str(module).rpartition(".")  # a user's class may have anything as its `__module__`
+    return f"{folders[folder]}.{file}" if folder in folders else module

@@ -1,0 +1,248 @@
+"""`Durable`: a singleton or entity whose state is in a state store, and is saved before each reply.
+
+The store has everything that a caller was told. So nothing has to be handed over, parked or reconciled.
+
+The files of this folder run such an object. `runtime.py` owns its journal, mail, kept replies and reminders, and `entry.py` is the way
+into its methods.
+"""
+
+import sys
+from collections.abc import Callable, Coroutine
+from dataclasses import replace
+from functools import partial
+from inspect import isasyncgenfunction
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, TypeVar, overload
+
+from quorate.core import From
+from quorate.core.servers.generators import Producer
+from quorate.registry.objects.awaitables import Awaited, Done, WithModel, coroutine_function
+from quorate.registry.objects.singleton import Singleton
+from quorate.registry.objects.stored_state import StoredState
+from quorate.registry.objects.temporaries import OF_A_TEMPORARY
+from quorate.registry.objects.typed_state import OVERTAKEN, declared_model, is_open
+from quorate.registry.objects.versions import rollback_time
+from quorate.registry.state.models.schema import Schema
+from quorate.registry.state.outbox.refusals import hook_of
+from quorate.registry.state.transactions.blocks import transaction
+from quorate.registry.state.transactions.messages import (
+    StreamCommits,
+)
+from quorate.registry.state.transactions.parts import LIFE
+
+from .entry import DurableCell, ways_in
+from .runtime import DurableRuntime
+
+if TYPE_CHECKING:
+    import typing_extensions
+
+    Model = typing_extensions.TypeVar("Model", default=StoredState)
+else:
+    Model = TypeVar("Model")
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+def yields_unsaved(method: F) -> F:
+    """Let a generator method of a `Durable` send its items without waiting for a save.
+
+    Its changes are saved about a second after a `yield`, and before the stream ends. So after a crash, the caller may have items
+    that the state lacks. Raises `TypeError` for anything but an async generator.
+    """
+    if not isasyncgenfunction(method):
+        raise TypeError(f"@yields_unsaved is for async generator methods, not {method!r:.100}")
+    method.__dict__["_quorate_yields_unsaved"] = True
+    return method
+
+
+class Durable(Singleton[Any], Generic[Model]):
+    """A singleton or entity whose `state` is saved before each reply. The model is a dataclass or a pydantic model.
+
+        class Wallet(quorate.Durable[Purse]):
+            def pay(self, cents: int) -> None:
+                self.state.cents -= cents
+
+    * `state` is an instance of the model, and is changed in place. It is loaded before `take_over`.
+    * Each message is one transaction, and so are `take_over` and callbacks such as `handle_info`. Any error undoes it, and the
+      object goes on. Attributes other than `state` are not undone. See `quorate.commit` for a commit midway.
+    * `cast`, `send`, `send_after`, `publish` and `retire` take effect with the commit.
+    * While a message has changes, a call raises `RuntimeError`, unless its method is `@idempotent`.
+    * `run`, jobs, tasks and `@reentrant` methods read what is committed. They change it in a `quorate.transaction()`.
+    * Queued calls and casts of `def` methods share a commit, and fail together with it. So such a method may see changes that are
+      not durable yet; its messages, publications and tasks wait for them. Use an `async def` method to act outside.
+    * Arguments and replies are copies, also on one node.
+    * `upgrade(self, old)` gets the stored fields as plain data in `old.state`, and changes or returns them.
+
+    Without a model:
+
+        class Scheduler(quorate.Durable):
+            def add(self, id: str, job: Job) -> int:
+                self.state["jobs"][id] = job
+                return len(self.state["jobs"])
+
+    * `state` has values and tables by name, and is loaded before `take_over`. A name without a value is an empty table.
+    * Export the dataclasses in it, or list them: `state_types = [Job]`.
+    * The changes of one message are saved together. If it crashes, they are not saved, and the object restarts. A declared error
+      keeps them, unless the method calls `state.discard()`. A `@reentrant` call that uses them during an `await` saves them early.
+    * Reading a value or a row returns a copy, so assign it again after changing it. A copy that a message changes and does not
+      assign is not saved, and a warning is logged. A copy that is kept for a later message is not watched.
+    * Changes of `run`, jobs and tasks are saved with the next reply, or after about a second. These, and `@reentrant` calls, have
+      to leave the state whole at each `await`. Call `await self.state.save()` before an effect elsewhere that needs the state durable.
+
+    With and without a model:
+
+    * A caller never learns of a change that is not durable. While the store is away, the reply waits. That includes a reply
+      through `caller()`, which commits the changes of its own call so far.
+    * A method begins when earlier commits are durable, with the exceptions above. `run`, jobs, tasks and `@reentrant` calls run beside
+      other code, so they `await quorate.commit()` between reading the state and acting outside.
+    * A generator's changes are saved before each item (see `yields_unsaved`). If its stream is closed between a change and the next
+      `yield`, it has 30 s to get there. After that, the object starts again from the store.
+    * An earlier owner cannot overwrite a later one. If the store refuses a write for good, the object crashes, and starts
+      again from the store.
+    * If the class was a `Singleton`, `take_over` gets its last checkpoint once. Copy it into `state` there.
+    * If `retire` drops changes of other code, the other calls in progress raise `CalleeExited`. Those with a key are repeated.
+
+    A class that changes from `Durable` back to `Singleton` does not get `state`, which stays in the store.
+    """
+
+    once_for_s: ClassVar[float] = 86_400.0
+    """For so many seconds, an object keeps the key and the reply of a call through `Ref.once`."""
+
+    once_limit: ClassVar[int] = 100_000
+    """While an object keeps so many keys, it refuses calls with new ones."""
+
+    own_checkpoints: ClassVar[bool | Literal["formerly"] | None] = None
+    """Says what a checkpoint is if no stored record does. A warning or an error asks for it.
+
+    True: the class has made it, so `take_over` gets it at each start. False: it is from the class's time as a `Singleton`, so
+    `take_over` gets it only until the object has a state. A class with `hand_over` always counts as True.
+
+    "formerly": the class has stopped making checkpoints. That is like False, even for a checkpoint that is recorded as its own.
+    """
+
+    refuses_after_commit: ClassVar[bool] = False
+    """Whether a declared error refuses a message of `Ref.after_save` even after a commit, instead of making it `PartlyDone`.
+
+    The committed changes stay, and the sender's `@on_refused` runs. So commit only a record of the refusal, never the message's effect.
+    """
+
+    roll_back_before: ClassVar[str | None] = None
+    """Asks to undo the upgrades that a later `state_version` has made before this time, such as "2026-01-31T14:00:00Z".
+
+    That drops what they have set, even if callers have read it. It works for an entity that has not changed since its upgrade, for
+    `once_for_s`, and while no node has the later class. Without it, such an entity does not start, and the error has the line to add.
+    """
+
+    _quorate_cell_kind = DurableCell
+
+    _quorate_runtime_kind = DurableRuntime
+    if TYPE_CHECKING:
+        _quorate_runtime: DurableRuntime  # pyright: ignore[reportIncompatibleVariableOverride]  # only `attach` assigns it
+
+    def __init_subclass__(cls, **kwargs: Any) -> None:
+        super().__init_subclass__(**kwargs)
+        if cls.own_checkpoints not in (None, True, False, "formerly"):
+            raise TypeError(
+                f'{cls.__qualname__}.own_checkpoints must be True, False or "formerly", not {cls.own_checkpoints!r:.100}'
+            )
+        if cls.refuses_after_commit not in (True, False):
+            raise TypeError(
+                f"{cls.__qualname__}.refuses_after_commit must be True or False, not {cls.refuses_after_commit!r:.100}"
+            )
+        rollback_time(cls)  # raises
+        for setting in ("once_for_s", "once_limit"):
+            if type(value := getattr(cls, setting)) not in (int, float) or not value > 0:
+                raise TypeError(f"{cls.__qualname__}.{setting} must be a number over 0, not {value!r:.100}")
+        cls._quorate_model = model = declared_model(cls, Durable)
+        schema = None if model is None or is_open(model) else Schema(model)
+        raw = {name: one for name, one in cls._quorate_methods.items() if one is not Durable.retire}
+        cls._quorate_set_methods(ways_in(raw, hook_of(cls)))
+        cls._quorate_description = replace(
+            cls._quorate_description,
+            methods=cls._quorate_methods,
+            starts_plainly=False,
+            stops_plainly=False,
+            checkpoint_version=0,  # `state_version` is that of `state`
+            durable=True,
+            prepares=cls._quorate_description.runs or cls.take_over is not Singleton.take_over,
+            schema=schema,
+        )
+
+    @property
+    def state(self) -> Model:
+        """The instance of the model. Without a model: values and tables by name, of which reading returns a copy."""
+        runtime = self._quorate_runtime
+        if runtime.conversion is not None:
+            runtime.conversion.state_used()
+        if runtime.journal is None:
+            runtime.loaded()  # raises
+        if runtime.mail is not None and runtime.mail.sender.has_deleted:
+            runtime.require_state()
+        state: Any = runtime.stored if runtime.model is None else runtime.model.instance()
+        found: Model = state
+        return found
+
+    @state.setter
+    def state(self, new: Model) -> None:
+        if self._quorate_model is None:
+            raise AttributeError(
+                f"{type(self).__qualname__}.state cannot be assigned without a model; use self.state[name] = value"
+            )
+        runtime = self._quorate_runtime
+        runtime.require_state()
+        runtime.loaded().require_writer("self.state = ...")
+        assert runtime.model is not None
+        if runtime.conversion is not None:
+            runtime.conversion.state_used()
+        is_temporary = sys.getrefcount(new) == OF_A_TEMPORARY
+        runtime.model.replace(new, is_temporary=is_temporary)
+
+    async def checkpoint(self, state: Any) -> None:
+        """See `Singleton.checkpoint`. It is separate from `self.state`, and `take_over` gets it at each start."""
+        await self._quorate_runtime.checkpoint(state, super().checkpoint)
+
+    @overload
+    def retire(self: WithModel) -> Done: ...
+    @overload
+    def retire(self) -> Coroutine[Any, Any, None]: ...
+    @coroutine_function
+    def retire(self: Any) -> Coroutine[Any, Any, None]:  # pyright: ignore[reportIncompatibleMethodOverride]  # `Done` is no native coroutine
+        """See `Singleton.retire`. In a transaction of a class with a model, `await` is optional.
+
+        There, the deletion happens at the commit, so an error before that calls it off. Elsewhere, it waits for its turn, and also
+        deletes what is saved meanwhile. So if the state decides, read it and retire inside one `quorate.transaction()`.
+        """
+        journal = self._quorate_runtime.journal
+        if journal is None:
+            return Singleton.retire(self)
+        if (one := journal.writer()) is not None:
+            self._quorate_runtime.require_may_retire()
+            one.retires = True
+            return Done()
+        journal.refuse_left_behind("retire")
+
+        async def in_transaction() -> None:
+            before = journal.view.overtaken()
+            async with transaction():
+                await Durable.retire(self)
+                if journal.view.overtaken() > before:
+                    journal.host.warn(OVERTAKEN, loss=True)
+
+        forgotten = partial(journal.host.warn, "has not awaited self.retire(), so nothing is deleted")
+        return Awaited(
+            partial(Singleton.retire, self) if journal.has_own_writes else in_transaction, forgotten
+        ).run()
+
+    # What `core` asks of a server
+
+    def _quorate_caller(self) -> From[Any]:
+        return self._quorate_runtime.caller(super()._quorate_caller())
+
+    def _quorate_stream(self, method: object, producer: Producer) -> None:
+        saves = not hasattr(method, "_quorate_yields_unsaved")
+        commits = StreamCommits(self._quorate_runtime.loaded(), producer, self.fence, saves=saves)
+        producer.prepare = commits.prepare
+        if not hasattr(method, "_quorate_reentrant"):
+            producer.is_midway = commits.is_midway
+
+    def _quorate_life(self) -> int:
+        return int(self._quorate_runtime.loaded().parts.get(LIFE) or -self.fence)

@@ -1,0 +1,1122 @@
+"""One run of one user object in a shard: its process, its hooks, and what it asks of its host. The shell of `lifecycle.py`."""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from contextlib import suppress
+from contextvars import Context
+from functools import partial
+from inspect import CORO_CREATED, getcoroutinestate, isawaitable, iscoroutine
+from operator import methodcaller
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
+
+from quorate.consensus import Compare, StoreError, Watch
+from quorate.core import (
+    CalleeExited,
+    Caller,
+    CallError,
+    CallRejected,
+    EncodeError,
+    Exit,
+    Factory,
+    NoProcess,
+    NotCallable,
+    Pid,
+    ProcessControl,
+    QuorateError,
+    Ref,
+    Request,
+    SubjectLogger,
+)
+from quorate.core.distribution.signals import LARGE_BYTES
+from quorate.core.goals import reachable
+from quorate.core.processes.refusals import NO_ENTITY
+from quorate.core.scheduling.pause import Pause
+from quorate.core.servers.control import LastTask
+from quorate.core.servers.generators import open_streams, retiring
+from quorate.core.servers.start import start_held
+from quorate.core.values.pid import CANCELLED
+from quorate.registry.description import Description
+from quorate.registry.errors import ClaimLost
+from quorate.registry.logs import failure_text
+from quorate.registry.objects.runtime import LastSave, Runtime, attach, gated
+from quorate.registry.objects.singleton import Parked, Singleton
+from quorate.registry.objects.versions import marked, require_readable, version_of
+from quorate.registry.records.keys import (
+    CHECKPOINTS,
+    HAS_HINTS,
+    IN_USE,
+    RELEASES,
+    STORED,
+    WANTS,
+    decode_name,
+    entity_key,
+)
+from quorate.registry.records.singleton_records import decode_checkpoint
+from quorate.registry.records.state_events import Drop
+from quorate.registry.records.troubles import CRASH, START, failure_in
+from quorate.registry.routing.messages import DELETE
+from quorate.registry.state.outbox.post import Post, can_save
+from quorate.registry.state.outbox.protocol import DELIVER, STILL_RUNNING, TOUCH, Attempt, repeats
+from quorate.registry.state.outbox.rows import is_entity
+from quorate.registry.state.stores.owned import Owned, Pending
+from quorate.registry.state.stores.records import SETTING
+from quorate.registry.state.transactions.way import is_repeated
+
+from .holdings import works_beside_messages
+from .interruptions import keeps_memory
+from .lease import GuardedRecord, Lease
+from .ledger import CREATOR, fence_in
+from .lifecycle import DELETED, MAY_HANDLE, MAY_SAVE, NEXT, Event, Stage
+from .merge_machine import MergeMachine
+from .message import URGENT, Message
+from .pacer import Countdown
+from .retirement import is_wanted_again, mark_retired
+from .site import Site
+
+if TYPE_CHECKING:
+    from quorate.registry.objects.children import Children
+    from quorate.registry.state.due.shared_reminders import Reminders
+    from quorate.registry.state.outbox.mail import Mail
+    from quorate.registry.state.outbox.receiver import Receiver
+
+    from .job_keeper import JobKeeper
+
+LOOK_S = 0.5  # how often to look whether the time limit of a `hand_over` has become shorter
+USERS_ERRORS = (Exception, Exit, asyncio.CancelledError)  # whatever a hook may raise
+
+
+class HandOverTooSlow(TimeoutError):
+    """It has not returned yet."""
+
+
+class Handed(NamedTuple):
+    """What `hand_over` has returned, and the result of encoding it.
+
+    If it was `interrupted`, it may have half of a message's changes. Then it must not replace a checkpoint.
+    """
+
+    state: object
+    outcome: bytes | EncodeError
+    interrupted: bool = False
+
+    def encoded(self) -> bytes:
+        """Raises `EncodeError`."""
+        if isinstance(self.outcome, EncodeError):
+            raise self.outcome
+        return self.outcome
+
+
+class Merging(Protocol):
+    """The merge of the parked state with this `fence`, as the object sees it. `merge_message.py` implements it."""
+
+    fence: int
+    machine: MergeMachine
+    handed: Handed | None  # the object's whole state, while that is known without a further `hand_over`
+
+    async def admit_checkpoint(self, state: object, *, by_reconcile: bool) -> bool:
+        """Wait until a checkpoint may be written. Returns whether it contains the parked state. Raises `ClaimLost` and `EncodeError`."""
+        ...
+
+
+class Activation:
+    """A node may have hundreds of thousands, so each has few objects for the garbage collector.
+
+    `record` has its checkpoints. `error` says why it has failed to start, or which error of its own work has ended it: of `run`, a task
+    or `handle_continue`.
+    """
+
+    __slots__ = (
+        "_acted",
+        "_children",
+        "_has_only_copy",
+        "_is_sealed",
+        "_jobs",
+        "_retiring",
+        "_returned",
+        "_saved_work",
+        "_unsaved",
+        "_watch",
+        "control",
+        "dormant",
+        "error",
+        "fence",
+        "found_state",
+        "has_former_state",
+        "is_fresh",
+        "key",
+        "merging",
+        "record",
+        "runtime",
+        "shard",
+        "stage",
+    )
+
+    def __init__(self, shard: "Home", key: bytes, fence: int, record: GuardedRecord) -> None:
+        self.shard = shard
+        self.has_former_state = shard.was_durable
+        self.key = key
+        self.fence = fence
+        self.record = record
+        self.stage = Stage.STARTING
+        self.runtime: Runtime | None = None
+        self.control: ProcessControl | None = None
+        self.error: object = None
+        self.found_state = False  # in the state store. It is set at the end
+        self.dormant = False  # see `outbox/mail.py`
+        self.is_fresh = (
+            True  # it began with a saved state, no message has begun, and only a merge can be next
+        )
+        self.merging: Merging | None = None  # it stays if the merge fails
+        self._saved_work: int | None = None  # see `note_saved`
+        self._unsaved: Handed | None = None  # likewise
+        self._acted = False  # see `used`
+        self._has_only_copy = False  # of its state: it has taken over, and has not handed over since
+        self._is_sealed = False  # see `_last_task`
+        self._children: Children | None = None
+        self._jobs: JobKeeper | None = None
+        self._retiring: Pending[None] | None = None  # the deletion, while it is in progress
+        self._returned: tuple[Message, ...] | list[Message] = ()  # that are in no mailbox
+        self._watch: Watch | None = None  # on the record of a dormant singleton
+
+    @property
+    def name(self) -> bytes:
+        return self.key or self.shard.lease.name
+
+    @property
+    def server(self) -> Singleton[Any] | None:
+        return None if self.runtime is None else self.runtime.server
+
+    @property
+    def mail(self) -> "Mail | None":
+        return None if self.runtime is None else self.runtime.mail
+
+    @property
+    def is_deleted(self) -> bool:
+        return self.stage in DELETED
+
+    @property
+    def pid(self) -> Pid | None:
+        return self.control.pid if self.control is not None else None
+
+    @property
+    def term(self) -> object:
+        return decode_name(self.key or self.shard.lease.name)
+
+    @property
+    def is_entity(self) -> bool:
+        return is_entity((self.shard.lease.name, self.key))
+
+    @property
+    def log(self) -> SubjectLogger:
+        return self.shard.log(self.key, self.fence, self.pid)
+
+    def __str__(self) -> str:
+        return self.shard.describe(self.key)
+
+    @property
+    def used(self) -> bool:
+        """Whether it has done anything since its start: in a message, a task or a child, or by a checkpoint."""
+        control = self.control
+        started = control is not None and control.dependents is not None and control.dependents.used
+        return self._acted or started or (control is not None and control.used)
+
+    @property
+    def rests(self) -> bool:
+        """Whether it runs, has nothing to do, and has started nothing that goes on."""
+        control = self.control
+        idle = control is not None and control.at_rest and not control.dependents
+        sends = self.mail is not None and bool(self.mail.sender.rows) and not self.mail.sender.is_stalled
+        return idle and not sends and self.stage is Stage.RUNNING and self._retiring is None
+
+    @property
+    def keeps_changes(self) -> bool:
+        """See `Description`."""
+        return self.shard.description.keeps_changes and self.runtime is not None and self.runtime.hands_over
+
+    def note_saved(self, *, is_saved: bool = True, besides: Handed | None = None) -> None:
+        """Whether the store has all that its memory has, after a start or a merge, `besides` an interrupted state that it has merged.
+
+        Nobody counts the work of `run` or of tasks, so with those that is never known.
+        """
+        self._saved_work, self._unsaved = None, besides
+        if is_saved and self.keeps_changes:
+            assert self.control is not None and self.runtime is not None
+            self._saved_work = None if works_beside_messages(self.runtime, self.control) else self._work()
+
+    def _work(self) -> int:
+        """Counts the messages and the runs of jobs that have begun."""
+        assert self.control is not None and self.runtime is not None
+        return self.control.handled + (0 if self.runtime.work is None else self.runtime.work.runs)
+
+    def _has_only_a_repeat(self, reason: object) -> bool:
+        """Whether all its work since `note_saved` is one message that has failed, and that will be delivered again."""
+        assert self.runtime is not None
+        return reason is self.runtime.repeated_for is not None and self._saved_work == self._work() - 1
+
+    def drops_memory(self, reason: object) -> bool:
+        """Whether it exits without a `hand_over`, if it does so now and for this reason."""
+        assert self.server is not None
+        setting, merging = self.server.keep_memory_on, self.merging
+        if merging is None:
+            has_nothing = self.is_fresh or (self._has_only_a_repeat(reason) and self._unsaved is None)
+            return has_nothing or not keeps_memory(setting, reason)
+        if not merging.machine.keeps_memory:
+            return True
+        # Whatever fails in a merge, the object's own changes are not to blame.
+        has_half = merging.machine.has_begun and merging.handed is None
+        return has_half and setting == "no_error" and not keeps_memory(setting, reason)
+
+    def step(self, event: Event) -> bool:
+        """Pass an event to the state machine. Returns False if it comes too late."""
+        before = self.stage
+        self.stage = NEXT[before].get(event, before)
+        if self.stage is before:
+            return False
+        if event in (Event.BEGAN, Event.HANDED, Event.RETIRE):
+            self._has_only_copy = event is Event.BEGAN
+        return True
+
+    def write_off(self) -> None:
+        """Its exit needs no report, because its state is kept, is not wanted, or was reported as dropped."""
+        self._has_only_copy = False
+
+    # The start
+
+    def start(self) -> "asyncio.Future[Any] | None":
+        """Start the process, and have it take over. Returns a future if that is still in progress."""
+        shard, lease = self.shard, self.shard.lease
+        try:
+            state, self._acted = shard.states.first(self)
+            self.is_fresh = not self._acted
+            if state is not None:
+                require_readable(shard.kind, version_of(state))
+            server, control = Context().run(
+                start_held, lease.site.kernel, shard.kind, lease.valid, shard.lasts_s, shard.factory
+            )
+        except USERS_ERRORS as error:
+            self.error = error
+            lease.site.kernel.loop.call_soon(self._gone, error, context=Context())
+            return None
+        server.name, server.fence = self.term, self.fence
+        self.runtime, self.control = attach(server, self), control
+        control.on_exit = self  # a bound method would cost each entity 64 bytes
+        if state is not None:
+            lease.site.reports.counts[shard.kind, "take_over"] += 1
+        if lease.site.listener is not None:
+            lease.site.listener.starts(self, state)
+        if shard.description.terminates:
+            control.reprieve = lease.has_time
+        if shard.description.reconciles:
+            control.last_task = self._last_task
+        plainly = shard.description.starts_plainly and not self.has_former_state and lease.valid() is True
+        taking = self._begin(state, control) if plainly else self.take_over(state)
+        waiting, self._returned = self._returned, ()
+        for message in waiting:
+            self.accept(message)
+        if taking is None:
+            self._began()
+        return taking
+
+    def _begin(self, state: object, control: ProcessControl) -> "asyncio.Future[Any] | None":
+        """A faster `take_over`, for a class whose start needs nothing else."""
+        try:
+            steps = control.run_now(methodcaller("take_over", state))
+        except USERS_ERRORS as error:
+            self._failed(error)
+            return None
+        if steps is not None and isawaitable(steps):
+            return self._taking(steps, lambda _: gated(self._rest_of_start(steps), control))
+        self._forget_tasks_that_ended()
+        return None
+
+    async def _rest_of_start(self, steps: Awaitable[object]) -> None:
+        await steps
+        self._forget_tasks_that_ended()
+
+    def _forget_tasks_that_ended(self) -> None:
+        """They were part of `take_over`, so they are no use."""
+        assert self.control is not None and self.control.dependents is not None
+        self.control.dependents.used = bool(self.control.dependents)
+
+    def take_over(self, state: object) -> "asyncio.Future[Any]":
+        """Begin with a state, or go on with the one that it has handed over."""
+        control = self.control
+        assert self.runtime is not None and control is not None and control.dependents is not None
+        if self.stage is Stage.HANDED:
+            self.step(Event.TAKE_BACK)
+            self.note_saved(is_saved=False)
+        control.dependents.allow()
+        steps = self.runtime.start(state, control)
+        return self._taking(steps, lambda _: gated(steps, control))
+
+    def _taking(self, steps: Awaitable[object], run: Callable[[Any], object]) -> "asyncio.Future[Any]":
+        """Have the process call `run`, which awaits `steps`.
+
+        The result of the future is the error, or None. Its waiter continues only after the stage has changed; otherwise it
+        would never open the shard.
+        """
+        assert self.control is not None
+        taking = self.control.submit(run)
+        taken = self.shard.site.kernel.loop.create_future()
+        taking.add_done_callback(partial(self._taken, steps, taken), context=Context())
+        return taken
+
+    def _taken(
+        self, steps: Awaitable[object], taken: "asyncio.Future[Any]", taking: "asyncio.Future[Any]"
+    ) -> None:
+        if iscoroutine(steps) and getcoroutinestate(steps) == CORO_CREATED:  # the process has ended first
+            steps.close()
+        error = None if taking.cancelled() else taking.exception()
+        if not taken.cancelled():
+            taken.set_result(error)  # its waiter continues in a later turn
+        if error is None:
+            self._began()
+        elif not isinstance(error, CalleeExited):  # otherwise its exit follows
+            self._failed(error)
+
+    def _began(self) -> None:
+        if self.stage is Stage.STARTING and self.is_fresh:
+            self.note_saved()
+        if self.step(Event.BEGAN):
+            self.shard.began(self)
+
+    def go_on(self) -> None:
+        """Its stop is called off, before it has handed over."""
+        if self.step(Event.GO_ON) and self.control is not None and self.control.dependents is not None:
+            self.control.dependents.allow()
+            self.shard.began(self)
+
+    def _failed(self, error: object) -> None:
+        if self.step(Event.FAIL):
+            self.error = error
+        self.end(error)
+
+    def renew(self, fence: int) -> None:
+        self.fence = fence
+        if self.server is not None:
+            self.server.fence = fence
+
+    # Messages and jobs
+
+    def accept(self, message: Message) -> None:
+        if (chain := message.request.chain) and self.mail and (error := self.mail.refuse_deleted(chain[-1])):
+            message.refuse(error)
+            self.answered(message)
+        elif self.dormant and not self._suits(message):
+            self._meet_dormant(message)
+        elif self.control is None or self._returned or (message.number == URGENT and self.control.held):
+            self.returned(message)
+        elif (
+            DELIVER in message.request.method
+            and TOUCH in message.request.args
+            and self.runtime
+            and (mail := self.runtime.mail)
+            and self._touches(message, mail)
+        ):
+            self.shard.site.task(self._touch(message, mail.receiver))
+        elif "failures" in message.request.kwargs and repeats(
+            message.request, self.control.cell.current_request()
+        ):
+            message.refuse(NotCallable(STILL_RUNNING))
+            self.answered(message)
+        else:
+            size_bytes = message.origin.size_bytes if message.origin.size_bytes >= LARGE_BYTES else 0
+            self.shard.site.kernel.request(self.control.cell.pid, message.give(self), size_bytes)
+
+    def _touches(self, message: Message, mail: "Mail") -> bool:
+        """Whether this attempt of an outbox only asks for a write, which can be made now."""
+        runs = self.stage is Stage.RUNNING and self.shard.is_open and self.shard.lease.valid() is True
+        return runs and Attempt(*message.request.args).ticket == TOUCH and can_save(mail.journal)
+
+    async def _touch(self, message: Message, receiver: "Receiver") -> None:
+        if (answer := await receiver.touch()) is None:
+            message.refuse(NotCallable("the receiver is stopping"))
+        else:
+            message.reply(answer)
+        self.answered(message)
+
+    def _meet_dormant(self, message: Message) -> None:
+        if isinstance(pause := self.shard.lease.valid(), Pause):  # another owner may have begun a new life
+            self.returned(message)
+            pause.then(self._accept_again)
+            return
+        if not self.is_entity:
+            self.returned(message)
+            self.shard.site.task(self._refuse_retired(message))
+            return
+        if self._begins_life(message) or self.stage is Stage.DROPPED:
+            self.returned(message)
+            self.end("normal")
+            return
+        if message.request.method == DELETE:
+            message.reply(False)
+        else:
+            message.refuse(NotCallable(NO_ENTITY, reason="no entity"))
+        self.answered(message)
+
+    def _accept_again(self) -> None:
+        if self.runtime is not None and self.shard.lease.valid():
+            waiting, self._returned = self._returned, ()
+            for message in waiting:
+                self.accept(message)
+
+    async def _refuse_retired(self, message: Message) -> None:
+        """Its caller may have created the singleton again, so this node's copy of the store has to catch up first."""
+        with suppress(StoreError):
+            await self.shard.site.store.get(WANTS + self.name)
+        if self._end_if_wanted() or message not in self._returned:
+            return
+        others, self._returned = [one for one in self._returned if one is not message], ()
+        message.refuse(NoProcess(f"{self} has retired, so the call was not handled"))
+        self.answered(message)
+        for one in others:
+            (self.accept if self._suits(one) else self.returned)(one)
+
+    def _end_if_wanted(self) -> bool:
+        """A dormant singleton makes way for its next life."""
+        wanted = is_wanted_again(self.shard.lease, self.name)
+        if wanted and self._watch is not None:
+            self.end("normal")
+        return wanted
+
+    def _suits(self, message: Message) -> bool:
+        """Whether it can handle this while it is dormant."""
+        from quorate.registry.objects.durable.outbox_methods import suits_dormant
+
+        return suits_dormant(message.request, None if self.runtime is None else self.runtime.journal)
+
+    def _begins_life(self, message: Message) -> bool:
+        creates = self.is_entity and message.origin.creates and getattr(message.caller, "current", True)
+        return creates and message.request.method != DELETE and not self._suits(message)
+
+    def returned(self, message: Message) -> None:
+        """There is no process to handle this message."""
+        if isinstance(self._returned, tuple):
+            self._returned = []
+        self._returned.append(message)
+
+    def answered(self, message: Message) -> None:
+        self.shard.answered(message)
+
+    def take_unbegun(self) -> Iterable[Message]:
+        """Begin no further message, and remove those that wait."""
+        unbegun, self._returned = list(self._returned), ()
+        if self.control is not None:
+            self.control.hold()
+            mailbox = self.control.take_mailbox()
+            unbegun += filter(None, map(_message_in, mailbox))
+            self.control.put_back([one for one in mailbox if _message_in(one) is None])
+        return unbegun
+
+    def unbegun(self) -> Iterable[Message]:
+        """The messages that wait, in the order in which they would begin."""
+        if self.control is not None:
+            yield from filter(None, map(_message_in, self.control.cell.mailbox or ()))
+        yield from self._returned
+
+    def has_messages(self) -> bool:
+        """Whether a message that came through its shard is in its mailbox."""
+        return self.control is not None and any(map(_message_in, self.control.cell.mailbox or ()))
+
+    def hold(self) -> None:
+        """Begin no further message."""
+        if self.control is not None:
+            self.control.hold()
+
+    def release(self, passes: Callable[[Message], bool] | None = None) -> None:
+        """Handle messages again: all, or of those that wait, only the ones for which `passes` is true."""
+        control = self.control
+        if self.stage not in MAY_HANDLE or control is None:
+            return
+        urgent: list[Request] = []
+        if passes is not None or self._returned:
+            waiting = sorted(self.take_unbegun(), key=lambda message: message.number)
+            passing = dict.fromkeys(filter(passes, filter(self._suits, waiting) if self.dormant else waiting))
+            self._returned = [one for one in waiting if one not in passing]
+            own = control.take_mailbox()
+            urgent = [one.give(self) for one in passing if one.number == URGENT]
+            control.put_back([*urgent, *own, *[one.give(self) for one in passing if one.number != URGENT]])
+        if not urgent:
+            self.is_fresh = False
+        control.release()
+
+    def hold_jobs(self) -> None:
+        if self.runtime is not None and self.runtime.work is not None:
+            self.runtime.work.hold()
+
+    def release_jobs(self) -> None:
+        may_begin = self.stage in MAY_HANDLE and self.merging is None
+        if may_begin and self.runtime is not None and self.runtime.work is not None:
+            self.runtime.work.release()
+
+    def jobs(self) -> "Iterable[asyncio.Task[None]]":
+        """Those in progress."""
+        work = None if self.runtime is None else self.runtime.work
+        return () if work is None else work.running
+
+    def interrupt(self) -> None:
+        """Cancel all that it does, because its lease is lost."""
+        if self.runtime is not None and self.runtime.listener is not None:
+            self.runtime.listener.interrupted()
+        if self._children is not None:
+            self._children.kill()
+        if self.control is not None and self.control.dependents is not None:
+            if not self.control.cell.at_rest():
+                reachable("shards: the lease is lost in the middle of a message")
+            self.control.interrupt()
+            self.control.dependents.end()
+
+    # The stop
+
+    def hand_over_now(self) -> Handed | Awaitable[object] | None:
+        """Call `hand_over` without a task, if there is nothing to wait for. Unless that is all, pass the result to `hand_over`."""
+        control, runtime = self.control, self.runtime
+        assert control is not None and control.dependents is not None and runtime is not None
+        if not self.shard.description.stops_plainly or control.dependents or self._retiring:
+            return None
+        if not control.cell.at_rest() or self._children or isinstance(self.shard.lease.valid(), Pause):
+            return None
+        control.dependents.end()
+        control.dependents.exempt()
+        if not runtime.hands_over:
+            return self._handed(self.last_save())
+        result = control.run_now(lambda server: server.hand_over())
+        if isawaitable(result):
+            return result
+        control.dependents.end()
+        return self._handed(marked(runtime.server, result))
+
+    async def hand_over(self, begun: Handed | Awaitable[object] | None) -> Handed:
+        """Stop what it has started, and call its `hand_over`. Raises what that raises, `HandOverTooSlow` and `CalleeExited`."""
+        control, lease, pacer = self.control, self.shard.lease, self.shard.site.pacer
+        assert control is not None and control.dependents is not None
+        dependents = control.dependents
+        await lease.decided()
+        if begun is None or isinstance(begun, Handed):
+            # Not in the process: `hand_over` has to begin from the run queue, which keeps the turns of the loop short.
+            await dependents.ended()
+        if self._children:
+            await self._children.ended()
+        if isinstance(begun, Handed):
+            return begun
+
+        async def hand(server: Singleton[Any]) -> Handed:
+            if begun is None:
+                return await self.call_hand_over()
+            state = marked(server, await begun)
+            await dependents.ended()
+            return self._handed(state)
+
+        countdown = Countdown(pacer, lease.patience_s())
+        handing = control.submit(lambda server: pacer.paced(hand(server), countdown))
+        while not handing.done() and countdown.left_s > 0:
+            await countdown.wait(handing, LOOK_S)
+            countdown.shorten(lease.patience_s())
+        if handing.cancel() or handing.cancelled():
+            raise HandOverTooSlow(f"hand_over took longer than {lease.patience_s():g} s")
+        handed: Handed = handing.result()
+        return handed
+
+    async def call_hand_over(self) -> Handed:
+        """The steps of `hand_over` that run in the process."""
+        runtime = self.runtime
+        assert runtime is not None and self.control is not None and self.control.dependents is not None
+        dependents = self.control.dependents
+        await self.not_retiring()
+        await dependents.ended()
+        if self._children:
+            await self._children.ended()
+        dependents.exempt()
+        state = None if self.stage in DELETED else await runtime.hand_over()
+        await dependents.ended()
+        return self._handed(state)
+
+    def hand_over_s(self) -> float:
+        """How long `call_hand_over` may take: its tasks have to end first."""
+        return self.shard.site.kernel.config.exit_deadline_s + self.shard.lease.patience_s()
+
+    def _last_task(self, reason: object) -> LastTask | None:
+        """The process exits. If it was interrupted, or was merging, `terminate` must not save what `reconcile` will get."""
+        if not self.keeps_changes or self.stage not in MAY_HANDLE:
+            return None
+        drops = self.drops_memory(reason)
+        self._is_sealed = self.merging is not None or not drops
+        handed = None if self.merging is None else self.merging.handed
+        if self.merging is None and self._has_only_a_repeat(reason) and not (drops and self._unsaved):
+            reachable("shards: an interrupted object has nothing to keep")
+            text = (
+                "%s drops the unsaved changes of a message that has failed and is repeated, because it has handled nothing else. "
+                "To keep the progress of such a message, make a checkpoint after each step [notice]"
+            )
+            self.log.warning(text, self)
+            handed, self._is_sealed = self._unsaved, True
+            self.write_off()
+        return None if drops else LastTask(partial(self._rescue, handed), self.hand_over_s())
+
+    async def _rescue(self, handed: Handed | None) -> None:
+        """Leave its state to the shard, which saves or parks it after the exit. If that is known, `hand_over` is not called."""
+        reachable("shards: a failure of the cluster has interrupted an object")
+        try:
+            handed = handed or (await self.call_hand_over())._replace(interrupted=True)
+            if self.stage in MAY_HANDLE:
+                self.shard.mark_used()
+                self.shard.states.leave(self, handed)
+                self.write_off()
+        except USERS_ERRORS as error:
+            self.shard.lost(self, error)
+
+    def _handed(self, state: object) -> Handed:
+        site = self.shard.site
+        if type(state) is LastSave:
+            return Handed(state, state.data or site.no_state)
+        site.reports.counts[self.shard.kind, "hand_over"] += 1
+        if self.runtime is not None and self.runtime.listener is not None:
+            self.runtime.listener.hands_over(state)
+        try:
+            outcome: bytes | EncodeError = site.encode_state(
+                state, f"the result of hand_over of {self.term!r}"
+            )
+        except EncodeError as error:
+            outcome = error
+        return Handed(state, outcome, self.interrupted)
+
+    @property
+    def interrupted(self) -> bool:
+        """Whether a message was cut off in the middle, which `hand_over` may show."""
+        runtime, control = self.runtime, self.control
+        return control is not None and control.cut_off and runtime is not None and runtime.hands_over
+
+    def end(self, reason: object) -> None:
+        """Stop the process."""
+        self.step(Event.DROP if self.interrupted else Event.END)
+        if self.control is not None:
+            self.control.hold()
+            self.shard.site.kernel.stop_process(self.control.pid, reason)
+
+    def __call__(self, reason: object) -> None:
+        """The process is dead. The activation is over when everything that it has started is, too."""
+        assert self.control is not None
+        if self._retiring is not None or self.control.dependents or self._children:
+            self.shard.site.task(self._last_down(reason))
+        else:
+            self._gone(reason)
+
+    async def _last_down(self, reason: object) -> None:
+        assert self.control is not None and self.control.dependents is not None
+        await self.control.dependents.ended()
+        if self._children:
+            await self._children.ended()
+        await self.not_retiring()
+        self._gone(reason)
+
+    def _gone(self, reason: object) -> None:
+        if self.stage is Stage.REFUSING:
+            self.error = "it has retired in take_over"
+        elif self.error is None:
+            self.error = reason if self.stage is Stage.STARTING else self._own_error(reason)
+        if self.shard.site.listener is not None:
+            self.shard.site.listener.stops(self, reason)
+        if not self.shard.lease.valid():
+            self.shard.site.reports.counts[self.shard.kind, "lost"] += 1
+        if self._drops_state():
+            self._report_drop(reason)
+        self.step(Event.EXIT)
+        if self.stage is Stage.CRASHED and isinstance(reason, BaseException):
+            self.message_failed(reason)
+        elif self.stage is Stage.CRASHED and reason == CANCELLED:
+            self.message_failed(asyncio.CancelledError("a method has let the cancellation of a task escape"))
+        elif self.stage is Stage.FAILED and self.is_entity and isinstance(self.error, BaseException):
+            self._report(START, self.error)  # the store has the failed starts of singletons
+        if self._watch is not None:
+            self._watch.cancel()
+            self._watch = None
+        if self.runtime is not None:
+            self.found_state = self.runtime.found_state
+            self.runtime.close()
+        self.runtime = None  # which refers to it, so only the garbage collector could free both
+        self.shard.gone(self)
+        if self.control is not None:
+            self.control.cell.drop_mailbox()
+
+    def _own_error(self, reason: object) -> object:
+        """Why it has exited, unless a message or the cluster has caused that."""
+        if self.runtime is None or self.control is None:
+            return None
+        if self.runtime.failure is not None:
+            return self.runtime.failure
+        is_own = self.stage is Stage.RUNNING and not self.control.ended_by_message and self.merging is None
+        return (
+            reason
+            if is_own and isinstance(reason, Exception) and not isinstance(reason, QuorateError)
+            else None
+        )
+
+    def _drops_state(self) -> bool:
+        """Whether its memory may have changes that `hand_over` would have kept."""
+        if not self._has_only_copy or self.runtime is None or not self.runtime.hands_over:
+            return False
+        if self.shard.description.durable or (
+            self.merging is not None and not self.merging.machine.keeps_memory
+        ):
+            return False
+        is_parked = not self.key and self.shard.states.known() is not None
+        return self.used and not self.is_fresh and not is_parked
+
+    def _report_drop(self, reason: object) -> None:
+        is_abandoned = self.stage not in MAY_HANDLE and not isinstance(reason, BaseException)
+        if is_abandoned or (self._is_sealed and not self.drops_memory(reason)):
+            drop = Drop.HAND_OVER
+        else:
+            drop = Drop.CRASH if isinstance(reason, BaseException) else Drop.EXIT
+        why = type(reason).__name__ if isinstance(reason, BaseException) else failure_text(reason)
+        cure = ""
+        if drop is Drop.CRASH:
+            needs = "" if self.keeps_changes else ", with a reconcile(),"
+            cure = f' (keep_memory_on = "any_error"{needs} would keep its memory)'
+        text = "%s has ended with %s before it handed over%s, so any changes since its last checkpoint are dropped [advice]"
+        self.shard.dropped(self.key, drop, text, why, cure)
+
+    # What the object asks of its host (`HostServices`)
+
+    def _require(self, fence: int) -> None:
+        """After `retire`, a write would bring the state back, or be deleted although it succeeded."""
+        if (
+            fence != self.fence
+            or self.stage not in MAY_SAVE
+            or self._retiring
+            or self._is_sealed
+            or not self.shard.lease.valid()
+        ):
+            raise ClaimLost(self.term, fence)
+
+    async def checkpoint(self, fence: int, state: object, merged: int | None) -> None:
+        if (merging := self.merging) is not None and self.stage in MAY_HANDLE and not self._is_sealed:
+            # Even a checkpoint that the end of the lease refuses shows that `reconcile` has merged.
+            contains = await merging.admit_checkpoint(state, by_reconcile=merged == merging.fence)
+            merged = merging.fence if contains else None
+        self._require(fence)
+        self._acted = True
+        if self._unsaved is not None:  # it belongs to the checkpoint before
+            self.note_saved(is_saved=False)
+        if merged is not None:
+            self.shard.states.hold(self, merged)
+        listener = None if self.runtime is None else self.runtime.listener
+        ended = None if listener is None else listener.checkpoints(state)
+        try:
+            await self.shard.states.save(self, state)
+        except Exception as error:
+            if ended is not None:
+                ended(error)
+            if isinstance(error, ClaimLost):
+                raise ClaimLost(self.term, fence) from None
+            raise
+        if merging is not None and merged is not None:
+            merging.machine.recorded()
+        if ended is not None:
+            ended(None)
+        if self.shard.description.runs:
+            self.shard.site.on_work()
+
+    def children(self) -> "Children":
+        if self._children is None:
+            from quorate.registry.objects.children import Children
+
+            self._children = Children(
+                self.shard.lease.lasts_s, self.shard.lease.grace_s, self.shard.site.task
+            )
+            self.shard.site.children.add(self._children)
+        return self._children
+
+    def last_save(self) -> LastSave:
+        return LastSave(self.shard.states.last(self))
+
+    def has_checkpoint_since_0_4(self) -> bool:
+        """No earlier release writes the records `RELEASES` and `SETTING`."""
+        store, name = self.shard.site.store, self.shard.lease.name
+        since = [one.create_revision for key in (RELEASES, SETTING) if (one := store.peek(key).value)]
+        saved = store.peek(entity_key(name, self.key) if self.key else CHECKPOINTS + name).value
+        if not since or saved is None:
+            return False
+        # A copy of the store to etcd gives the records new revisions, but leaves the fences in them.
+        fence = fence_in(saved) if self.key else decode_checkpoint(self.shard.site.codec, saved).fence
+        return fence == CREATOR or min(saved.mod_revision, fence) > min(since)
+
+    def had_states_before_checkpoint(self) -> bool:
+        store, name = self.shard.site.store, self.shard.lease.name
+        opened = store.peek(STORED + name).value
+        saved = store.peek(entity_key(name, self.key) if self.key else CHECKPOINTS + name).value
+        return opened is not None and saved is not None and opened.create_revision < saved.create_revision
+
+    def states(self, fence: int) -> Owned:
+        self._require(fence)
+        return self.shard.stored()
+
+    def reminders(self, fence: int) -> "Reminders":
+        self._require(fence)
+        return self.shard.reminders()
+
+    async def fetch_reminders(self) -> bool:
+        """Returns whether its former state has none left. The object itself needs no state store, so it runs without them."""
+        shard, lease = self.shard, self.shard.lease
+        try:
+            # A removal deletes `IN_USE`, and the reminders of entities have hints.
+            record = (HAS_HINTS if self.is_entity else IN_USE) + lease.name
+            if shard.site.store.peek(record).value is not None and shard.may_have_stored():
+                from quorate.registry.state.due.moves import empty_former_state
+
+                await empty_former_state(shard.stored(), self.key, shard.reminders())
+        except QuorateError as error:
+            shard.log(self.key, self.fence, self.pid).warning(
+                "%s was a Durable. If its state has reminders, they may wait until its next start: %s",
+                shard.describe(self.key),
+                error,
+            )
+            return False
+        self.has_former_state = False
+        return True
+
+    async def meet_import(self, *order: Any) -> object:
+        """Answer an import, or stop and return the message to the shard. See `entities/imports.py`."""
+        if reply := await self.shard.site.importer(self.shard, self.key, order, runs=True):
+            return reply
+        self.hold()
+        if self.stage is Stage.RUNNING and self.shard.is_open:
+            self.shard.stop(self, self.shard.stop_alone(self, saves=True))
+        raise CallRejected(NoProcess(f"{self} stops for an import"))
+
+    def post(self) -> Post:
+        return self.shard.site.post
+
+    def has_later_node(self) -> bool:
+        """Whether a member has this class with a higher `state_version`, and is not stopping."""
+        node, members = self.shard.site.node, self.shard.site.directory.members
+        kind = node.exports.name_of(self.shard.kind)
+        return node.name not in members or any(
+            name == kind and version > self.shard.kind.state_version and not one.stopping
+            for one in members.values()
+            for name, version in one.class_versions
+        )
+
+    def remains(self) -> dict[bytes, bytes] | None:
+        return None if self.mail is None else self.mail.remains()
+
+    def become_dormant(self) -> bool:
+        """Its start has found the remains of a state. Returns False if a new life begins instead."""
+        if not (self.dormant or self.is_entity):
+            if is_wanted_again(self.shard.lease, self.name):
+                return False
+            self._watch = self.shard.site.store.watch(WANTS + self.name, self._record_changed)
+        if self.dormant or not any(map(self._begins_life, self.unbegun())):
+            self.dormant = True
+            for message in sorted(self.take_unbegun(), key=lambda message: message.number):
+                self.accept(message)
+        return self.dormant
+
+    def _record_changed(self, _: object) -> None:
+        self.shard.site.kernel.loop.call_soon(self._end_if_wanted, context=Context())
+
+    def ref(self) -> Ref[Any]:
+        return self.shard.site.ref(self.shard.lease.name, self.key)
+
+    def dropped(self, parked: Parked[Any]) -> None:
+        text = "%s dropped the state that was parked on %s; define reconcile() to merge it"
+        self.shard.dropped(self.key, Drop.NO_RECONCILE, text, parked.node)
+
+    def merge_failed(self) -> None:
+        """It crashes, and the state will be offered again. So its `terminate` must not save what it has merged."""
+        if self.control is not None and self.control.gate_open():
+            reachable("shards: reconcile has failed")
+            if (
+                self.merging is None or not self.merging.machine.keeps_memory
+            ):  # otherwise `_last_task` decides
+                self.step(Event.DROP)
+
+    def message_failed(self, error: BaseException) -> None:
+        if not is_repeated(error):
+            self._report(CRASH, error)
+
+    def cast_failed(self, method: str, error: Exception) -> None:
+        """A cast does not fit the class, or has raised. An undeclared error is already in the log."""
+        if isinstance(error, NotCallable):
+            self.shard.site.kernel.warn_of_dropped_cast(str(self), error)
+            self._report(CRASH, error, method if method in self.shard.description.methods else "")
+        elif not isinstance(error, CallError):
+            self.log.debug("%s: a cast of %s failed with %s", str(self), method, type(error).__name__)
+
+    def _report(self, kind: str, error: BaseException, method: str = "") -> None:
+        """Count a failure for operators, unless the loss of the lease explains it."""
+        shard, site = self.shard, self.shard.site
+        if not isinstance(error, ClaimLost):
+            raised_in, failure = failure_in(shard.kind, error)
+            method = method or raised_in
+            site.failures.crashed(
+                kind, (shard.lease.name, self.key), method * (kind == CRASH), failure, site.now()
+            )
+
+    def job_records(self) -> "JobKeeper":
+        shard = self.shard
+        if self._jobs is None:
+            from .job_keeper import JobKeeper
+
+            self._jobs = JobKeeper(
+                shard.lease,
+                self.key or shard.lease.name,
+                shard.description.jobs,
+                lambda: None if self.stage in DELETED else shard.exists(self),
+            )
+        return self._jobs
+
+    async def retire(self, fence: int) -> None:
+        """The deletion runs in a task of the node. It goes on if the caller is cancelled, and no message begins meanwhile."""
+        control = self.control
+        if fence != self.fence or control is None or self.server is None or not self.shard.lease.valid():
+            raise ClaimLost(self.term, fence)
+        if self._retiring is None and self.stage not in DELETED:
+            self._require(fence)
+            self._retiring = Pending(self.shard.site.task(self._retire(was_suspended=control.suspended)))
+            control.suspend()  # `hold` belongs to a move, which may begin or end meanwhile
+        if self._retiring is not None:
+            with retiring():
+                await self._retiring.result()
+
+    async def _retire(self, *, was_suspended: bool) -> Exception | None:
+        assert self.control is not None
+        try:
+            if self.remains() and not self.is_entity:
+                await mark_retired(self.shard.lease, self.name)
+                if self.shard.states.last(self) is not None:
+                    await self.shard.states.save(self, None)
+            await self.shard.erase(self)
+        except ClaimLost:
+            return ClaimLost(self.term, self.fence)
+        except QuorateError as error:
+            return error
+        finally:
+            self._retiring = None
+            if not was_suspended:
+                self.control.resume()
+            if self.stage in DELETED:
+                self.shard.site.task(self._end_retired(self.control))
+        return None
+
+    def deleted(self) -> None:
+        """There is no way back from `retire`: nothing more is saved, no further message or job begins, and streams end."""
+        self.step(Event.RETIRE)
+        self.hold_jobs()
+        self.hold()
+        if self.runtime is not None:
+            self.runtime.retired()
+        if self.control is not None:
+            for stream in open_streams(self.control.cell):
+                stream.deleted()
+
+    async def _end_retired(self, control: ProcessControl) -> None:
+        with suppress(CalleeExited):
+            await self.shard.lease.drained(control)
+            self.shard.end_retired(self)
+
+    async def not_retiring(self) -> None:
+        if self._retiring is not None:
+            with suppress(QuorateError):
+                await self._retiring.result()
+
+
+class States(Protocol):
+    """Where the states of the activations come from, and where they go. `cargo` is what goes with the shard, after `collect`."""
+
+    cargo: Handed | None
+
+    async def take(self, state: object) -> None:
+        """Begin with the state of the shard."""
+
+    async def take_back(self) -> None:
+        """Go on with what was collected."""
+
+    def record(self, key: bytes) -> GuardedRecord: ...
+
+    def first(self, activation: Activation) -> tuple[object, bool]:
+        """The state with which it begins, and whether the store lacks that. Raises `DecodeError`."""
+        ...
+
+    def began(self, activation: Activation) -> None:
+        """It has taken that state over."""
+
+    def last(self, activation: Activation) -> bytes | None: ...
+
+    def hold(self, activation: Activation, fence: int) -> None:
+        """Its memory contains the parked state with this fence, so each later save records that merge."""
+
+    def holds(self, activation: Activation, fence: int) -> bool: ...
+
+    async def save(self, activation: Activation, state: object) -> None: ...
+
+    def put_away(self, activation: Activation, handed: Handed) -> Coroutine[Any, Any, object] | None:
+        """Take what it has handed over. Returns what is left to do for that, if anything."""
+
+    def carry(self, activation: Activation, handed: Handed) -> bool:
+        """Keep a state that `put_away` has refused in memory, for the next start or owner. False: it cannot."""
+        ...
+
+    def immovable(self) -> str | None:
+        """Why the shard should stay, if it carries such a state."""
+
+    def leave(self, activation: Activation, handed: Handed) -> None:
+        """`put_away` for one that exits, and whose caller should not wait for the store. The rest follows when it is gone."""
+
+    async def secure(self, activation: Activation, handed: Handed, *, has_merged: bool) -> None:
+        """Save what it has handed over, although it goes on. Raises `EncodeError`, and as `Lease.txn` does."""
+
+    def collected(self) -> Handed | None:
+        """All activations have handed over: return the cargo."""
+
+    def known(self) -> Handed | None:
+        """The cargo, if that is known without a further `hand_over`."""
+
+    def merge(self, parked: Parked[Any], caller: Caller) -> None:
+        """Take in the state that an earlier owner has left. `caller` is told when that is done."""
+
+    def blocks(self, key: bytes) -> bool:
+        """Whether a key has to wait for its state. If so, it is settled when that is there."""
+        ...
+
+    def tidy(self) -> None:
+        """Remove the records that were needed only while a state was missing."""
+
+
+class Home(Protocol):
+    """The shard, as its activations see it."""
+
+    lease: Lease
+    site: Site
+    kind: type[Singleton[Any]]
+    description: Description
+    lasts_s: Callable[[], float]
+    factory: Factory | None
+    states: States
+    was_durable: bool
+    is_open: bool
+
+    @property
+    def quiescing(self) -> bool: ...
+    def describe(self, key: bytes) -> str: ...
+    def log(self, key: bytes, fence: int, pid: Pid | None) -> SubjectLogger: ...
+    def began(self, one: Activation) -> None: ...
+    def answered(self, message: Message) -> None: ...
+    def latest_start(self) -> float: ...
+    def gone(self, one: Activation) -> None: ...
+    def lost(self, one: Activation, error: BaseException) -> None: ...
+    def dropped(self, key: bytes, reason: Drop, text: str, *args: object) -> None: ...
+    def mark_used(self) -> None: ...
+    def exists(self, one: Activation) -> Sequence[Compare]: ...
+    async def erase(self, one: Activation) -> None: ...
+    def stop(self, one: Activation, steps: Coroutine[Any, Any, object]) -> None: ...
+    async def stop_alone(self, one: Activation, *, saves: bool) -> None: ...
+    def end_retired(self, one: Activation) -> None: ...
+    def may_have_stored(self) -> bool: ...
+    def stored(self) -> Owned: ...
+    def reminders(self) -> "Reminders": ...
+
+
+def _message_in(item: object) -> Message | None:
+    """None for what was sent to the pid of a process."""
+    return item.caller if type(item) is Request and type(item.caller) is Message else None

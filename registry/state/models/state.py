@@ -1,0 +1,1018 @@
+"""`ModelState`: the instance of a model that a `Durable` changes in place, and the parts that follow from its changes.
+
+It only reads the parts. Its caller applies what `changes` returns, or calls `forget`. It calls `committed` when no undo can take
+the changes back, and `end` after each transaction.
+
+* After `changes`, the instance equals what a load would return. After `end`, no two places share an object.
+* A reference count only spares work whose result the program could not see, or proves that an object cannot be assigned again.
+* A field or a row that the program has not changed is never written again, unless a default factory has added to it.
+* The first change also stores the defaults of all other fields, so a later default applies only to new objects.
+* The instance and the objects in it keep their identity, also through `forget`. So a reference that the program keeps stays valid.
+  Where that is impossible, a change through such a reference fails its message.
+"""
+
+import sys
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from copy import copy
+from dataclasses import dataclass, replace
+from enum import Enum
+from functools import partial
+from threading import RLock
+from typing import Any, NamedTuple, Protocol
+
+from quorate.core import Codec, DecodeError, QuorateError
+from quorate.core.runtime.safe_logger import NOTICE
+from quorate.registry.state.transactions.parts import Changes, Readable
+
+from .draft import Draft, come_back
+from .flattener import checked_fields, flatten
+from .former import REPLACED, Former, Warn
+from .guard import Guard
+from .layout import UNSET, Layout, difference, has_field, parts_of, require_format, row_part
+from .objections import Objections
+from .originals import Originals, Row
+from .outdated import Outdated
+from .records import assign, given_in, reset, set_given
+from .remembered import REMEMBERED
+from .round_trip import RoundTrip
+from .rows import Rows
+from .schema import Schema
+from .sharing import Homes, Place, Separation, homes_after
+from .snapshot import Snapshot, ids_in
+from .stored_table import StoredTable
+from .table import Table
+from .table_field import Assignments, TableField, TableFields
+from .templates import Admission, Template, dismiss_visitors, is_in_use, mark_visitors, mark_watched
+from .unknown import Census, UnknownFields, census, only_name
+from .unstorable import Unstorable
+from .validator import unreadable
+
+LARGE = 2000  # `Snapshot.members`, from which a field should be a `Table`: some 500 small records
+LARGE_BYTES = 128 * 1024
+MANY_ROWS, ROWS_AT_ONCE = 500, 50  # a commit of more rows than the first takes them in slices of the second
+STATE = "self.state"
+KEPT_TEMPLATE = (
+    "has assigned an instance to self.state, and keeps it or a part of it, which therefore keeps the changes. "
+    "If it comes from a template, assign copy.deepcopy(template) [advice]"
+)
+CHANGED_TEMPLATE = (
+    "has changed a value that came into self.state from a variable or constant. That value keeps the changes. They are in "
+    "a later copy of it, and come back if this object assigns it again. If it is a template, assign copy.deepcopy(template) [advice]"
+)
+FORMER_VALUES = (
+    "has assigned a value to self.state that another object had assigned and changed. The state starts without those changes. "
+    "To include them, assign a deep copy here. If it is a template, assign copy.deepcopy(template) everywhere [notice]"
+)
+EDITED_TEMPLATE = (
+    "has put a value into self.state that was changed later, outside its transactions. The state has a copy, so that change "
+    "is not saved. If that is intended, assign copy.deepcopy(value) [advice]"
+)
+_OWN_UNSET = row_part(UNSET, b"")
+
+
+class Holder(Protocol):
+    """The object whose attributes and helpers may refer to the state."""
+
+    def keeps(self, ids: set[int]) -> bool:
+        """Whether it refers to one of these objects, apart from the templates that it had before their assignment."""
+        ...
+
+    def follow(self, copies: Sequence[tuple[object, object]], inner: set[int]) -> None:
+        """The state has replaced these objects by copies. It alone referred to the `inner` ones when they were assigned."""
+
+
+@dataclass(slots=True)
+class _Field:
+    """A field that is not a table, as it was loaded or last saved."""
+
+    name: bytes  # in the store
+    snapshot: Snapshot
+    stored: dict[bytes, bytes]
+    encoded: dict[bytes, bytes]  # what this code would store for the same value
+    supplied: bool = False  # a default factory has added to it, so it has to be saved
+    draft: Draft | None = None
+
+    def store(self, encoded: dict[bytes, bytes], changes: Changes) -> None:
+        if encoded != self.encoded or self.supplied:
+            changes.update(difference(self.stored, encoded))
+            self.stored = self.encoded = encoded
+            self.supplied = False
+
+
+class _Given(NamedTuple):
+    """The fields of the instance itself that count as set, as of the last load or `changes`, and the part that lists the others."""
+
+    names: frozenset[str]
+    stored: bytes | None
+
+
+class _Mark(NamedTuple):
+    """The objects of a state at a point to which an undo may return."""
+
+    instance: Any
+    is_assigned: bool
+    fields: dict[str, _Field]
+    tables: Assignments
+    number: int  # in `Originals`
+    homes: Homes
+    is_complete: bool
+    consumed: list[str]
+    given: _Given | None
+
+
+class ModelState:
+    """The instance of a model over the parts of one object. `warn` gets a sentence without its subject, which is that object.
+
+    `owner` stands for the object, and is equal after its restart.
+    """
+
+    def __init__(
+        self,
+        schema: Schema,
+        parts: Readable,
+        codec: Codec,
+        warn: Warn,
+        writes: Callable[[], bool] = lambda: True,
+        owner: object = None,
+    ) -> None:
+        self._owner = owner or object()
+        self._schema = schema
+        self._parts = parts
+        self._warn = warn
+        self._lock = RLock()  # see `Rows`
+        self._layout = Layout(codec, schema.types.enums)
+        self._unknown = UnknownFields(schema.types, codec, warn)
+        self._objections = Objections(self._unknown)
+        self._instance: Any = None
+        self._current = False  # the instance was compared with the parts since the last `forget`
+        self._is_complete = False  # see `_complete`
+        self._fields: dict[str, _Field] = {}
+        self._given: _Given | None = None  # only a pydantic model has it
+        self._outdated = Outdated()
+        self._tables = TableFields(schema.shape, self._lock, self._outdated, warn)
+        self.former = Former(warn, writes)
+        self._templates: list[Template] = []  # of the open transaction
+        # The templates that were copied immediately. They are in `_outdated` until the transaction ends.
+        self._copied: tuple[Snapshot, ...] = ()
+        # What assignments have taken out of `_outdated` since the last commit.
+        self._returned: tuple[tuple[Snapshot, str], ...] = ()
+        self._others: list[str] = []  # stored names that are no fields, but that validation may read
+        self._consumed: list[str] = []  # those that a validator has removed
+        self._is_assigned = False  # the open transaction has assigned the instance
+        self._replaced: object = None  # the instance of the last `changes`, if there is another one now
+        self._homes: Homes = {}
+        self._marks: dict[object, _Mark] = {}  # by open block; None: at the last commit
+        self._originals = Originals()
+        self._large: tuple[str, ...] = ()
+        self._early: Census | None = None  # by what `early_changes`, if any, have changed the census
+
+    def instance(self) -> Any:
+        """Raises `DecodeError` with the path of what does not validate."""
+        if not self._current:
+            self._load()
+        for name in self._tables:
+            if type(new := getattr(self._instance, name, None)) is dict:
+                with self._lock:
+                    self._tables.wrap(self._instance, new)
+        return self._instance
+
+    def shows(self, instance: object) -> bool:
+        return instance is self._instance
+
+    def roots(self) -> dict[str, object]:
+        """The tables by their fields, and the instance by an empty name."""
+        tables = {name: one.table for name, one in self._tables.items()}
+        return {} if self._instance is None else {"": self._instance, **tables}
+
+    def is_held(self) -> bool:
+        """Whether the program refers to the instance or to one of its tables."""
+        # The library's references are the argument and this object; for a table, also the instance.
+        return sys.getrefcount(self._instance) > 2 or any(
+            sys.getrefcount(one.table) > 3 for one in self._tables.values()
+        )
+
+    def has_table(self, table: object) -> bool:
+        """Whether a field has it now, even if that is not committed."""
+        return any(getattr(self._instance, name, None) is table for name in self._tables)
+
+    def watch_writes(self, name: str) -> None:
+        """For a table that a helper keeps. `Former` learns of a replacement only at the next commit, which is too late."""
+        self._tables[name].rows.watcher = partial(self._on_write, name)
+
+    def _on_write(self, name: str, _rows: Rows, _puts: bool) -> None:
+        table, _, source = self._tables[name]
+        if not self.has_table(table):
+            self._warn(REPLACED.format(source.path) + NOTICE, loss=True)
+
+    def refresh(self) -> None:
+        """Bring an unchanged instance up to date with the parts. Raises what `instance` raises."""
+        with self._lock:
+            self._current = False
+            self._release()
+            self._load()
+
+    def replace(self, new: object, *, is_temporary: bool = False) -> None:
+        """Go on with another instance. The former one keeps its values."""
+        model, shape = self._schema.model, self._schema.shape
+        if type(new) is not model:
+            raise TypeError(f"{STATE} must be a {model.__qualname__}, not {new!r:.100}")
+        try:
+            value_ids = set(map(id, checked_fields(new, shape).values()))
+        except Unstorable as error:
+            raise error.at(STATE) from None
+        if new is self.instance():
+            return
+        if not self.former.is_recent(new):
+            new = self._admit(new, is_temporary=is_temporary)
+        if sys.getrefcount(self._instance) == 2:  # only an undo can reach it, so its tables may go
+            for name in self._tables:
+                assign(self._instance, shape, name, None)
+        elif not self._is_assigned:
+            self.former.add_instance(self._instance, STATE, value_ids)
+        self.mark()
+        self._replaced = self._instance if self._replaced is None else self._replaced
+        self._instance, self._is_assigned = new, True
+
+    def _admit(self, new: object, *, is_temporary: bool) -> object:
+        """The assigned instance, or a copy if it is known to be a template."""
+        if id(new) not in REMEMBERED:
+            self._wrap_large_dicts(new)
+        live = self._saved_ids()
+        admission = Admission(self._owner, self._templates, live)
+        try:
+            own = admission.unshared(new)
+        except Unstorable as error:
+            raise error.at(STATE) from None
+        if admission.omits_changes:
+            self._warn(FORMER_VALUES, loss=True)
+        if own is new:
+            if admission.has_own_parts:
+                dismiss_visitors(Guard([new]).ids)
+            self._templates.append(Template(new, live, MANY_ROWS, self._owner))
+            if admission.has_own_parts:
+                self._stop_watching(self.template_ids())
+            if is_temporary:
+                self._templates[-1].release()
+            return own
+        self._templates.append(Template(own, live, MANY_ROWS, self._owner))
+        self._templates[-1].abandon()
+        if not is_in_use(new):
+            before = set(self._outdated)
+            whole = Guard([new]).snapshot
+            in_use = set(map(id, filter(is_in_use, whole.objects())))
+            self._outdated.add([(whole.without(in_use), STATE)], self._snapshots())
+            self._copied += tuple(one for one in self._outdated if one not in before)
+            mark_visitors(self._copied)
+        return own
+
+    def _stop_watching(self, ids: set[int]) -> None:
+        taken = self._outdated.take_out(ids)
+        self._returned += tuple(taken)
+        mark_watched(self._outdated, ids_in(one for one, _ in taken), self._owner)
+
+    def accept_edits(self) -> None:
+        """Between transactions, the program may edit what it has assigned."""
+        if self._outdated and self._outdated.accept_edits():
+            self._warn(EDITED_TEMPLATE, loss=True)
+
+    def _wrap_large_dicts(self, new: object) -> None:
+        for name in self._tables:
+            if type(rows := getattr(new, name)) is dict and len(rows) > MANY_ROWS:
+                self._tables.wrap(new, rows)
+
+    def template_ids(self) -> set[int]:
+        """Those of the parts of the last assigned instance that the program could assign again."""
+        return set(self._templates[-1].ids()) if self._templates else set()
+
+    def changed(self) -> bool:
+        """Whether the program has changed anything since the last `changes` or `forget`."""
+        if self._instance is None:
+            return False
+        try:
+            values = checked_fields(self._instance, self._schema.shape)
+            for name, field in self._fields.items():
+                if not field.snapshot.matches(values[name]) and self._field_differs(name, values[name]):
+                    return True
+            for name, one in self._tables.items():
+                if values[name] is not self._tables.shown(name) or self._rows_differ(one):
+                    return True
+            return not all(map(Snapshot.is_intact, self._outdated))
+        except (Unstorable, QuorateError):
+            return True
+
+    def changes(self) -> Changes:
+        """The parts to write; None deletes one. After `EncodeError` or `TooLarge`, call `forget`."""
+        if self.former:
+            self.former.check(self._instance, self.live_ids())
+        if not self._current:
+            if not self.changed():
+                return {}
+            self._load()
+        with self._lock:
+            try:
+                if self._outdated:
+                    self._outdated.check()
+                changes = self._commit()
+            except Unstorable as error:
+                raise error.at(STATE) from error.__cause__
+            self._release()
+        return changes
+
+    def has_many_rows(self) -> bool:
+        """Whether `changes` would hold up the loop."""
+        count = 0
+        for name, (table, rows, source) in self._tables.items():
+            count += len(rows.touched) + len(rows.deleted)
+            if (new := getattr(self._instance, name, None)) is not table and isinstance(new, Mapping):
+                count += len(new) + len(source.stored())
+        return count > MANY_ROWS
+
+    def early_changes(self) -> Iterator[Changes]:
+        """Some of `changes`, in slices: the rows that the program has let go of. Raises what `changes` raises.
+
+        Apply each slice before other code runs, which may use the state. Call `changes` or `forget` afterwards.
+        """
+        if self._current and self._has_assigned_table():
+            for name in list(self._tables):
+                yield from ({} for _ in self._tables.convert(self._instance, name, ROWS_AT_ONCE))
+            with self._lock:
+                self._adopt_tables()
+                self._outdated.trim(self._unknown.by_id)
+            yield {}
+        for name, table in list(self._tables.items()):
+            keys = [*table.rows.touched, *table.rows.deleted]
+            for start in range(0, len(keys), ROWS_AT_ONCE):
+                if not self._current or getattr(self._instance, name, None) is not table.table:
+                    break
+                changes: Changes = {}
+                try:
+                    with self._lock:
+                        for key in keys[start : start + ROWS_AT_ONCE]:
+                            if self._accept_early(table, key, changes):
+                                self._release_early(table, key)
+                except Exception:
+                    yield changes  # the program may mend the row, and commit again
+                    raise
+                yield changes
+
+    def forget_early(self) -> Iterator[None]:
+        """Some of `forget`, which has to follow, in slices. It drops the rows that the program has let go of."""
+        if None in self._marks:
+            self._tables.restore(self._marks[None].tables)
+        for _, rows, source in list(self._tables.values()):
+            keys = list(rows.touched | rows.deleted | source.known | source.pinned)
+            for start in range(0, len(keys), ROWS_AT_ONCE):
+                with self._lock:
+                    for key in keys[start : start + ROWS_AT_ONCE]:
+                        rows.touched.pop(key, None)
+                        rows.mark_stored(key)
+                        if (row := source.exchange(key, None)) is not None:
+                            row.snapshot.restore()
+                            if source.is_held(key, row):
+                                source.known[key], rows.touched[key] = row, row.snapshot.value
+                yield
+        for originals in list(self._originals.values()):
+            for count, (name, key) in enumerate(list(originals), 1):
+                row, known = originals[name, key], self._tables[name].source.known
+                if key not in known and not (row and row.snapshot.is_held(self._unknown.by_id)):
+                    del originals[name, key]
+                if count % ROWS_AT_ONCE == 0:
+                    yield
+
+    def forget(self, block: object = None) -> None:
+        """Undo the changes since the mark of a block, or since the last commit. Call it before the parts are undone.
+
+        What differs in the parts afterwards is read again by `instance`.
+        """
+        self._current, self._early = False, None
+        if self._instance is None:
+            return
+        with self._lock:
+            if self.former:
+                self.former.undo(self.live_ids())
+            for snapshot in (*self._outdated, *self._snapshots()):
+                snapshot.restore()
+            if self._marks:
+                self._return_to(self._marks.get(block) or self._marks[None])
+                if block is None or block not in self._marks:
+                    for snapshot, _ in reversed(self._returned):
+                        snapshot.restore()
+                    self._outdated.add(self._returned, self._snapshots())
+                    self.committed()
+                self.unmark(block)
+            for field in self._fields.values():
+                field.draft = None
+            values = {name: field.snapshot.value for name, field in self._fields.items()}
+            reset(
+                self._instance,
+                self._schema.shape,
+                values | {name: self._tables.shown(name) for name in self._tables},
+            )
+            if self._given:
+                set_given(self._instance, self._given.names)
+            self._release()
+
+    def guard(self) -> Callable[[], bool]:
+        """Returns a function that tells whether anything has changed from now on.
+
+        It also covers what the open transaction has taken out of the state, because that may be put back.
+        """
+        with self._lock:
+            objects = [
+                one for snapshot in (*self._outdated, *self._snapshots()) for one in snapshot.objects()
+            ]
+            instance, tables = self._instance, [one.table for one in self._tables.values()]
+            guard = Guard([instance, self._replaced, *objects, *tables])
+        return lambda: instance is not self._instance or guard.changed()
+
+    # The course of a transaction
+
+    def mark(self, block: object = None) -> None:
+        """Let `forget` return to the objects as of the last `changes`. The mark of a block needs the one without a block first."""
+        if block not in self._marks:
+            self._marks[block] = _Mark(
+                self._instance,
+                self._is_assigned,
+                {name: replace(one, snapshot=one.snapshot.copy()) for name, one in self._fields.items()},
+                self._tables.assignments(),
+                self._originals.mark(),
+                self._homes,
+                self._is_complete,
+                self._consumed.copy(),
+                self._given,
+            )
+
+    def unmark(self, block: object) -> None:
+        if block in self._marks:
+            del self._originals[self._marks.pop(block).number]
+
+    def committed(self) -> None:
+        if self._marks:
+            self._marks = {}
+            self._returned = ()
+            self._originals.clear()
+            for one in self._tables.values():
+                one.source.pinned.clear()
+
+    def end(self, holder: Holder | None = None) -> None:
+        """Make the state independent, as a load would: of what was assigned as a whole, and each place of the others."""
+        if REMEMBERED:
+            REMEMBERED.trim()
+        if self._marks:
+            self.committed()
+        if self.former:
+            self.former.ended(self.live_ids())
+        for snapshot in self._copied:
+            self._outdated.pop(snapshot, None)
+        self._copied = ()
+        if not (self._is_assigned or self._homes or self._tables.assigned or self._templates):
+            return
+        copies: list[tuple[object, object]] = []
+        with self._lock:
+            templates, self._templates = self._templates, []
+            for template in templates:
+                template.release_unused(id(self._instance))
+                if (
+                    template.root in template.inner
+                    and holder is not None
+                    and holder.keeps(set(template.ids()))
+                ):
+                    template.abandon()
+                    self._warn(KEPT_TEMPLATE, loss=True)
+            parts = {key for one in templates for key in one.parts}
+            if self._is_assigned and sys.getrefcount(self._instance) > 2:  # other objects may assign it too
+                self._outdated.add([(Snapshot.of_record(self._instance), STATE)])
+                copies.append((self._instance, copy(self._instance)))
+                self._instance = copies[0][1]
+            self._is_assigned = False
+            tables = self._tables.end(self._instance)  # first, so that they keep the original rows
+            copies += tables
+            for template in templates:
+                template.end_logs()
+                added = template.added_ids({id(one.table) for one in self._tables.values()})
+                if holder is None or not holder.keeps(added):
+                    parts |= added
+            inner = {key for one in templates for key in one.inner}
+            rows = self._tables.take_new_ids()
+            has_constant = any(id(table) not in inner for table, _ in tables)
+            if has_constant or holder is None or not holder.keeps(rows - parts):
+                parts |= rows
+            self._homes = self._homes | dict.fromkeys(parts)
+            if self._homes:
+                copies += [pair for pair in self._separate() if id(pair[0]) in parts]
+                self._release()
+            if holder is not None:
+                holder.follow(copies, inner)
+            for template in templates:
+                if template.parts:
+                    self._remember(template, parts)
+            self._release()
+
+    def _remember(self, template: Template, copied: set[int]) -> None:
+        if template.remember(self._saved_ids()):
+            self._warn(CHANGED_TEMPLATE, loss=True)
+        mark_watched(self._outdated, copied.union(template.parts), self._owner)
+
+    def live_ids(self) -> set[int]:
+        """Those of the objects whose change is either saved or refused."""
+        return self._saved_ids() | ids_in(self._outdated)
+
+    def _saved_ids(self) -> set[int]:
+        tables = [one.table for one in self._tables.values()]
+        return {id(self._instance), *map(id, tables), *ids_in(self._snapshots())}
+
+    def _return_to(self, mark: _Mark) -> None:
+        self._instance, self._is_assigned, self._homes = mark.instance, mark.is_assigned, mark.homes
+        self._fields, self._is_complete, self._consumed = mark.fields, mark.is_complete, mark.consumed
+        self._given = mark.given
+        self._tables.restore(mark.tables)
+        undone = []
+        for (name, key), row in self._originals[mark.number].items():
+            source = self._tables[name].source
+            if (later := source.exchange(key, row)) is not None:
+                undone.append((later.snapshot, source.path_of(key)))
+        self._outdated.readmit(ids_in(self._snapshots()))
+        for snapshot in self._snapshots():
+            snapshot.restore()
+        self._outdated.add(undone, self._snapshots())
+
+    def _separate(self) -> list[tuple[object, object]]:
+        homes, self._homes = self._homes, {}
+        separation, former = Separation(homes, self._unknown), []
+        for (name, key), one in self._places().items():
+            if not homes.keys().isdisjoint(map(id, one.snapshot.objects())):
+                path = f"{STATE}.{name}" if key is None else self._tables[name].source.path_of(key)
+                former.append((one.snapshot, path))
+                one.snapshot = flatten(separation.own(one.snapshot.value, (name, key)), self._unknown)[1]
+                if isinstance(one, _Field):
+                    one.draft = None
+                    assign(self._instance, self._schema.shape, name, one.snapshot.value)
+        self._outdated.add(former, self._snapshots())
+        return separation.copies
+
+    def _places(self) -> dict[Place, _Field | Row]:
+        places: dict[Place, _Field | Row] = {(name, None): one for name, one in self._fields.items()}
+        for name, table in self._tables.items():
+            places.update(((name, key), row) for key, row in table.source.known.items())
+        return places
+
+    # Loading
+
+    def _load(self) -> None:
+        require_format(self._parts)
+        names = {name: self._stored_name(name) for name in self._schema.fields}
+        for name in self._schema.rows:
+            self._load_table(name, names[name])
+        stored = {name: parts_of(self._parts, names[name]) for name in self._schema.values}
+        for name, field in self._fields.items():
+            if field.stored == stored[name] and not field.snapshot.opaque:
+                del stored[name]
+        if (
+            stored
+            or self._instance is None
+            or (self._given and self._given.stored != self._parts.get(_OWN_UNSET))
+        ):
+            try:
+                self._load_fields(names, stored)
+            except Unstorable as error:
+                raise unreadable(STATE + error.path, error) from error.__cause__
+        if self._outdated:
+            self._outdated.readmit(ids_in(self._snapshots()))
+        self._current = True
+
+    def _stored_name(self, name: str) -> bytes:
+        field = self._schema.fields[name]
+        found = [one for one in field.names if has_field(self._parts, one.encode())]
+        try:
+            return only_name(found, field.stored_name).encode()
+        except Unstorable as error:
+            raise unreadable(f"{STATE}.{name}", error) from None
+
+    def _load_table(self, name: str, stored_name: bytes) -> None:
+        if name not in self._tables or self._tables[name].source.name != stored_name:
+            source = StoredTable(
+                self._schema,
+                name,
+                stored_name,
+                self._parts,
+                self._layout,
+                self._unknown,
+                self._objections.to_stored,
+                self._originals,
+            )
+            self._tables[name] = TableField(Table(rows := Rows(source, self._lock)), rows, source)
+            if self._instance is not None:
+                assign(self._instance, self._schema.shape, name, self._tables[name].table)
+        _, rows, source = self._tables[name]
+        source.check()
+        for key, row in list(source.known.items()):
+            if row.stored != source.stored().get(key) or row.snapshot.opaque:
+                source.exchange(key, None)
+                self._outdated[row.snapshot] = source.path_of(key)
+                if key in rows.touched and rows.touched[key] is row.snapshot.value:
+                    del rows.touched[key]
+
+    def _load_fields(self, names: dict[str, bytes], stored: dict[str, dict[bytes, bytes]]) -> None:
+        """Validate the whole state, and take the fields in `stored` from it."""
+        schema, parts = self._schema, self._parts
+        paths = [
+            path[0].encode()
+            for field in schema.fields.values()
+            for path in field.paths
+            if path[0] not in field.names
+        ]
+        values = parts.names() if schema.types.sees_unknown_fields else []
+        others = [
+            name.decode()
+            for name in (*paths, *values)
+            if name not in names.values() and has_field(parts, name)
+        ]
+        data = self._input(
+            [*others, *(names[name].decode() for name in schema.values if has_field(parts, names[name]))]
+        )
+        unset = self._layout.decode_unset(parts, b"", data)
+        loaded = schema.whole(data, self._objections.to_stored)
+        schema.require_tables(loaded, {name: one.table for name, one in self._tables.items()})
+        # An unknown table may be large, so it is not decoded again for each change.
+        self._others = [
+            name
+            for name in others
+            if name in data and (name.encode() in paths or not parts.rows(name.encode()))
+        ]
+        self._consumed = [name for name in others if name not in data]
+        missing = [name for name in schema.values if names[name].decode() not in data]
+        missing += [name for name in schema.rows if not has_field(parts, names[name])]
+        if missing:
+            read = {*names.values(), *paths, *map(str.encode, self._consumed)}
+            self._unknown.warn_of_rename(
+                schema.model,
+                missing,
+                [name.decode() for name in parts.names() if name not in read],
+                lambda name: self._layout.decode_field(parts, name.encode()),
+            )
+        fields = {}
+        for name, own in stored.items():
+            with Unstorable.below(f".{name}"):
+                fields[name] = self._loaded_field(name, names[name], getattr(loaded, name), data, own)
+        if self._instance is None:
+            self._instance = loaded
+        if schema.shape.is_model:
+            given = given_in(loaded) - {name for name in names if names[name].decode() in unset}
+            unsaved = given_in(self._instance) - self._given.names if self._given else ()
+            self._given = _Given(frozenset(given), parts.get(_OWN_UNSET))
+            set_given(self._instance, given.union(unsaved))
+        for name, field in fields.items():
+            if (former := self._fields.get(name)) is not None:
+                self._outdated[former.snapshot] = f"{STATE}.{name}"
+                if getattr(self._instance, name, None) is former.snapshot.value:
+                    assign(self._instance, schema.shape, name, field.snapshot.value)
+        self._fields.update(fields)
+        self._is_complete = False
+
+    def _loaded_field(
+        self, name: str, stored_name: bytes, value: object, data: dict[str, Any], stored: dict[bytes, bytes]
+    ) -> _Field:
+        found = stored_name.decode() in data
+        supplied = found and self._unknown.collect(data[stored_name.decode()], value)
+        plain, snapshot = flatten(value, self._unknown)
+        field = _Field(stored_name, snapshot, stored, {}, supplied)
+        field.encoded = self._encode(name, field, value, plain)
+        if not found and plain != (default := self._schema.defaults[name]):
+            field.supplied = field.encoded != self._encode(
+                name, field, value, default
+            )  # NaN equals only as bytes
+        return field
+
+    def _input(self, names: list[str]) -> dict[str, Any]:
+        """The tables, and the plain data of these stored names."""
+        data: dict[str, Any] = {one.source.name.decode(): one.table for one in self._tables.values()}
+        for name in names:
+            try:
+                data[name] = self._layout.decode_field(self._parts, name.encode())
+            except (DecodeError, TypeError) as error:
+                raise unreadable(f"{STATE}.{name}", error) from error
+        return data
+
+    # Noticing changes
+
+    def _snapshots(self) -> list[Snapshot]:
+        rows = [row.snapshot for one in self._tables.values() for row in one.source.known.values()]
+        return [field.snapshot for field in self._fields.values()] + rows
+
+    def _matches(self, snapshot: Snapshot, value: object) -> bool:
+        """`forget` cannot restore the inside of an opaque object. That is no change, because the next load replaces the object."""
+        return snapshot.matches(value) if self._current else value is snapshot.value and snapshot.is_intact()
+
+    def _derived_differ(self, now: Snapshot, before: Snapshot) -> bool:
+        """The encoded forms decide if `!=` holds, because it also holds between two NaNs."""
+        return now.derived != before.derived and self._layout.differs(
+            self._layout.encode(now.derived, STATE), self._layout.encode(before.derived, STATE)
+        )
+
+    def _field_differs(self, name: str, value: object) -> bool:
+        field = self._fields[name]
+        if self._matches(field.snapshot, value):
+            return False
+        plain, now = flatten(value, self._unknown)
+        if self._derived_differ(now, field.snapshot):
+            return True
+        changes = difference(field.encoded, self._encode(name, field, value, plain))
+        changes.pop(row_part(UNSET, field.name), None)
+        return any(self._layout.differs(data, field.encoded.get(part)) for part, data in changes.items())
+
+    def _rows_differ(self, table: TableField) -> bool:
+        _, rows, source = table
+        if not rows.touched:
+            return bool(rows.deleted)
+        with self._lock:
+            rows.trim()
+            source.count_step()
+            for key, value in rows.touched.items():
+                if (row := source.known.get(key)) is not None and self._matches(row.snapshot, value):
+                    continue
+                plain, now = flatten(value, self._unknown)
+                if row is not None and self._derived_differ(now, row.snapshot):
+                    return True
+                # For a reader, the parts may be newer than the row.
+                stored = source.stored().get(key) if row is None else row.stored
+                if self._layout.differs(self._layout.encode(plain, STATE), stored):
+                    return True
+        return bool(rows.deleted)
+
+    # Saving
+
+    def _commit(self) -> Changes:
+        """Nothing is remembered as saved until all checks have passed, so that `forget` can still undo everything."""
+        values = checked_fields(self._instance, self._schema.shape)
+        unchanged, names, drafts = [], [], []
+        for name, field in self._fields.items():
+            assigned = None if field.supplied else field.snapshot.assignments(values[name])
+            if assigned is None or (
+                assigned
+                and (self._unknown.any or not come_back(assigned, field.snapshot, self._schema.attributes))
+            ):
+                names.append(name)
+                continue
+            unchanged.append(field.snapshot)
+            if assigned:
+                field.draft = field.draft or Draft(values[name], self._unknown)
+                drafts.append(
+                    (field, assigned, self._encode(name, field, values[name], field.draft.after(assigned)))
+                )
+        changes: Changes = {}
+        rows = self._changed_rows(changes, unchanged) if self._tables else []
+        early = self._early
+        if names or rows or changes or early is not None:
+            trip = RoundTrip(unchanged, self._plain, self._warn)
+            fields = self._checked_fields(names, values, trip)
+            checked = [(one, key, self._checked_row(one, key, trip)) for one, key in rows] if rows else []
+            before = census(self._snapshots()) if self._unknown.any else None
+            places = None
+            if trip.shares or self._homes:
+                places = {place: one.snapshot for place, one in self._places().items() if not one.supplied}
+            if rows or changes:
+                self._accept_rows(checked, changes)
+            for name, snapshot, encoded in fields:
+                field = self._fields[name]
+                if field.snapshot.value is not snapshot.value:
+                    self.former.add_value(field.snapshot, f"{STATE}.{name}")
+                field.snapshot, field.draft = snapshot, None
+                field.store(encoded, changes)
+                size_bytes = sum(map(len, field.stored.values()))
+                if name not in self._large and (len(snapshot.members) >= LARGE or size_bytes >= LARGE_BYTES):
+                    self._warn_of_size(name, size_bytes)
+            if places is not None:
+                self._homes = homes_after(self._homes, places, self._snapshots())
+            if self._outdated:
+                self._outdated.readmit(ids_in(self._snapshots()))
+            if before is not None:
+                growth = census(self._snapshots())
+                growth.update(early)
+                growth.subtract(before)
+                self._unknown.warn_of_dropped(growth)
+        for field, assigned, encoded in drafts:
+            field.snapshot.accept(assigned)
+            field.store(encoded, changes)
+        if ((changes or early is not None) and not self._is_complete) or (
+            self._given and self._given.names != given_in(self._instance)
+        ):
+            self._complete(changes)
+        self._early = None
+        return changes
+
+    def _accept_early(self, table: TableField, key: bytes, changes: Changes) -> bool:
+        """Take the change of a row, unless `forget` may have to restore it for the program. Returns whether it can be released."""
+        (_, rows, source), by_id = table, self._unknown.by_id
+        old, new = source.known.get(key), None
+        if key in rows.touched:
+            if old is not None and old.snapshot.value is rows.touched[key]:
+                if old.snapshot.is_held(by_id, also_value=1):
+                    return False
+                if not old.supplied and old.snapshot.matches(rows.touched[key]):
+                    return True
+            new = self._checked_row(table, key, trip := RoundTrip([], self._plain, self._warn))
+            new.supplied = trip.shares
+        elif key not in rows.deleted:
+            return False
+        if old is not None and old.snapshot.is_held(by_id, apart_from=new.snapshot if new else None):
+            return False
+        if (data := new.stored if new else None) != source.stored().get(key):
+            changes[row_part(source.name, key)] = data
+            self._early = self._early or census(())
+            if self._unknown.any:
+                self._early.update(new.snapshot.census if new else ())
+                self._early.subtract(old.snapshot.census if old else ())
+        rows.mark_stored(key)
+        source.exchange(key, None)
+        if new is None:
+            return False
+        source.known[key], rows.touched[key] = new, new.snapshot.value
+        return True
+
+    def _release_early(self, table: TableField, key: bytes) -> None:
+        """A row that is held may share an object with another one. Only `_commit` sees both, so it checks the row again."""
+        row = table.source.known[key]
+        # References come first, because a thread may change a row and let go of it between the two checks.
+        if row.snapshot.is_held(self._unknown.by_id, also_value=1) or not row.snapshot.is_intact():
+            row.supplied = True
+        table.source.exchange(key, None)
+        if row.supplied:
+            table.source.accept(key, row)
+        else:
+            del table.rows.touched[key]
+
+    def _accept_rows(self, checked: list[tuple[TableField, bytes, Row]], changes: Changes) -> None:
+        for one, key, row in checked:
+            if key in one.source.known and one.source.known[key].snapshot.value is not row.snapshot.value:
+                self.former.add_value(one.source.known[key].snapshot, one.source.path)
+            if row.stored != one.source.stored().get(key):
+                changes[row_part(one.source.name, key)] = row.stored
+            elif key in one.source.known:
+                row.steps = one.source.known[key].steps
+            one.source.accept(key, row)
+        for one in self._tables.values():
+            for key in one.rows.deleted:
+                one.source.accept(key, None)
+
+    def _changed_rows(self, changes: Changes, unchanged: list[Snapshot]) -> list[tuple[TableField, bytes]]:
+        """The rows to check. Adds the deleted ones to `changes`, and the others to `unchanged`."""
+        if self._has_assigned_table():
+            self._adopt_tables()
+        changed = []
+        for one in self._tables.values():
+            for key in one.rows.deleted:
+                changes[row_part(one.source.name, key)] = None
+            for key, value in one.rows.touched.items():
+                row = one.source.known.get(key)
+                if row is not None and row.snapshot.matches(value) and not row.supplied:
+                    unchanged.append(row.snapshot)
+                else:
+                    changed.append((one, key))
+        return changed
+
+    def _has_assigned_table(self) -> bool:
+        return any(getattr(self._instance, name, None) is not one.table for name, one in self._tables.items())
+
+    def _adopt_tables(self) -> None:
+        self.mark()
+        self._tables.adopt(self._instance, self.former)
+
+    def _checked_fields(
+        self, names: list[str], values: dict[str, Any], trip: RoundTrip
+    ) -> list[tuple[str, Snapshot, dict[bytes, bytes]]]:
+        schema, checked = self._schema, []
+        whole = None if schema.independent else self._checked_whole(names, values)
+        for name in names:
+            field, value = self._fields[name], values[name]
+            try:
+                plain, snapshot = flatten(value, self._unknown)
+                encoded = self._encode(name, field, value, plain)
+                loaded = (
+                    schema.values[name](plain, self._is_stored) if whole is None else getattr(whole, name)
+                )
+                if loaded is not value and (mended := self._settle(value, plain, loaded, trip)) is not None:
+                    plain, snapshot = mended
+                    encoded = self._encode(name, field, snapshot.value, plain)
+                    assign(self._instance, schema.shape, name, snapshot.value)
+            except Unstorable as error:
+                error.within(f".{name}")
+                raise
+            checked.append((name, snapshot, encoded))
+        return checked
+
+    def _checked_whole(self, changed: list[str], values: dict[str, Any]) -> Any:
+        """The next load of a model whose validators see several fields. They must leave the unchanged ones as they are."""
+        data = self._input(self._others)
+        for name, field in self._fields.items():
+            with Unstorable.below(f".{name}"):
+                data[field.name.decode()] = self._plain(values[name])
+        loaded = self._schema.whole(data, self._is_stored)
+        for name in self._fields:
+            if name not in changed and (again := getattr(loaded, name)) is not values[name]:
+                with Unstorable.below(f".{name}"):
+                    self._settle(
+                        values[name],
+                        data.get(self._fields[name].name.decode()),
+                        again,
+                        RoundTrip([], self._plain, self._warn),
+                    )
+        return loaded
+
+    def _checked_row(self, table: TableField, key: bytes, trip: RoundTrip) -> Row:
+        value, source = table.rows.touched[key], table.source
+        path = source.path_of(key)
+        table.rows.check_key(key)
+        try:
+            plain, snapshot = flatten(value, self._unknown)
+            data = self._layout.encode(plain, path)
+            if (
+                mended := self._settle(value, plain, source.validate(plain, self._is_stored), trip)
+            ) is not None:
+                data, snapshot = self._layout.encode(mended[0], path), mended[1]
+        except Unstorable as error:
+            raise error.at(path) from error.__cause__
+        return Row(snapshot, data)
+
+    def _is_stored(self, check: object, value: object, _: Exception) -> bool:
+        """The `Overrule` of a change."""
+        return self._objections.is_known(check, value, self._validate_stored)
+
+    def _validate_stored(self) -> None:
+        """Validate the stored form of the fields, and of the rows in memory."""
+        names = [field.name.decode() for field in self._fields.values() if field.stored]
+        with suppress(Unstorable):  # the error of the change is the one to report
+            self._schema.whole(
+                self._input([*self._others, *self._consumed, *names]), self._objections.to_stored
+            )
+            for _, _, source in self._tables.values():
+                for row in source.known.values():
+                    source.validate(self._layout.decode(row.stored), self._objections.to_stored)
+
+    def _settle(
+        self, value: object, plain: object, loaded: object, trip: RoundTrip
+    ) -> tuple[Any, Snapshot] | None:
+        """Compare a value with its next load. If that has replaced anything in it, returns it flattened anew."""
+        if self._unknown.any:
+            self._unknown.collect(plain, loaded)
+        before = trip.replacements
+        kept = trip.settled(value, loaded)
+        return None if trip.replacements == before else flatten(kept, self._unknown)
+
+    def _complete(self, changes: Changes) -> None:
+        """Add the fields that are not stored yet, and remove the names that a validator has converted into fields."""
+        if self._given:
+            self._store_given(changes)
+        for field in self._fields.values():
+            if not field.stored or self._consumed:
+                changes.update(difference(field.stored, field.encoded))
+                field.stored = field.encoded
+        self._is_complete = True
+        while self._consumed:
+            changes.update(dict.fromkeys(parts_of(self._parts, self._consumed.pop().encode())))
+
+    def _store_given(self, changes: Changes) -> None:
+        given_in(self._instance).update(self._tables)  # as after a load
+        given, before = frozenset(given_in(self._instance)), self._parts.get(_OWN_UNSET)
+        unset = {
+            name: value[0] if value else ...
+            for name, *value in (self._layout.decode(before) if before else ())
+        }
+        for name in self._schema.fields:
+            stored_name, value = self._stored_name(name).decode(), getattr(self._instance, name)
+            if name in given:
+                unset.pop(stored_name, None)
+            else:
+                unset[stored_name] = value.value if isinstance(value, Enum) else value
+        self._given = _Given(given, self._layout.encode_unset(unset) if unset else None)
+        if self._given.stored != before:
+            changes[_OWN_UNSET] = self._given.stored
+
+    def _release(self) -> None:
+        self._replaced = None
+        if self._objections.known:
+            self._objections.known.clear()
+        if self._outdated:  # first, because they may refer to rows
+            self._outdated.trim(self._unknown.by_id)
+        for _, rows, source in self._tables.values():
+            if rows.touched or rows.deleted or source.known:
+                rows.touched.clear()
+                rows.start_from(source.keep_held())
+        if self._unknown.by_id:
+            self._unknown.prune()
+
+    def _plain(self, value: object) -> Any:
+        return flatten(value, self._unknown)[0]
+
+    def _encode(self, name: str, field: _Field, value: object, plain: object) -> dict[bytes, bytes]:
+        """A record that was stored as rows stays so, because a class without a model may still change it as a table."""
+        if isinstance(value, dict) or (field.stored and field.name not in field.stored):
+            return self._layout.encode_field(field.name, plain, f"{STATE}.{name}", as_rows=True)
+        return {field.name: self._layout.encode(plain, f"{STATE}.{name}")}
+
+    def _warn_of_size(self, name: str, size_bytes: int) -> None:
+        self._large += (name,)
+        self._warn(
+            f"has {size_bytes:,} bytes in {STATE}.{name}, and each change pays for all of them. Keep "
+            "what grows in a field of the type quorate.Table[key, row], where a message pays only for the rows that it touches"
+        )
