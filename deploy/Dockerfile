@@ -1,4 +1,4 @@
-# A node of Quorate. Build it from the root of the repository: docker build -f deploy/Dockerfile -t quorate:0.6.0 .
+# A node of Quorate. Build it from the root of the repository: docker build -f deploy/Dockerfile -t quorate:0.7.0 .
 # For your own program, begin with this image, copy your modules to /app, and pass --export or --application.
 FROM python:3.12-slim
 

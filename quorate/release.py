@@ -1,3 +1,3 @@
 """The version of the library, which is also in `pyproject.toml`."""
 
-VERSION = "0.6.0"
+VERSION = "0.7.0"

@@ -1,6 +1,7 @@
 """A lock for code outside of the node's event loop: in a thread, or on another loop."""
 
 import asyncio
+import warnings
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Protocol, cast
@@ -104,6 +105,13 @@ class SyncLock:
                 "`with` would block the node's event loop, so nothing was locked: write `async with`"
             )
         lock = self._find(node)
+        if lock._stop_all_tasks:
+            warnings.warn(
+                "stop_all_tasks has no effect in a plain `with`, which cannot stop what its block has started. "
+                "End threads and subprocesses in a `finally` block, or write `async with`",
+                RuntimeWarning,
+                stacklevel=2,
+            )
         block = SyncBlock(node.kernel, lock._key)
         # A second block on the same event loop would keep the first one from ending.
         claim = SyncClaim(node, thread, lock, block if block.task is None else block.thread)

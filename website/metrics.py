@@ -107,7 +107,7 @@ SUBJECTS = [
     Subject(
         "Links",
         "link* clock_skew_seconds",
-        "See what happens [when a link is cut](deploy.md#when-a-link-is-cut).",
+        "See what happens [when a link is cut](rules-nodes.md#when-a-link-is-cut).",
     ),
     Subject(
         "Traffic to each peer",

@@ -15,7 +15,7 @@ spec:
       securityContext: {runAsUser: 1000, runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}
       containers:
         - name: web
-          image: quorate:0.6.0
+          image: quorate:0.7.0
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           # The brackets suit both IPv4 and IPv6.
           args:

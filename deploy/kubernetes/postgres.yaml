@@ -39,7 +39,7 @@ spec:
                   matchLabels: {app: quorate-app}
       containers:
         - name: quorate
-          image: quorate:0.6.0
+          image: quorate:0.7.0
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           # The brackets suit both IPv4 and IPv6.
           args:

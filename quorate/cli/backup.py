@@ -185,10 +185,10 @@ def restore(
     states_file: StatesFile = None,
     json: Json = False,
     force: Annotated[
-        bool, typer.Option("--force", help="Go on without the parked states of directories that are lost.")
+        bool, typer.Option("--force", help="Continue without the parked states of directories that are lost.")
     ] = False,
 ) -> None:
-    """Found a new cluster that begins with the state of an old one.
+    """Create a new cluster that begins with the state of an old one.
 
     It gets the store from the directory that has the most, and the parked states from all of them.
     """
@@ -241,7 +241,7 @@ def recover(
         output.say()
         output.say(
             f"The directories of {', '.join(sorted(missing))} are not in this list. They may have more, and their nodes may "
-            "still run. Go on only if they are lost for good. `restore` then says which states may be lost with them."
+            "still run. Continue only if they are lost for good. `restore` then says which states may be lost with them."
         )
     output.say()
     output.say(

@@ -175,7 +175,7 @@ def _import(
         run_command(run())
     except BaseException:
         if any(job.counts.values()):
-            output.say(f"stopped after {job.summary()}. To go on, import the same file again", err=True)
+            output.say(f"stopped after {job.summary()}. To continue, import the same file again", err=True)
         raise
     if json:
         output.print_json(job.counts)

@@ -196,7 +196,7 @@ class NodeOptions:
         typer.Option(
             "--join-only",
             envvar="QUORATE_JOIN_ONLY",
-            help="Never found a cluster: with an empty data directory, wait for the one that exists. Set it after the first start.",
+            help="Never create a cluster: with an empty data directory, wait for the one that exists. Set it after the first start.",
         ),
     ] = False
     moved: Annotated[

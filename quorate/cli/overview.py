@@ -43,7 +43,7 @@ GROUPS = {
     },
     "Recover": {
         "backup": "Write the whole store to a file.",
-        "restore": "Found a new cluster with the state of an old one.",
+        "restore": "Create a new cluster with the state of an old one.",
         "recover": "Compare the surviving data directories of a lost majority.",
         "accept-states": "Take a state store over, with whatever states it has.",
         "store": "Copy a store, or repair one in etcd.",

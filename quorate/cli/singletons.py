@@ -135,7 +135,7 @@ def accept_states(
     access: Access = ACCESS,
     json: Json = False,
 ) -> None:
-    """Take a node's state store over for its cluster, and go on with whatever states it has.
+    """Take a node's state store over for its cluster, and continue with whatever states it has.
 
     It needs --node also with --store, because nodes may differ in their state stores.
     """

@@ -53,7 +53,7 @@ def move(
     """Move all states, with their reminders and outboxes, while the cluster serves.
 
     The nodes copy and compare one partition after another, whose calls wait meanwhile. They delete the old states when all have
-    arrived, and go on without this command. Repeat it to follow them, or name the old store to go back.
+    arrived, and continue without this command. Repeat it to follow them, or name the old store to go back.
 
     The cluster stores no password. If the URL has one, first start each member with that URL in QUORATE_STATES_URLS.
 

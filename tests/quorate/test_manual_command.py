@@ -42,7 +42,21 @@ def test_each_place_that_the_library_or_an_alert_cites_is_printed():
     text = "\n".join(file.read_text() for file in [*files, ROOT / "deploy/monitoring/alerts.yaml"])
     places = {
         *re.findall(r"\bdocs/[\w/-]+\.md(?:#[\w-]+)?", text),
+        *re.findall(r"`quorate docs ([\w-]+#[\w-]+)`", text),
         *re.findall(r"cited\(['\"](.*?)['\"]", text),
     }
     assert len(places) > 10
     assert [place for place in sorted(places) if main(["docs", place]) != DONE] == []
+
+
+@pytest.mark.parametrize(
+    "place",
+    [
+        *(f"docs/{page}.md" for page in ("debugging", "deploy", "django", "fences", "integrations")),
+        *(f"docs/{page}.md" for page in ("errors", "monitoring", "names", "stores", "testing")),
+        "docs/testing.md#what-a-run-writes",
+        "docs/testing.md#your-own-workload",
+    ],
+)
+def test_what_the_last_release_cites_still_exists(place):
+    assert main(["docs", place]) == DONE

@@ -638,3 +638,10 @@ def test_a_thread_does_not_get_its_lock_back_when_the_session_resumes():
                 other.submit(cluster.lock("x", wait_s=0).__enter__).result()
         with cluster.lock("x") as later:
             assert later.fence > claim.fence and cluster.node.store.session.losses == 0
+
+
+def test_a_plain_with_says_that_it_cannot_stop_its_work(cluster):
+    expected = pytest.warns(RuntimeWarning, match="stop_all_tasks has no effect.*`async with`")
+    with expected as caught, cluster.lock("x", stop_all_tasks=True) as claim:
+        assert claim.valid()
+    assert [one.filename for one in caught] == [__file__]

@@ -24,6 +24,10 @@ from website import errors, limits, options, settings
 from website.api import listed_names
 
 each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+ALL_PAGES = sorted({*PAGES, *ROOT.glob("*.md"), *ROOT.glob("[!.]*/README.md")})
+each_page_and_readme = pytest.mark.parametrize(
+    "page", ALL_PAGES, ids=lambda page: str(page.relative_to(ROOT))
+)
 REFERENCE = (DOCS / "reference.md").read_text()
 MONTH = "January|February|March|April|May|June|July|August|September|October|November|December"
 DATE = re.compile(rf"\b20\d\d-\d\d-\d\d|\b\d\d? (?:{MONTH})\b|\b(?:{MONTH}) (?:20\d\d|\d\d?)\b")
@@ -107,7 +111,7 @@ def test_every_class_and_function_in_a_sentence_exists(page: Path) -> None:
             pkgutil.resolve_name(name)
 
 
-@each_page
+@each_page_and_readme
 def test_every_linked_file_and_test_exists(page: Path) -> None:
     for text, path in re.findall(r"\[([^\]]*)\]\(([\w./-]+)[#)]", FENCED.sub("", page.read_text())):
         target = page.parent / path
@@ -121,7 +125,7 @@ def anchors(page: Path) -> set[str]:
     return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
-@pytest.mark.parametrize("page", sorted({*PAGES, *ROOT.glob("*.md")}), ids=lambda page: page.name)
+@each_page_and_readme
 def test_every_linked_heading_exists(page: Path) -> None:
     for path, anchor in re.findall(r"\]\(([\w./-]+\.md)?#([\w-]+)\)", FENCED.sub("", page.read_text())):
         assert anchor in anchors(page.parent / (path or page.name)), f"{path}#{anchor}"

@@ -38,7 +38,7 @@ def run(
         ),
     ] = "all",
     each_kind: Annotated[
-        bool, typer.Option("--each-kind", help="Go on until each selected kind of fault has had its turn.")
+        bool, typer.Option("--each-kind", help="Continue until each selected kind of fault has had its turn.")
     ] = False,
     network: Annotated[
         str,

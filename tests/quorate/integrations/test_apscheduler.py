@@ -1,4 +1,4 @@
-"""Of several schedulers, one starts each run. `tests/docs/test_use_cases.py` kills a real process."""
+"""Of several schedulers, one starts each run. `tests/docs/test_integrations.py` kills a real process."""
 
 import asyncio
 import struct

@@ -1,4 +1,4 @@
-"""Of several beats, one sends each task. `tests/docs/test_use_cases.py` freezes a real `celery beat`."""
+"""Of several beats, one sends each task. `tests/docs/test_integrations.py` freezes a real `celery beat`."""
 
 import time
 from collections.abc import Callable, Iterator
