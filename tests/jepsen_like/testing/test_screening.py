@@ -82,6 +82,44 @@ def test_verdicts_coverage_warnings_and_reports_are_those_of_one_process(tmp_pat
     assert reports[0] and reports[0] == reports[1]
 
 
+SHARING = """
+import os, pathlib
+import pytest, quorate
+
+PARENT = os.getpid()
+small = dict(seeds=4, nodes=1, faults="none", time_s=1)
+
+@pytest.fixture
+def problems():
+    found = []
+    yield found
+    assert found == []
+
+@quorate.sim_test(**small)
+async def test_a_fixture_judges(sim, problems):
+    problems.append(sim.seed)
+
+@pytest.mark.parametrize("size", [1])
+@quorate.sim_test(**small)
+async def test_a_seed_is_repeated_alone(sim, size):
+    if os.getpid() != PARENT:
+        pathlib.Path(f"child-{os.getpid()}").touch()
+        assert False, "as if another seed had changed its file"
+    children = list(pathlib.Path().glob("child-*"))
+    assert children
+    for child in children:
+        with pytest.raises(ProcessLookupError):
+            os.kill(int(child.name.removeprefix("child-")), 0)
+"""
+
+
+def test_seeds_that_share_a_fixture_or_a_file_get_the_verdict_of_one_process(tmp_path):
+    (tmp_path / "test_sharing.py").write_text(SHARING)
+    _, output = run("pytest -q -p pytest_quorate --quorate-jobs=2", tmp_path)
+    assert "2 passed, 1 error" in output and "ERROR test_sharing.py::test_a_fixture_judges" in output, output
+    assert "ran on one core, because its seeds share the fixture problems" in output
+
+
 @pytest.mark.parametrize("value", ["0", "-1", "all"])
 def test_a_wrong_number_of_jobs_is_refused(tmp_path, value):
     code, output = pytest_in(tmp_path, f"--quorate-jobs={value}")
