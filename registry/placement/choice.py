@@ -1,8 +1,8 @@
 """Chooses the node for one singleton: consistent hashing with bounded loads, in which a singleton tends to stay. Pure.
 
 The *pool* of a singleton is the set of nodes that export its class, meet its conditions and take singletons. Singletons with the
-same pool are a *group*, and so are the partitions of one class. Singletons that are kept apart are a group of their own, and
-pinned ones do not count. Each node has a *share*
+same pool are a *group*, and so are the partitions of one class. Those that have singletons with `partitioned = 64` are much larger,
+so they are a group of their own. So are singletons that are kept apart, and pinned ones do not count. Each node has a *share*
 of a group, by its weight. The first of these rules that applies decides:
 
 1. A pinned singleton goes to its node, if that is in the pool.
@@ -28,6 +28,7 @@ from typing import NamedTuple
 from quorate.core import record
 from quorate.core.values.address import has_no_port
 from quorate.hashing import Key, Ring, encode, hash64
+from quorate.registry.records.capabilities import FEW
 from quorate.registry.records.members import ANYWHERE, Member, Where
 from quorate.registry.records.tally import Cohort
 
@@ -54,6 +55,7 @@ class PlacementInput:
     it did not start (`exclusions.py`), the one to try again first at the front. Singletons with the same `apart` are siblings.
 
     `version` is that of the application on the node that has run it last, or else has created it. None: unknown.
+    `few`: it is a partition that has singletons with `partitioned = 64`.
     """
 
     name: bytes
@@ -69,6 +71,7 @@ class PlacementInput:
     apart: str | None = None
     partition: bool = False
     version: str | None = None
+    few: bool = False
 
     @property
     def is_new(self) -> bool:
@@ -121,6 +124,7 @@ class _GroupKey(NamedTuple):
     pinned: bool
     apart: bool
     partitions_of: str | None
+    few: bool
 
 
 GroupKey = _GroupKey | str
@@ -148,7 +152,7 @@ class Choice:
 
     def __init__(self, members: Mapping[str, Member], before: "Choice | None" = None) -> None:
         self._members = dict(sorted(members.items()))
-        self._pools: dict[tuple[str, Where, bool], _Pool] = {}
+        self._pools: dict[tuple[str, Where, bool, bool], _Pool] = {}
         self._shared: dict[frozenset[str], _Pool] = {}  # by their nodes
         able = {
             name: one.weight
@@ -427,19 +431,22 @@ class Choice:
     def _group_key(self, wanted: PlacementInput) -> _GroupKey:
         pool = self._pool(wanted)
         pinned = wanted.pin is not None and pool.takes(wanted, wanted.pin)
-        return _GroupKey(pool, pinned, wanted.apart is not None, wanted.kind if wanted.partition else None)
+        partitions_of = wanted.kind if wanted.partition else None
+        return _GroupKey(pool, pinned, wanted.apart is not None, partitions_of, wanted.few)
 
     def _pool(self, wanted: PlacementInput) -> _Pool:
         """Isolated nodes are left out, unless the singleton would have no other."""
-        pool = self._pool_of(wanted.kind, wanted.where, with_isolated=False)
+        pool = self._pool_of(wanted.kind, wanted.where, with_isolated=False, few=wanted.few)
         if wanted.excluded and all(node in wanted.excluded for node in pool.weights):
-            return self._pool_of(wanted.kind, wanted.where, with_isolated=True)
+            return self._pool_of(wanted.kind, wanted.where, with_isolated=True, few=wanted.few)
         return pool
 
-    def _pool_of(self, kind: str, where: Where, *, with_isolated: bool) -> _Pool:
-        pool = self._pools.get(key := (kind, where, with_isolated))
+    def _pool_of(self, kind: str, where: Where, *, with_isolated: bool, few: bool = False) -> _Pool:
+        pool = self._pools.get(key := (kind, where, with_isolated, few))
         if pool is None:
             suitable = [one for one in self._members.values() if one.suits(kind, where)]
+            if few and any(one.can(FEW) and one.takes(kind, where) for one in suitable):
+                suitable = [one for one in suitable if one.can(FEW)]
             # Nodes with another state form could not read what an unfit node has stored.
             leaves = Member.gives_up if have_one_form(kind, suitable) else Member.is_out_of_reach
             reached = [one for one in suitable if with_isolated or not leaves(one, kind)]

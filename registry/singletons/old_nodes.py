@@ -7,7 +7,8 @@ only when that changes. Its session stays, because it may hold leases. What it h
 An old client has a session, but no record. So a newer node without a member record writes `UNLISTED`, and the leader reports a
 session that has neither. Nodes of 0.4.0 do both too, but only while the cluster releases partitions. So this module does the same.
 
-A node of 0.6.0 may stay, but it skips the singletons with `partitioned = 64` in the partitions that it owns. That is reported too.
+A node of 0.6.0 may stay, but it skips the singletons with `partitioned = 64` in the partitions that it owns. A newer leader gives it no such
+partition, but one of 0.6.0 does. So that is reported too.
 """
 
 import logging
@@ -49,7 +50,7 @@ class OldNodes:
         session = self._store.session
         if self._directory.too_old:
             self.bar_members()
-        if self._directory.in_few_partitions:
+        if self._directory.with_few:
             self._report_skipping()
         has_partitions = self._directory.partitions or self._directory.released_kinds
         if not (session.valid() and has_partitions and self._store.peek(RELEASES).value):
@@ -88,7 +89,7 @@ class OldNodes:
                 log.error(
                     "upgrade or stop %s. It has Quorate 0.6.0 or older, so singletons with `partitioned = 64` do not run in the "
                     "shards that it owns. The cluster has %d such singletons, and their saved states are kept",
-                    *(one.node, self._directory.in_few_partitions),
+                    *(one.node, self._directory.with_few.total()),
                 )
         self._skipping = {one.session for one in old}
 

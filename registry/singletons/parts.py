@@ -344,7 +344,8 @@ class Parts:
             could_share = not cohort.partitions and cohort.where == ANYWHERE
             if could_share and cohort.kind not in self._advised and loads.total() >= MANY:
                 self._advised.add(cohort.kind)
-                if self._store.leads():
+                is_followed = getattr(self._node.exports.startable(cohort.kind), "partitioned", False)
+                if self._store.leads() and not is_followed:
                     log.warning(
                         "%d singletons of %s have an owner each. With `partitioned = 64` in the class, new ones start and fail "
                         "over several times as fast; see %s [advice]",

@@ -15,11 +15,11 @@ from typing import Protocol
 from quorate.consensus import VALUE_LIMIT_BYTES, Delete, Event, KeyValue, Put, StoreError, unchanged
 from quorate.core import DecodeError
 from quorate.core.goals import reachable
-from quorate.registry.records.keys import DEPOSITS, WANTS, is_partition
+from quorate.registry.records.keys import DEPOSITS, WANTS, holds_singletons, is_partition
 from quorate.registry.records.parking import DEPOSIT_VERSION, ParkedState, decode_deposit, encode_parked
 from quorate.registry.records.pieces import DEPOSITED, Pieces, is_complete, joined, shard_of, whole_of
 from quorate.registry.records.recent import Recent
-from quorate.registry.records.singleton_records import LARGE_BYTES
+from quorate.registry.records.singleton_records import LARGE_BYTES, STATE_BYTES
 from quorate.registry.singletons.shards.lease import revision_of
 from quorate.registry.singletons.shards.site import Site
 
@@ -128,8 +128,13 @@ class Deposits:
 
 
 def _may_deposit(state: ParkedState) -> bool:
-    """A singleton's state has to fit into a checkpoint. That of a partition has those of many objects, and their bases."""
-    return len(state.data) <= LARGE_BYTES if is_partition(state.name) else not state.large()
+    """A singleton's state has to fit into a checkpoint. That of a partition has those of many objects, and their bases.
+
+    Singletons may share 64 partitions instead of 1,024, so their limit is 16 times that of entities.
+    """
+    if not is_partition(state.name):
+        return not state.large()
+    return len(state.data) <= (STATE_BYTES if holds_singletons(state.name) else LARGE_BYTES)
 
 
 def _states_in(data: bytes) -> list[ParkedState]:

@@ -1,6 +1,7 @@
 """`partitioned = 64`, and what the start of a partitioned singleton writes."""
 
 import asyncio
+from collections import Counter as Tally
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -14,7 +15,15 @@ from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.placement.creations import left_by
 from quorate.registry.placement.wants import Wants
 from quorate.registry.records.capabilities import FEW as CAN_FEW
-from quorate.registry.records.keys import ASSIGNMENTS, ENTITIES, NEW_FENCES, OWNERS, WANTS, encode_name
+from quorate.registry.records.keys import (
+    ASSIGNMENTS,
+    ENTITIES,
+    NEW_FENCES,
+    OWNERS,
+    WANTS,
+    encode_name,
+    singletons_partition,
+)
 from quorate.registry.records.singleton_records import decode_spec, encode_spec
 from quorate.registry.singletons.member_record import MemberRecord
 
@@ -181,13 +190,82 @@ def test_new_singletons_get_the_old_form_while_an_old_node_is_a_member(monkeypat
             sim.restart("n3")
             await sim.run_for(10)
             assert "upgrade or stop sim@n3:9000" in caplog.text and "has 19 such singletons" in caplog.text
+            await asyncio.gather(*(call(sim, key) for key in KEYS[20:]))
+            await sim.run_for(120)
+            singletons = sim.node("n1").singletons
+            assert not any("n3" in singletons.status_of(key).owner for key in KEYS[1:20])
+            assert any("n3" in singletons.status_of(key).owner for key in KEYS[20:])
 
     simulate(main)
 
 
-@pytest.mark.parametrize("value", [2, 32, 128, -64, "few", "64"])
-def test_another_number_is_refused(value):
-    with pytest.raises(TypeError, match=r"Wrong\.partitioned must be False, 64, or True for 1,024"):
+@pytest.mark.long
+def test_the_64_are_balanced_apart_from_the_other_partitions_of_their_class(monkeypatch):
+    keys = [f"room/{number}" for number in range(1500)]
+
+    async def main():
+        async with Simulation(seed=1, nodes=4, members=1, exports=[Room]) as sim:
+            await sim.run_for(2)
+            await sim.stop("n4")
+            for partitioned, some in ((True, keys[:700]), (64, keys[700:])):
+                monkeypatch.setattr(Room, "partitioned", partitioned)
+                await asyncio.gather(*(call(sim, key, Room.read) for key in some))
+            sim.restart("n4")
+            await sim.run_for(180)
+            partitions = sim.node("n1").singletons.partitions()
+            loads = Tally(one.owner for one in partitions if one.name.number in FEW)
+            assert len(loads) == 4 and max(loads.values()) <= 20
+
+    simulate(main)
+
+
+@pytest.mark.long
+def test_a_node_without_a_disk_leaves_the_parked_states_of_a_large_partition():
+    class Large(Singleton[bytes], name="large"):
+        partitioned = 64
+
+        def take_over(self, state):
+            self.data = state or b""
+
+        def hand_over(self):
+            return self.data
+
+        def reconcile(self, parked):
+            self.data = parked.state
+
+        def fill(self):
+            self.data = bytes(900_000)
+
+        def size(self):
+            return len(self.data)
+
+    names = (f"room/{number}" for number in range(5000))
+    keys = [key for key in names if singletons_partition("a", encode_name(key), few=True) == b"p1024a"][:20]
+
+    async def main():
+        async with cluster(Large, "sql") as sim:
+            await call(sim, keys[0], Large.size, Large)
+            owner = sim.short(sim.node("n1").singletons.status_of(keys[0]).owner)
+            others = [name for name in sim.names if name != owner]
+            await asyncio.gather(*(call(sim, key, Large.fill, Large) for key in keys))
+            sim.isolate(owner)
+            await sim.run_for(15)
+            sim.heal()
+            for other in others:  # it reaches only the database
+                sim.cut(owner, other)
+            await sim.run_for(8)
+            await sim.stop(owner)
+            sim.heal()
+            await sim.run_for(40)
+            sizes = await asyncio.gather(*(call(sim, key, Large.size, Large, others[0]) for key in keys))
+            assert {*sizes} == {900_000}
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("value", [2, 32, 128, -64, "few", "64", (64,), 32.0])
+def test_another_value_warns_and_counts_as_true_as_in_the_last_release(value):
+    with pytest.warns(RuntimeWarning, match=r"Wrong\.partitioned must be False, 64, or True for 1,024"):
         type("Wrong", (Room,), {"partitioned": value})
 
 

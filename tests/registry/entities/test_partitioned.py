@@ -539,3 +539,18 @@ def test_the_log_advises_partitions_once(
     simulate(main)
     assert caplog.text.count("have an owner each") == 1
     assert "3 singletons of bot have an owner each. With `partitioned = 64`" in caplog.text
+
+
+def test_a_class_that_has_followed_the_advice_does_not_get_it_again(monkeypatch, caplog):
+    monkeypatch.setattr(Bot, "partitioned", False)
+
+    async def main():
+        async with Simulation(seed=1, nodes=1, exports=[Bot]) as sim:
+            for key in NEIGHBOURS:
+                await bot(sim, key)
+            monkeypatch.setattr(Bot, "partitioned", 64)
+            shrink(monkeypatch, singletons_before_advice=3)
+            await sim.run_for(10)
+
+    simulate(main)
+    assert "have an owner each" not in caplog.text
