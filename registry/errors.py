@@ -214,7 +214,7 @@ class StateUnavailable(SingletonError):
 
     The state store does not reply, lacks the state, or belongs to another cluster. Check the database, and check that all nodes
     have the same `states` and the same cluster. If the other cluster or the state is gone for good, run `quorate accept-states`.
-    See `docs/stores.md#state-stores`.
+    See `docs/stores.md#accepting-a-database`.
     """
 
 
@@ -243,7 +243,7 @@ class StaleFence(SingletonError):
 
     This attempt has stored nothing, and the object restarts from what the state store has. But if an earlier attempt at the same
     write got no reply, that attempt may have happened, and the outcome is `"unknown"`. So read the state before you repeat the
-    call. See `docs/stores.md#state-stores`.
+    call. See `docs/rules-stores.md#a-database-that-loses-writes`.
     """
 
 

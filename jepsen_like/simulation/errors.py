@@ -19,7 +19,7 @@ from quorate.core import QuorateError
 class SimulationError(QuorateError):
     """The simulation cannot continue, or cannot do what was requested. See `docs/harness.md#the-simulation`.
 
-    A sandbox also raises this error if it had problems that no call has raised: see `docs/testing.md#a-unit-test`.
+    A sandbox also raises this error if it had problems that no call has raised: see `docs/harness.md#errors-and-warnings-in-the-log`.
     """
 
 
