@@ -125,6 +125,15 @@ class _Holdings:
         self.handed.clear()
         return changes
 
+    def take_back(self, start: Op) -> None:
+        """If a move is called off, the same ownership takes its state over again. That state was neither parked nor saved."""
+        same = start.key, start.value["fence"], "move"
+        self.handed = [
+            (note, changes)
+            for note, changes in self.handed
+            if (note.key, note.value["fence"], note.value.get("cause")) != same
+        ]
+
 
 class _Trail:
     """Where the changes of a history have been. A parked state is known by its key and its fence."""
@@ -215,6 +224,7 @@ class _Trail:
         match value["what"]:
             case "taken over":
                 node.living[key] = set()
+                node.take_back(note)
                 self._hold(note)
                 self._starts.setdefault(value["fence"], note)
                 self._taken.setdefault((key, value["fence"]), changes)

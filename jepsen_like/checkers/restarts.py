@@ -25,6 +25,7 @@ class _Run:
 
     start: Op
     notes: list[Op] = field(default_factory=list)
+    has_failed_deletion: bool = False  # that runs in the object, but in no code that could make a note
 
     def first(self, *whats: str) -> Op | None:
         return next((note for note in self.notes if note.value["what"] in whats), None)
@@ -33,7 +34,8 @@ class _Run:
         return all(self.start.value[fact] == later.start.value[fact] for fact in ("node", "session"))
 
     def has_cause_to_stop(self) -> bool:
-        return any(note.value["what"] == "failed" or note.value.get("cause") for note in self.notes)
+        has_note = any(note.value["what"] == "failed" or note.value.get("cause") for note in self.notes)
+        return has_note or self.has_failed_deletion
 
 
 def check_restarts(history: History) -> Verdict:
@@ -41,7 +43,7 @@ def check_restarts(history: History) -> Verdict:
     `take_over` is slow, and that no object restarts again and again.
 
     Expects the notes of f "tally" that `workloads/tallies.py` makes. A restart is a `take_over` on the node and in the session of the
-    one before. Its causes are an error of the object, and a `hand_over` that names one.
+    one before. Its causes are an error of the object, also in a deletion, and a `hand_over` that names one.
     """
     runs: defaultdict[str, list[_Run]] = defaultdict(list)
     for note in history.notes("tally"):
@@ -50,6 +52,12 @@ def check_restarts(history: History) -> Verdict:
             own.append(_Run(note))
         elif own and own[-1].start.value["fence"] == note.value["fence"]:
             own[-1].notes.append(note)
+    for pair in history.pairs("delete"):
+        if pair.outcome == "info" and pair.completed is not None:
+            for run in runs.get(key_of(pair.invoked), ()):
+                handed = run.first("handed over")
+                if handed is not None and pair.invoked.index < handed.index < pair.completed.index:
+                    run.has_failed_deletion = True
     faults = [note for note in history.observations() if note.f in ("fault", "fault over")]
     problems: list[str] = []
     for key, own in runs.items():

@@ -145,3 +145,11 @@ def test_no_state_may_be_parked_at_the_last_look():
 def test_an_owner_that_a_failover_has_lost_may_start_only_until_its_lease_ends(gap_s, is_excused):
     verdict = checked([failover(0.5), RESTART, tally("added", fence=2)], [], gap_s=gap_s)
     assert (not verdict.problems) == is_excused
+
+
+@pytest.mark.parametrize(
+    ("cause", "fence", "is_excused"), [("move", 1, True), ("move", 2, False), ("lease", 1, False)]
+)
+def test_the_state_of_a_move_that_was_called_off_is_only_in_memory(cause, fence, is_excused):
+    notes = [tally("handed over", cause=cause), tally("taken over", fence=fence), KILL]
+    assert (checked(notes, []).problems == ()) == is_excused

@@ -84,3 +84,19 @@ def test_an_object_must_not_keep_restarting_without_a_cause():
 @pytest.mark.parametrize("cause", [handed("idleness"), FAILED])
 def test_restarts_with_a_cause_are_no_loop(cause):
     assert problems(start(), *[cause, start()] * 20) == ()
+
+
+@pytest.mark.parametrize(("key", "outcome", "count"), [("t", "info", 0), ("t", "ok", 1), ("u", "info", 1)])
+def test_a_deletion_that_fails_in_the_object_is_a_cause(key, outcome, count):
+    history = History()
+
+    def note(*values):
+        for value in values:
+            history.note(0, "world", "tally", "t", {"fence": 1, **value})
+
+    note(start(), ADDED)
+    invoked = history.invoke(0, 0, "delete", key)
+    note(handed())
+    history.complete(0, invoked, outcome, {"error": "RemoteError"})
+    note(start(), OFFERED)
+    assert len(check_restarts(history).problems) == count
