@@ -31,10 +31,14 @@ async def main(*orders):
             try:
                 if order == "remove":
                     print(await node.singletons.remove(key))
+                elif order == "ask":
+                    await node.singletons.ref_of(key).within(1).call(Room.visit)
+                elif order == "kinds":
+                    print(*{one.name.kind for one in node.singletons.partitions()})
                 else:
                     ref = await node.singletons.get(quorate.Name(Room, key), timeout_s=60)
                     print(await ref.within(60).call(Room.visit))
-            except quorate.SingletonConflict as error:
+            except (quorate.SingletonConflict, quorate.CallTimeout) as error:
                 print(error)
 
 quorate.run(main(*sys.argv[1:]))
@@ -50,8 +54,8 @@ def test_the_last_release_refuses_calls_and_removes_whole(tmp_path, tmp_path_fac
         return subprocess.check_output(command, **options).splitlines()
 
     assert run(ROOT, "visit kept", "visit removed") == ["1", "1"]
-    call, removal, creation = run(
-        source_of(LAST, tmp_path_factory), "visit kept", "remove removed", "visit removed"
+    call, _, removal, creation = run(
+        source_of(LAST, tmp_path_factory), "visit kept", "ask kept", "remove removed", "visit removed"
     )
     assert "needs Quorate 0.7" in call and removal == "None" and "its name is not free" in creation
-    assert run(ROOT, "visit kept", "visit removed") == ["2", "1"]
+    assert run(ROOT, "visit kept", "visit removed", "kinds all") == ["2", "1", "room"]

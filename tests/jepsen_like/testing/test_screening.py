@@ -99,6 +99,11 @@ def problems():
 async def test_a_fixture_judges(sim, problems):
     problems.append(sim.seed)
 
+@pytest.mark.usefixtures("problems")
+@quorate.sim_test(**small)
+async def test_a_fixture_by_its_name(sim):
+    assert os.getpid() == PARENT
+
 @pytest.mark.parametrize("size", [1])
 @quorate.sim_test(**small)
 async def test_a_seed_is_repeated_alone(sim, size):
@@ -116,8 +121,9 @@ async def test_a_seed_is_repeated_alone(sim, size):
 def test_seeds_that_share_a_fixture_or_a_file_get_the_verdict_of_one_process(tmp_path):
     (tmp_path / "test_sharing.py").write_text(SHARING)
     _, output = run("pytest -q -p pytest_quorate --quorate-jobs=2", tmp_path)
-    assert "2 passed, 1 error" in output and "ERROR test_sharing.py::test_a_fixture_judges" in output, output
+    assert "3 passed, 1 error" in output and "ERROR test_sharing.py::test_a_fixture_judges" in output, output
     assert "ran on one core, because its seeds share the fixture problems" in output
+    assert output.count("ran on one core") == 2
 
 
 @pytest.mark.parametrize("value", ["0", "-1", "all"])
