@@ -27,9 +27,6 @@ from importlib.util import find_spec
 from types import ModuleType, SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
-from quorate import lazy
-from quorate.moved import FOLDERS, present_name
-
 if TYPE_CHECKING:
     import ssl
 
@@ -326,7 +323,7 @@ def _exported_later(module_name: str, old: str, load: Callable[[], object], new:
 class _MovedModules:
     """Keeps modules of `quorate`: `old="new other"`. Each has the names of the modules that now have its content.
 
-    It also keeps the folders of `FOLDERS`. An old folder is an empty package, whose modules are those of the new folder.
+    It also keeps the folders of `moved.py`. An old folder is an empty package, whose modules are those of the new folder.
     """
 
     def __init__(self, **homes: str) -> None:
@@ -334,8 +331,12 @@ class _MovedModules:
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
         loader: Any = self
+        if not name.startswith("quorate.registry."):
+            return ModuleSpec(name, loader) if name in self._homes else None
+        from quorate.moved import FOLDERS, present_name
+
         today = present_name(name)
-        if name in self._homes or name in FOLDERS or (today != name and find_spec(today)):
+        if name in FOLDERS or (today != name and find_spec(today)):
             return ModuleSpec(name, loader, is_package=name in FOLDERS)
         return None
 
@@ -343,6 +344,9 @@ class _MovedModules:
         return None
 
     def exec_module(self, module: ModuleType) -> None:
+        from quorate import lazy
+        from quorate.moved import FOLDERS, present_name
+
         old = module.__name__
         if old in FOLDERS:
             vars(module)["__getattr__"], _ = lazy.exports(old, {})
