@@ -323,7 +323,7 @@ def _exported_later(module_name: str, old: str, load: Callable[[], object], new:
 class _MovedModules:
     """Keeps modules of `quorate`: `old="new other"`. Each has the names of the modules that now have its content.
 
-    It also keeps the folders of `moved.py`. An old folder is an empty package, whose modules are those of the new folder.
+    It also keeps the folders of `core/values/moved.py`. An old folder is an empty package, whose modules are those of the new folder.
     """
 
     def __init__(self, **homes: str) -> None:
@@ -333,7 +333,7 @@ class _MovedModules:
         loader: Any = self
         if not name.startswith("quorate.registry."):
             return ModuleSpec(name, loader) if name in self._homes else None
-        from quorate.moved import FOLDERS, present_name
+        from quorate.core.values.moved import FOLDERS, present_name
 
         today = present_name(name)
         if name in FOLDERS or (today != name and find_spec(today)):
@@ -345,7 +345,7 @@ class _MovedModules:
 
     def exec_module(self, module: ModuleType) -> None:
         from quorate import lazy
-        from quorate.moved import FOLDERS, present_name
+        from quorate.core.values.moved import FOLDERS, present_name
 
         old = module.__name__
         if old in FOLDERS:

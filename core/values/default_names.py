@@ -6,7 +6,8 @@ from pathlib import PurePath
 from types import ModuleType
 
 from quorate.core.runtime.program import KNOWN_AS, SCRIPT
-from quorate.moved import released_name
+
+from .moved import released_name
 
 LIBRARY = "quorate."  # begins the names of its own types
 

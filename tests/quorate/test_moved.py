@@ -10,8 +10,8 @@ import pytest
 
 import quorate
 from quorate.core.values.default_names import default_name
+from quorate.core.values.moved import FOLDERS
 from quorate.core.values.text import type_name
-from quorate.moved import FOLDERS
 from quorate.registry.singletons.shards.merge_message import MergeRefused
 from quorate.registry.state.models.unstorable import StateTooLarge
 from quorate.registry.state.stores.port import RowRefused

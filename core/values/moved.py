@@ -1,6 +1,6 @@
 """The folders that had another place in an earlier release.
 
-`aliases.py` keeps their old paths importable. The classes in them keep their old names on the wire and on disk.
+`quorate/aliases.py` keeps their old paths importable. The classes in them keep their old names on the wire and on disk.
 """
 
 FOLDERS = {
