@@ -199,7 +199,9 @@ class Eras(World):
             *("a node acts in a new era", "a row with an owner is lost") * (self.changes > 0),
             *("a session resumes", "an expiry comes after rows that its node has not read")
             * any(self.resumptions),
-            *("a session resumes in a new era",) * (self.changes > 0 and any(self.resumptions)),
+            # The sessions are kept only after more than a lifetime, which is two ticks.
+            *("a session resumes in a new era",)
+            * (self.changes > 0 and any(self.resumptions) and self.ticks > 2),
         )
 
     def parts(self) -> dict[str, object]:
@@ -458,6 +460,7 @@ SMALL = [
 ]
 LARGE = [
     Eras(ticks=2, faults=1, changes=1, deaf="a", resumptions=(1, 0)),
+    Eras(ticks=3, faults=1, changes=1, signs=(0, 0), deaf="a", resumptions=(1, 0)),
     Eras(ticks=4, faults=1, changes=1, signs=(0, 0), deaf="a", resumptions=(1, 1)),
     Eras(ticks=2, faults=1, doubts=True, deaf="a", resumptions=(2, 0)),
     Eras(ticks=2, faults=1, slow_reads=True, deaf="a", resumptions=(1, 0)),
