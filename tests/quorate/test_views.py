@@ -486,7 +486,9 @@ def test_a_singleton_has_its_own_view_and_a_deleted_entity_no_row(server, monkey
             await node.entity(Order, "o2").within(60).call(Order.leave)
             await node.entities(Order, timeout_s=60).delete("o2")
             await database.execute(views(schema, "Order", "Order=main"))
-            assert await rows(database, f"SELECT key FROM {schema}.order") == [("o1",)]
+            # The view of a class shows all its partitions, also those of singletons.
+            keys = await rows(database, f"SELECT key FROM {schema}.order ORDER BY key")
+            assert keys == [*[("main",)] * bool(partitioned), ("o1",)]
             assert await rows(database, f'SELECT key, cents FROM {schema}."order/main"') == [("main", 3)]
 
     run(main())
