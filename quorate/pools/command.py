@@ -169,13 +169,7 @@ class _Line:
         arguments = self._filled(values, variables or {})
         name = f"the {self._what} command ({self._arguments[0]})"
         try:
-            process, printed = await asyncio.get_running_loop().subprocess_exec(
-                _Printed,
-                *arguments,
-                stdin=subprocess.DEVNULL,
-                env={**os.environ, **(variables or {})},
-                start_new_session=True,
-            )
+            process, printed = await _spawn(arguments, {**os.environ, **(variables or {})})
         except (OSError, ValueError) as error:
             raise ChildProcessError(f"{name} cannot be run: {error}") from error
         try:
@@ -203,6 +197,23 @@ def _placeholders(argument: str) -> list[str]:
 
 def _fill(argument: str, values: Mapping[str, str]) -> str:
     return _WORD_IN_BRACES.sub(lambda found: found[1] or values[found[2]], argument)
+
+
+async def _spawn(
+    arguments: Sequence[str], environment: Mapping[str, str]
+) -> tuple[asyncio.SubprocessTransport, _Printed]:
+    """Start a command. If asyncio's own start is cancelled, it kills only the command, and waits for ever for the children's pipes."""
+    starting = asyncio.create_task(
+        asyncio.get_running_loop().subprocess_exec(
+            _Printed, *arguments, stdin=subprocess.DEVNULL, env=environment, start_new_session=True
+        )
+    )
+    try:
+        return await asyncio.shield(starting)
+    except asyncio.CancelledError:
+        with suppress(OSError, ValueError):
+            await _finish(*await starting)
+        raise
 
 
 async def _finish(process: asyncio.SubprocessTransport, printed: _Printed) -> int | None:

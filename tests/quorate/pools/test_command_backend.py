@@ -2,6 +2,8 @@
 
 import asyncio
 import json
+import select
+import socket
 import sys
 
 import pytest
@@ -87,6 +89,26 @@ def test_a_cancelled_command_is_killed_with_what_it_has_started():
             starting.cancel()
             assert await reader.read() == b""
             writer.close()
+            await asyncio.wait([starting])
+
+    run(main())
+
+
+@pytest.mark.slow
+def test_a_command_that_is_cancelled_before_its_pipes_are_connected_is_killed_too():
+    async def main():
+        with socket.create_server(("127.0.0.1", 0)) as server:
+            text = "import socket; os.fork() and os.wait(); socket.create_connection(('127.0.0.1', int(sys.argv[1]))).recv(1)"
+            starting = asyncio.create_task(
+                command(start=script(text, str(server.getsockname()[1]))).start(LAUNCH)
+            )
+            await asyncio.sleep(0)
+            while not select.select([server], [], [], 0.5)[0]:  # noqa: ASYNC110 (the loop must stand while it starts)
+                await asyncio.sleep(0)
+            with server.accept()[0] as child:
+                starting.cancel()
+                child.setblocking(False)
+                assert await asyncio.get_running_loop().sock_recv(child, 1) == b""
             await asyncio.wait([starting])
 
     run(main())
