@@ -276,6 +276,7 @@ class PendingMessage:
     content: object
     caller: Caller | None
     size_bytes: int | None = None  # known once it has had to wait
+    key: bytes = b""  # of the object, if it is in a partition
 
 
 @dataclass(slots=True, eq=False)
@@ -387,6 +388,8 @@ class SingletonProxy:
         router, me = self.router, self.router.transport.pid
         if not self.route.steady or self.name in router.lost_links.unaware:
             return NOT_INLINE
+        if self.name in router.directory.with_few and router.directory.why_skipped(key, owner.host.node):
+            return NOT_INLINE
         try:
             arguments = router.codec.encode(
                 [[key, method, [*args], kwargs], {}] if key else [[*args], kwargs]
@@ -419,7 +422,8 @@ class SingletonProxy:
             content: object = Call(message.method, message.args, message.kwargs, chain, sender, message.trace)
             pending = PendingMessage(content, message.caller)
             if message.method == ENTITY:
-                message.name_target(EntityTarget(self, message.args[0]), message.args[1])
+                pending.key = message.args[0]
+                message.name_target(EntityTarget(self, pending.key), message.args[1])
             else:
                 message.name_target(self)
         else:
@@ -608,17 +612,29 @@ class SingletonProxy:
         transport = self.router.transport
         if type(pending.caller) is PendingCall:
             pending.caller.withdraw = None  # a cycle of references
+        directory = self.router.directory
+        if self.name in directory.with_few and (
+            why := directory.why_skipped(pending.key, effect.owner.host.node)
+        ):
+            text = f"the singleton {decode_name(pending.key)!r} does not run, so it was not called: {why}"
+            self._give_up(effect, DoesNotStart(text))
+            return
         try:
             transport.send(effect.owner.host, self.name, Envelope(transport.pid, effect.owner.fence, message))
         except (EncodeError, TooLarge) as error:
-            self.route.withdraw(message.sequence)
-            if pending.caller is not None:
-                pending.caller.fail(self._unsendable(pending.content, error))
-            else:
-                log_about(self.router.node, self.term, effect.owner.fence).error(
-                    "a message to the %s %r was not sent to %s: %s",
-                    *(noun_of(self.name), self.term, effect.owner.host.node, error),
-                )
+            self._give_up(effect, self._unsendable(pending.content, error) if message.call else error)
+
+    def _give_up(self, effect: Send, error: Exception) -> None:
+        """A message is not sent. Its caller gets the error, or else the log does."""
+        pending: PendingMessage = effect.message.body
+        self.route.withdraw(effect.message.sequence)
+        if pending.caller is not None:
+            pending.caller.fail(error)
+        else:
+            log_about(self.router.node, self.term, effect.owner.fence).error(
+                "a message to the %s %r was not sent to %s: %s",
+                *(noun_of(self.name), self.term, effect.owner.host.node, error),
+            )
 
     def _unsendable(self, content: object, error: Exception) -> Exception:
         """The error for a call that could not be sent. Programs for 0.3.0 catch it as a `RemoteError`."""

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate import Durable, Name, NoProcess, Singleton
+from quorate import DoesNotStart, Durable, Name, NoProcess, Singleton
 from quorate.consensus import KeyValue
 from quorate.core import Codec, unpack
 from quorate.jepsen_like import Simulation, simulate
@@ -195,6 +195,51 @@ def test_new_singletons_get_the_old_form_while_an_old_node_is_a_member(monkeypat
             singletons = sim.node("n1").singletons
             assert not any("n3" in singletons.status_of(key).owner for key in KEYS[1:20])
             assert any("n3" in singletons.status_of(key).owner for key in KEYS[20:])
+
+    simulate(main)
+
+
+def test_an_old_owner_gets_no_message_for_them_and_the_caller_is_told_the_cure(monkeypatch, caplog):
+    member = MemberRecord._member
+
+    def old(record):
+        one = member(record)
+        return replace(one, capabilities=one.capabilities - {CAN_FEW})
+
+    shared = singletons_partition("room", encode_name("room/0"), few=True)
+    names = (f"old/{number}" for number in range(50_000))
+    neighbour = next(key for key in names if singletons_partition("room", encode_name(key)) == shared)
+
+    async def main():
+        async with Simulation(seed=1, nodes=3, store="sql", exports=[Room]) as sim:
+            await call(sim, "room/0")
+            await sim.stop("n1")
+            for name in ("n2", "n3"):
+                await sim.stop(name)
+            with monkeypatch.context() as rollback:
+                rollback.setattr(MemberRecord, "_member", old)
+                for name in sim.names:
+                    sim.restart(name)
+                await sim.run_for(10)
+                for via in sim.names:  # the neighbour's calls open the direct way
+                    assert await call(sim, neighbour, via=via) + 1 == await call(sim, neighbour, via=via)
+                status = sim.node("n1").singletons.status_of("room/0")
+                owner = sim.node("n1").singletons.status_of(neighbour).owner
+                assert status.owner is None and f"Upgrade or stop {owner}" in status.error
+                via = next(name for name in sim.names if name != sim.short(owner))
+                with pytest.raises(DoesNotStart, match=f"'room/0' does not run.*Upgrade or stop {owner}"):
+                    await call(sim, "room/0", via=via)
+
+                async def cast():
+                    sim.node(via).singletons.ref_of("room/0").cast(Room.visit)
+
+                await sim.start(via, cast())
+                await sim.run_for(1)
+                assert "was not sent" in caplog.text
+            await sim.stop(sim.short(owner))
+            sim.restart(sim.short(owner))
+            await sim.run_for(60)
+            assert await call(sim, "room/0", via=via) == 2
 
     simulate(main)
 
