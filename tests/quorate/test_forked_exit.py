@@ -14,7 +14,7 @@ def fork(in_child=lambda: None):
         sys.exit(7)
     print(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), flush=True)
 
-with quorate.start(store="sqlite://q.db") as cluster:
+with quorate.start(store=f"sqlite://{os.getcwd()}/q.db") as cluster:
     cluster.ready()
     fork()
     fork(cluster.ready)
