@@ -143,4 +143,4 @@ def test_every_row_runs_at_its_tiny_size(group):
 
     out = subprocess.run(command, cwd=CHECKOUT, stdout=subprocess.PIPE, text=True, check=True).stdout
 
-    assert set(re.findall(r"^([a-z-]+): ", out, re.MULTILINE)) == {row.name for row in chosen([group])}
+    assert set(re.findall(r"^([a-z0-9-]+): ", out, re.MULTILINE)) == {row.name for row in chosen([group])}
