@@ -53,7 +53,7 @@ def check_restarts(history: History) -> Verdict:
         elif own and own[-1].start.value["fence"] == note.value["fence"]:
             own[-1].notes.append(note)
     for pair in history.pairs("delete"):
-        if pair.outcome == "info" and pair.completed is not None:
+        if pair.outcome == "info" and pair.completed and pair.completed.value == {"error": "RemoteError"}:
             for run in runs.get(key_of(pair.invoked), ()):
                 handed = run.first("handed over")
                 if handed is not None and pair.invoked.index < handed.index < pair.completed.index:

@@ -86,8 +86,17 @@ def test_restarts_with_a_cause_are_no_loop(cause):
     assert problems(start(), *[cause, start()] * 20) == ()
 
 
-@pytest.mark.parametrize(("key", "outcome", "count"), [("t", "info", 0), ("t", "ok", 1), ("u", "info", 1)])
-def test_a_deletion_that_fails_in_the_object_is_a_cause(key, outcome, count):
+@pytest.mark.parametrize(
+    ("key", "outcome", "error", "count"),
+    [
+        ("t", "info", "RemoteError", 0),
+        ("t", "ok", "RemoteError", 1),
+        ("u", "info", "RemoteError", 1),
+        ("t", "info", "CallTimeout", 1),
+        ("t", "info", "NodeDown", 1),
+    ],
+)
+def test_a_deletion_that_fails_in_the_object_is_a_cause(key, outcome, error, count):
     history = History()
 
     def note(*values):
@@ -97,6 +106,6 @@ def test_a_deletion_that_fails_in_the_object_is_a_cause(key, outcome, count):
     note(start(), ADDED)
     invoked = history.invoke(0, 0, "delete", key)
     note(handed())
-    history.complete(0, invoked, outcome, {"error": "RemoteError"})
+    history.complete(0, invoked, outcome, {"error": error})
     note(start(), OFFERED)
     assert len(check_restarts(history).problems) == count
