@@ -208,11 +208,15 @@ async def _spawn(
             _Printed, *arguments, stdin=subprocess.DEVNULL, env=environment, start_new_session=True
         )
     )
+
+    async def kill() -> None:
+        with suppress(OSError, ValueError):
+            await _finish(*await starting)
+
     try:
         return await asyncio.shield(starting)
     except asyncio.CancelledError:
-        with suppress(OSError, ValueError):
-            await _finish(*await starting)
+        await asyncio.shield(kill())
         raise
 
 

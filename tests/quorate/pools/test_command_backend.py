@@ -95,7 +95,8 @@ def test_a_cancelled_command_is_killed_with_what_it_has_started():
 
 
 @pytest.mark.slow
-def test_a_command_that_is_cancelled_before_its_pipes_are_connected_is_killed_too():
+@pytest.mark.parametrize("cancellations", [1, 2])
+def test_a_command_that_is_cancelled_before_its_pipes_are_connected_is_killed_too(cancellations):
     async def main():
         with socket.create_server(("127.0.0.1", 0)) as server:
             text = "import socket; os.fork() and os.wait(); socket.create_connection(('127.0.0.1', int(sys.argv[1]))).recv(1)"
@@ -106,7 +107,9 @@ def test_a_command_that_is_cancelled_before_its_pipes_are_connected_is_killed_to
             while not select.select([server], [], [], 0.5)[0]:  # noqa: ASYNC110 (the loop must stand while it starts)
                 await asyncio.sleep(0)
             with server.accept()[0] as child:
-                starting.cancel()
+                for _ in range(cancellations):
+                    starting.cancel()
+                    await asyncio.sleep(0)
                 child.setblocking(False)
                 assert await asyncio.get_running_loop().sock_recv(child, 1) == b""
             await asyncio.wait([starting])
