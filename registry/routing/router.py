@@ -57,7 +57,13 @@ from quorate.registry.logs import log_about
 from quorate.registry.records.directory import Directory
 from quorate.registry.records.failures import Failures
 from quorate.registry.records.keys import PartitionName, decode_name, holds_singletons, is_partition, noun_of
-from quorate.registry.records.singleton_records import PATIENT_S, PATIENT_TRIES, Owner, OwnerRecord
+from quorate.registry.records.singleton_records import (
+    PATIENT_S,
+    PATIENT_TRIES,
+    Owner,
+    OwnerRecord,
+    true_partition,
+)
 from quorate.registry.records.statuses import PAUSED, condition
 from quorate.registry.records.troubles import CRASH, failure_in
 
@@ -743,7 +749,7 @@ class Router:
     def _received_entity(self, plain: object) -> EntityRef[Any]:
         match plain:
             case [bytes(name), bytes(key), *_]:
-                return self.entity(self._received_ref(name).name, key)
+                return self.entity(self._received_ref(true_partition(name, key)).name, key)
         raise DecodeError(f"{plain!r:.100} is not a reference to an entity")
 
     def _received_ref(self, name: object) -> SingletonRef[Any]:

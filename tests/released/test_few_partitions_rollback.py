@@ -123,3 +123,63 @@ def test_the_last_release_refuses_calls_and_removes_whole(tmp_path, tmp_path_fac
     )
     assert "needs Quorate 0.7" in call and removal == "None" and "its name is not free" in creation
     assert run(ROOT, "visit kept", "visit removed", "kinds all") == ["2", "1", "room"]
+
+
+SENDER = """
+import asyncio, sys
+from dataclasses import dataclass, field
+import quorate
+
+@dataclass
+class Notes:
+    texts: list[str] = field(default_factory=list)
+
+class Board(quorate.Durable[Notes], name="board"):
+    partitioned = 64
+
+    def pin(self, text):
+        self.state.texts.append(text)
+
+    def read(self):
+        return self.state.texts
+
+@dataclass
+class Kept:
+    board: quorate.Ref | None = None
+
+class Writer(quorate.Durable[Kept], name="writer"):
+    def write(self, text):
+        board = self.node.singletons.ref_of("board")
+        self.state.board = self.state.board or board
+        board.after_save(Board.pin, text)
+
+    async def read(self):
+        return await self.state.board.call(Board.read)
+
+async def main(order):
+    async with quorate.Node(store="sqlite://quorate.db", topology="none", preset="wan", exports=[Board, Writer]) as node:
+        await node.ready()
+        writer = node.entity(Writer, "w").within(60)
+        if order == "create":
+            await (await node.singletons.get(quorate.Name(Board, "board"), timeout_s=60)).within(60).call(Board.read)
+            return
+        await writer.call(Writer.write, order)
+        if order == "last":
+            while "last" not in (texts := await writer.call(Writer.read)):
+                await asyncio.sleep(0.05)
+            print(*texts)
+
+quorate.run(main(sys.argv[1]))
+"""
+
+
+def test_references_and_messages_that_the_last_release_has_saved_reach_them(tmp_path, tmp_path_factory):
+    (tmp_path / "program.py").write_text(SENDER)
+
+    def run(source, order):
+        command = [sys.executable, "program.py", order]
+        return subprocess.check_output(command, cwd=tmp_path, env=environment(source), text=True, timeout=120)
+
+    run(ROOT, "create")
+    run(source_of(LAST, tmp_path_factory), "first")
+    assert run(ROOT, "last").split() == ["first", "last"]

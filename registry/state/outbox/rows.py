@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 
 from quorate.core import DecodeError, pack, unpack
 from quorate.registry.records.keys import PartitionName, decode_name, holds_singletons
+from quorate.registry.records.singleton_records import true_partition
 from quorate.registry.state.stores.remains import MAIL
 
 VERSION = 1
@@ -92,7 +93,8 @@ def encode(record: Row | Mark) -> bytes:
 
 
 def decode_row(data: bytes) -> Row:
-    return Row(*_fields(data)[: len(Row._fields)])
+    stream, number, shard, entity, *rest = _fields(data)[: len(Row._fields)]
+    return Row(stream, number, true_partition(shard, entity), entity, *rest)
 
 
 def decode_mark(data: bytes) -> Mark:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate import DoesNotStart, Durable, Name, NoProcess, Singleton
+from quorate import DoesNotStart, Durable, Name, NoProcess, Singleton, SingletonError
 from quorate.consensus import KeyValue
 from quorate.core import Codec, unpack
 from quorate.jepsen_like import Simulation, simulate
@@ -26,6 +26,7 @@ from quorate.registry.records.keys import (
 )
 from quorate.registry.records.singleton_records import decode_spec, encode_spec
 from quorate.registry.singletons.member_record import MemberRecord
+from quorate.registry.singletons.shards.residents import Residents
 
 either_store = pytest.mark.parametrize("store", ["raft", "sql"])
 KEYS = [f"room/{number}" for number in range(200)]
@@ -213,8 +214,7 @@ def test_an_old_owner_gets_no_message_for_them_and_the_caller_is_told_the_cure(m
     async def main():
         async with Simulation(seed=1, nodes=3, store="sql", exports=[Room]) as sim:
             await call(sim, "room/0")
-            await sim.stop("n1")
-            for name in ("n2", "n3"):
+            for name in sim.names:
                 await sim.stop(name)
             with monkeypatch.context() as rollback:
                 rollback.setattr(MemberRecord, "_member", old)
@@ -240,6 +240,27 @@ def test_an_old_owner_gets_no_message_for_them_and_the_caller_is_told_the_cure(m
             sim.restart(sim.short(owner))
             await sim.run_for(60)
             assert await call(sim, "room/0", via=via) == 2
+
+    simulate(main)
+
+
+def test_a_removal_that_an_old_owner_does_not_complete_names_that_node(monkeypatch):
+    member = MemberRecord._member
+
+    def old(record):
+        one = member(record)
+        return replace(one, capabilities=one.capabilities - {CAN_FEW})
+
+    async def main():
+        async with Simulation(seed=1, nodes=1, store="sql", exports=[Room]) as sim:
+            await call(sim, "room/0")
+            await sim.stop("n1")
+            monkeypatch.setattr(MemberRecord, "_member", old)
+            monkeypatch.setattr(Residents, "_spec", lambda *_: None)
+            sim.restart("n1")
+            await sim.run_for(10)
+            with pytest.raises(SingletonError, match=r"not free yet.*Upgrade or stop sim@n1"):
+                await sim.start("n1", sim.node("n1").singletons.remove("room/0", timeout_s=5))
 
     simulate(main)
 
