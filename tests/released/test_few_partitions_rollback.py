@@ -148,10 +148,11 @@ class Kept:
     board: quorate.Ref | None = None
 
 class Writer(quorate.Durable[Kept], name="writer"):
-    def write(self, text):
+    def write(self, *texts):
         board = self.node.singletons.ref_of("board")
         self.state.board = self.state.board or board
-        board.after_save(Board.pin, text)
+        for text in texts:
+            board.after_save(Board.pin, text)
 
     async def read(self):
         return await self.state.board.call(Board.read)
@@ -163,9 +164,9 @@ async def main(order):
         if order == "create":
             await (await node.singletons.get(quorate.Name(Board, "board"), timeout_s=60)).within(60).call(Board.read)
             return
-        await writer.call(Writer.write, order)
-        if order == "last":
-            while "last" not in (texts := await writer.call(Writer.read)):
+        await writer.call(Writer.write, *(f"{order}{number}" for number in range(50)))
+        if order == "new":
+            while len(texts := await writer.call(Writer.read)) < 100:
                 await asyncio.sleep(0.05)
             print(*texts)
 
@@ -181,5 +182,5 @@ def test_references_and_messages_that_the_last_release_has_saved_reach_them(tmp_
         return subprocess.check_output(command, cwd=tmp_path, env=environment(source), text=True, timeout=120)
 
     run(ROOT, "create")
-    run(source_of(LAST, tmp_path_factory), "first")
-    assert run(ROOT, "last").split() == ["first", "last"]
+    run(source_of(LAST, tmp_path_factory), "old")
+    assert run(ROOT, "new").split() == [f"{one}{number}" for one in ("old", "new") for number in range(50)]

@@ -74,6 +74,7 @@ class Sender:
             for _, data in some:
                 row = decode_row(data)
                 self.has_deleted |= row.sender_deleted
+                self._machine.join(row.stream, _lane_to(row.to))
                 self._enter(self._resumed(row, earlier) if isinstance(earlier, Stalled) else row)
         self._post.backlog.add(self._saved, self.rows)
 
@@ -154,7 +155,7 @@ class Sender:
 
     def add(self, to: Address, method: str, arguments: bytes, first_key: str = "") -> None:
         journal, number, now = self._journal, self._last + 1, self._journal.clock.wall()
-        stream = self._start + blake2b(to[0] + to[1], digest_size=LANE_BYTES).digest()
+        stream = self._start + _lane_to(to)
         row = Row(stream, number, *to, method, arguments, now, first_key=first_key)
         if self.has_deleted and (way := running_way()) is not None:
             row = row._replace(sender_deleted=way.of_deleted)
@@ -386,6 +387,10 @@ def _after_failure(row: Row, error: BaseException) -> Row:
         text = f"the receiver has no public method {row.method!r}"
     text = text[:ERROR_CHARS].encode(errors="replace").decode()
     return row._replace(attempts=row.attempts + 1, error_type=kind, error=text)
+
+
+def _lane_to(to: Address) -> bytes:
+    return blake2b(to[0] + to[1], digest_size=LANE_BYTES).digest()
 
 
 def _named(row: Row) -> str:

@@ -39,11 +39,12 @@ class _Entry:
 class SenderMachine:
     """Messages are known by their numbers, which rise. An event returns the number of the message to send now, or None."""
 
-    __slots__ = ("_entries", "_lanes")
+    __slots__ = ("_entries", "_joined", "_lanes")
 
     def __init__(self) -> None:
         self._entries: dict[int, _Entry] = {}
         self._lanes: dict[bytes, OrderedDict[int, _Entry]] = {}
+        self._joined: dict[bytes, bytes] = {}  # the lanes of streams that do not end with them
 
     @property
     def lanes(self) -> int:
@@ -53,10 +54,15 @@ class SenderMachine:
         entry = self._entries.get(number)
         return None if entry is None else entry.stage
 
+    def join(self, stream: bytes, lane: bytes) -> None:
+        """A stored stream belongs to this lane, although it may have been made for another address of its receiver."""
+        if not stream.endswith(lane):
+            self._joined[stream] = lane
+
     def add(self, number: int, stream: bytes) -> None:
         """A transaction has a new message. It takes its place now, in whichever order transactions are saved."""
         entry = self._entries[number] = _Entry(stream, Stage.UNSAVED)
-        self._lanes.setdefault(stream[-LANE_BYTES:], OrderedDict())[number] = entry
+        self._lanes.setdefault(self._lane_of(stream), OrderedDict())[number] = entry
 
     def saved(self, number: int) -> int | None:
         return self._move(number, Stage.UNSAVED, Stage.READY)
@@ -75,7 +81,7 @@ class SenderMachine:
         """The message was delivered, has left, or was undone with its transaction."""
         if (entry := self._entries.pop(number, None)) is None:
             return None
-        lane = self._lanes[name := entry.stream[-LANE_BYTES:]]
+        lane = self._lanes[name := self._lane_of(entry.stream)]
         del lane[number]
         if lane:
             return self._next(lane)
@@ -84,20 +90,23 @@ class SenderMachine:
 
     def durable(self, stream: bytes, most: int) -> list[int]:
         """The first messages of a stream's lane, as far as all are saved."""
-        first = islice(self._lanes[stream[-LANE_BYTES:]].items(), most)
+        first = islice(self._lanes[self._lane_of(stream)].items(), most)
         return [number for number, _ in takewhile(lambda one: one[1].stage is not Stage.UNSAVED, first)]
 
     def may_repeat(self, stream: bytes, number: int) -> bool:
         """Whether the outbox has a message of this stream up to `number`. A no counts when all removals so far are durable."""
-        earlier = takewhile(number.__ge__, self._lanes.get(stream[-LANE_BYTES:], ()))
+        earlier = takewhile(number.__ge__, self._lanes.get(self._lane_of(stream), ()))
         return any(self._entries[one].stream == stream for one in earlier)
+
+    def _lane_of(self, stream: bytes) -> bytes:
+        return self._joined[stream] if stream in self._joined else stream[-LANE_BYTES:]
 
     def _move(self, number: int, before: Stage, after: Stage) -> int | None:
         entry = self._entries.get(number)
         if entry is None or entry.stage is not before:
             return None
         entry.stage = after
-        return self._next(self._lanes[entry.stream[-LANE_BYTES:]])
+        return self._next(self._lanes[self._lane_of(entry.stream)])
 
     def _next(self, lane: OrderedDict[int, _Entry]) -> int | None:
         number, first = next(iter(lane.items()))
