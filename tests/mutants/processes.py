@@ -186,7 +186,7 @@ SIGNALS = (
         "distribution/incoming.py",
         "if peer.unlinking.get((to, source)) == number:",
         "if (to, source) in peer.unlinking:",
-        first=LINKS,
+        first="processes/test_exits.py::test_the_acknowledgement_of_an_earlier_unlink_does_not_end_a_later_one[simulation]",
     ),
     Mutant(
         "an unlink across nodes is not told",

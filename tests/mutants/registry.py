@@ -295,7 +295,7 @@ MUTANTS = (
         "placement/choice.py",
         "nodes = pool.versions.allowed(wanted.kind, wanted.version, is_new=wanted.is_new)\n        full",
         "nodes = pool.weights\n        full",
-        first="placement/test_placement.py::test_a_deploy_that_starts_each_new_node_first_moves_each_singleton_once",
+        first="placement/test_shares.py::test_otherwise_what_has_run_on_the_newer_version_stays_with_it",
     ),
     Mutant(
         "a singleton left on a node that drains",
@@ -400,7 +400,7 @@ MUTANTS = (
         "singletons/custody/machine.py",
         "return not used and self.began is not None and",
         "return False and",
-        first="custody/test_machine.py::test_each_change_counts_once[an_unused_owner_needs_no_base]",
+        first="custody/test_machine.py::test_an_unused_owner_leaves_no_checkpoint_while_a_state_is_missing",
     ),
     Mutant(
         "a checkpoint in doubt never taken for the base",

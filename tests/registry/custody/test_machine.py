@@ -113,6 +113,11 @@ def test_a_partition_needs_no_base(shared: bytes, forgotten: int) -> None:
     assert custody.offered(offer, history, 0.0, NODES, used=True) == Merge(None)
 
 
+@pytest.mark.parametrize("end", ["move c", "stop"])
+def test_an_unused_owner_leaves_no_checkpoint_while_a_state_is_missing(end: str) -> None:
+    assert not lacking_after(World(reconciles=False), LEFT_ON_A, "acquire b", end)
+
+
 @pytest.mark.long
 @settings(max_examples=600)
 @given(variations() | st.lists(EVENTS, min_size=10, max_size=30), st.sampled_from([True, True, False]))
