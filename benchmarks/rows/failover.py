@@ -47,6 +47,11 @@ async def kill_owner(host: Host, owner: str, pid: int) -> float:
                 return time.perf_counter() - began
 
 
+async def remove_probe(host: Host) -> None:
+    """Each round needs a new singleton. One whose node has died three times in a row would be held back."""
+    await host.node.singletons.remove(PROBE, timeout_s=LIMIT_S)
+
+
 async def kill_leader(host: Host, pid: int) -> float:
     ref, began = await host.node.start(Idle), time.perf_counter()
     os.kill(pid, signal.SIGKILL)
@@ -76,6 +81,7 @@ async def _owner_killed(
             delete_lock_files([victim.process.pid])
         took_s = await client.run(kill_owner, victim.name, victim.process.pid)
         await victim.process.wait()
+        await client.run(remove_probe)
         return took_s
 
     return seconds
@@ -107,7 +113,7 @@ def rows() -> list[Row]:
                 )
             ],
             "Three voters on one machine, with default settings. The owner, a follower, gets `SIGKILL`, and a member calls its "
-            "singleton until that answers elsewhere.",
+            "singleton until that answers elsewhere. Each round has a new singleton, because a third death in a row delays a start.",
             partial(_owner_killed, victims=(FOLLOWER,)),
             rounds=3,
         ),
