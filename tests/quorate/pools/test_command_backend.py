@@ -112,7 +112,8 @@ def test_a_command_that_is_cancelled_before_its_pipes_are_connected_is_killed_to
                     await asyncio.sleep(0)
                 child.setblocking(False)
                 assert await asyncio.get_running_loop().sock_recv(child, 1) == b""
-            await asyncio.wait([starting])
+            # After a second cancellation, a task of its own reaps the command.
+            await asyncio.wait({starting, *asyncio.all_tasks()} - {asyncio.current_task()})
 
     run(main())
 
