@@ -205,7 +205,7 @@ class Acceptor:
             return
         self._accept(connection)
         if connection.is_open:
-            link.move(lane, connection)
+            link.move(lane, connection, ident.via)
 
     def _judge(self, connection: Connection, ident: Ident) -> None:
         """Accept or refuse a first lane. Called again after a probe."""

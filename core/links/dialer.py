@@ -37,6 +37,7 @@ from .endpoint import Endpoint
 from .lane_dial import Abandoned, LaneDial, RelayedDial
 from .link import Peer
 from .peer_table import PeerEntry, PeerPolicy, PeerTable
+from .relayed_link import RelayedLink
 from .target import Target
 from .ways import Ways
 
@@ -432,7 +433,9 @@ class Dialer:
             up = True
             self._policy.establish(entry, ident, control.connection, signals.connection)
             if control.via and entry.link is not None and self._running:
-                self._start(self._ways.return_to_direct(entry.link, entry.attempt), target.address)
+                relayed = RelayedLink(self._endpoint, self._ways, entry.link, entry.attempt)
+                self._start(relayed.return_to_direct(), target.address)
+                self._start(relayed.leave_slow_relays(), target.address)
             return True
         finally:
             if not up:

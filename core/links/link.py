@@ -262,13 +262,22 @@ class Link:
         return list(self._relayed)
 
     def may_move(self, lane: Lane) -> bool:
-        return lane in self._relayed and self._relayed[lane].is_open and self._peer_reason is None
+        """Whether the lane is relayed and open, and has finished its last move."""
+        connection = self._relayed.get(lane)
+        if connection is None or not connection.is_open or self._peer_reason is not None:
+            return False
+        return not isinstance(connection.transport, LaneMove)
 
-    def move(self, lane: Lane, direct: Connection) -> None:
-        """Continue a relayed lane on the transport of a connection that has just finished its handshake."""
-        connection = self._relayed.pop(lane)
-        self.via = self.via if self._relayed else ""
-        LaneMove(connection, *direct.release())
+    def move(self, lane: Lane, new: Connection, via: str) -> None:
+        """Continue a relayed lane on a connection that has just finished its handshake. `via` is its relay, if it has one."""
+        connection = self._relayed[lane] if via else self._relayed.pop(lane)
+        if not self._relayed or (via and lane is Lane.CONTROL):
+            self.via = via
+        LaneMove(connection, *new.release())
+
+    def round_trip_s(self) -> float:
+        """Return the time of the last heartbeats, to the peer and back."""
+        return 2 * self._skew.error_s
 
     # -- a link that nobody needs --------------------------------------------------------------------------
 

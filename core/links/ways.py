@@ -4,35 +4,28 @@ The direct dial begins first. If it fails or stays unanswered, and the peer is a
 after the other. The first connection on which the peer identifies itself is used. The next dial goes on with those that were not asked.
 In a large cluster that would take long, so one dial at a time then asks many. The relay that was found last is always asked first.
 
-The node that has dialled a relayed link keeps dialling directly, and moves the lanes when that works twice in a row (`lane_move.py`).
+Later, `relayed_link.py` moves a relayed link to a better way.
 """
 
 import asyncio
-import logging
 import math
 import ssl
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from itertools import chain, islice
 
-from quorate.core.authentication.explanations import dial_error
 from quorate.core.authentication.ident import Ident
 from quorate.core.errors import HandshakeFailed, LinkError
-from quorate.core.goals import reachable
 from quorate.core.runtime.background import own_task
-from quorate.core.runtime.hurry import patient_timeout
-from quorate.core.runtime.timers import sleep, timeout
+from quorate.core.runtime.timers import timeout
 from quorate.core.values.frames import Lane
 
-from .arbitration import Attempt
 from .endpoint import Endpoint
-from .lane_dial import Abandoned, LaneDial, RelayedDial
+from .lane_dial import LaneDial, RelayedDial
 from .link import Link
 from .peer_table import PeerTable
 from .target import Target
-
-log = logging.getLogger("quorate.links")
 
 RELAYS_ASKED, RELAYS_SWEPT = 4, 36  # in one dial; in one that asks many, two in each step
 STEPS = 4  # in `LinkConfig.probe_s`. After each step without an answer, one more relay is asked
@@ -61,7 +54,7 @@ class Ways:
         self._clock = endpoint.runtime.clock
         self._searches: dict[str, _Search] = {}
         self._sweeping = False  # a dial asks many
-        self._proven = ""  # the relay that was found last
+        self.proven = ""  # the relay that was found last
 
     async def first_lane(self, target: Target) -> Found:
         """Connect the control lane, until the peer has identified itself. Raises what the direct dial has raised."""
@@ -99,7 +92,7 @@ class Ways:
                     dial, error = under_way.pop(task), task.exception()
                     if error is None and (not dial.via or task.result().relays):
                         self._searches.pop(name, None)
-                        self._proven = dial.via or self._proven
+                        self.proven = dial.via or self.proven
                         return dial, task.result()
                     if error is not None and not dial.via:
                         if not _may_be_cut(error):
@@ -127,11 +120,33 @@ class Ways:
         members, asked = self._endpoint.members, {to, *(dial.via for dial in dials)}
         if members is None or not self._endpoint.may_relay_to(to):
             return []
-        proven = [self._proven] if self._proven not in asked and members.may_relay(self._proven) else []
+        proven = [self.proven] if self.proven not in asked and members.may_relay(self.proven) else []
         return [name for name in dict.fromkeys(chain(proven, others)) if name not in asked]
 
     def _relays(self, to: str, search: _Search, *, sweeps: bool) -> Iterator[str]:
-        """The nodes to ask. Those that this node hears come first, each kind from a random one on."""
+        """The nodes to ask in one dial."""
+        able = self._able_to_relay(to, search.asked)
+        self._searches[to] = search
+        if len(self._searches) > SEARCHES_LIMIT:
+            del self._searches[next(iter(self._searches))]
+        for name in islice(able, RELAYS_SWEPT if sweeps else RELAYS_ASKED):
+            if name in search.asked:  # all were asked, so the search begins again
+                search.asked.clear()
+                search.exhausted = True
+            search.asked.add(name)
+            yield name
+
+    def other_relay(self, link: Link, asked: set[str]) -> str:
+        """The next node to ask in place of a link's relay, or "" if there is none. It is added to `asked`."""
+        able = self._able_to_relay(link.peer.name, asked)
+        via = next((name for name in able if name != link.via), "")
+        if via in asked:  # all were asked
+            asked.clear()
+        asked.add(via)
+        return via
+
+    def _able_to_relay(self, to: str, asked: set[str]) -> Iterator[str]:
+        """Those that were `asked` come last. Those that this node hears come first, each kind from a random one on."""
         members = self._endpoint.members
         assert members is not None
         draw = self._endpoint.runtime.entropy.random()
@@ -145,63 +160,10 @@ class Ways:
         unlinked = rotated([name for name in members.names() if name not in links])
         unheard = [name for name, link in links.items() if not link.via and not link.is_heard()]
         others = [name for name in chain(heard, unlinked, unheard) if name not in (to, self._endpoint.name)]
-        others.sort(key=search.asked.__contains__)
-        self._searches[to] = search
-        if len(self._searches) > SEARCHES_LIMIT:
-            del self._searches[next(iter(self._searches))]
+        others.sort(key=asked.__contains__)
         # Without the peer's record, those of the relays may be unknown too.
         unlisted = [name for name in links if links[name].peer.relays] if members.creation(to) == 0 else []
-        able = (name for name in others if name in unlisted or members.may_relay(name))
-        for name in islice(able, RELAYS_SWEPT if sweeps else RELAYS_ASKED):
-            if name in search.asked:  # all were asked, so the search begins again
-                search.asked.clear()
-                search.exhausted = True
-            search.asked.add(name)
-            yield name
-
-    async def return_to_direct(self, link: Link, attempt: Attempt) -> None:
-        """Move the lanes of a relayed link, as soon as its peer can be reached directly."""
-        endpoint, peer, via = self._endpoint, link.peer, link.via
-        warned = answered = False
-        while link.via and not link.over:
-            try:
-                async with patient_timeout(self._clock, endpoint.config.handshake_s):
-                    for lane in link.relayed_lanes():
-                        await self._try(link, lane, attempt, moves=answered)
-                answered = True  # a move to a way that is cut again immediately would lose the link
-            except (OSError, UnicodeError, LinkError, Abandoned) as error:
-                answered = False
-                if not warned and not link.over and not isinstance(error, Abandoned):
-                    warned = True
-                    why = dial_error(peer.address, error, endpoint.config.handshake_s)
-                    log.warning(
-                        "%s: %s relays the link to %s, because %s. If these nodes must stay apart, forbid their link in the topology, "
-                        "or set links=LinkConfig(relay=False)",
-                        endpoint.name,
-                        via,
-                        peer.name,
-                        why,
-                    )
-            if link.via:
-                await sleep(self._clock, endpoint.config.backoff_max_s)
-        if not link.via:
-            reachable("links: a relayed link returns to the direct way")
-            level = logging.WARNING if warned else logging.INFO
-            log.log(level, "%s: the link to %s is direct again", endpoint.name, peer.name)
-
-    async def _try(self, link: Link, lane: Lane, attempt: Attempt, *, moves: bool) -> None:
-        dial = LaneDial(self._endpoint, link.peer.address, lane)
-        try:
-            ident = await dial.identified()
-            if ident.run != attempt.run or not link.may_move(lane):
-                raise Abandoned("the link is over")
-            if moves:
-                await dial.opened(replace(self._endpoint.ident(token=attempt.token), moves=True))
-                if dial.connection.is_open and link.may_move(lane):
-                    link.move(lane, dial.connection)
-        finally:
-            dial.connection.abort("the lane has not moved")
-            dial.forget()
+        return (name for name in others if name in unlisted or members.may_relay(name))
 
 
 def _may_be_cut(error: BaseException) -> bool:

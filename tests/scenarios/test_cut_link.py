@@ -109,6 +109,61 @@ def test_the_return_to_the_direct_way_loses_nothing_and_fires_no_monitor(seed):
     simulate(main)
 
 
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 7))])
+def test_a_link_leaves_each_slow_relay_without_a_loss_and_still_returns_to_the_direct_way(seed, caplog):
+    async def main():
+        async with Simulation(seed=seed, nodes=5, store="sql", exports=[Notebook]) as sim:
+            here, draw, events, written = sim.node("n4"), random.Random(seed), [], []
+            sim.cut("n4", "n5")
+
+            async def write_until(notebook, is_done):
+                async with asyncio.timeout(15):
+                    while not is_done():
+                        notebook.cast(Notebook.write, len(written))
+                        written.append(len(written))
+                        await asyncio.sleep(0.05)
+                assert await notebook.within(15).call(Notebook.read) == written
+
+            async def write():
+                notebook = await here.start_on(sim.full("n5"), Notebook)
+                here.on_nodes(lambda event: events.append(event) if event.node == sim.full("n5") else None)
+                slow = []
+                for _ in range(2):
+                    slow.append(via(sim, "n4", "n5"))
+                    for end in ("n4", "n5"):
+                        sim.link(end, slow[-1]).latency_s = draw.uniform(0.2, 0.9)
+                    await write_until(notebook, lambda: via(sim, "n4", "n5") not in slow)
+                    assert via(sim, "n4", "n5") == via(sim, "n5", "n4") != ""
+                    assert f"through {sim.full(slow[-1])} took" in caplog.text
+                    await notebook.within(0.1).call(Notebook.write, len(written))
+                    written.append(len(written))
+                sim.heal()
+                await write_until(notebook, lambda: not via(sim, "n4", "n5"))
+
+            await sim.start("n4", write())
+            assert not events and not via(sim, "n5", "n4")
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("slow", ["an end", "all relays"])
+def test_a_link_keeps_its_relay_if_no_other_is_faster(slow):
+    async def main():
+        async with Simulation(seed=1, nodes=4, store="sql", exports=[Notebook]) as sim:
+            sim.cut("n3", "n4")
+            notebook = await sim.start("n3", sim.node("n3").start_on(sim.full("n4"), Notebook))
+            first = via(sim, "n3", "n4")
+            for relay in ("n1", "n2"):
+                sim.link(relay, "n4").latency_s = 0.3
+                sim.link("n3", relay).latency_s = 0.0 if slow == "an end" else 0.3
+            for _ in range(20):
+                await sim.run_for(0.5)
+                assert via(sim, "n3", "n4") == via(sim, "n4", "n3") == first
+            assert await sim.start("n3", notebook.call(Notebook.read)) == []
+
+    simulate(main)
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("rule", ["the ends may not link", "no other may link with the callee"])
 def test_a_relay_obeys_the_topology(rule):

@@ -10,6 +10,7 @@ import pytest
 from quorate.cli.certs import issue
 from quorate.core import TLS, LinkConfig, NodeName
 from quorate.core.links import relay
+from quorate.core.links.link import Link
 from quorate.core.runtime.real import RealNetwork
 from quorate.core.values.frames import Channel
 
@@ -73,8 +74,8 @@ def via(one, other):
 @pytest.mark.long
 @both_loops
 @pytest.mark.parametrize(("secured", "drops"), [(False, True), (True, False)])
-def test_messages_keep_their_order_through_a_relay_and_on_the_way_back(
-    loop, secured, drops, tmp_path, caplog
+def test_messages_keep_their_order_through_changing_relays_and_on_the_way_back(
+    loop, secured, drops, tmp_path, caplog, monkeypatch
 ):
     tls = TLS(*issue(tmp_path, ["*@127.0.0.1"])[0]) if secured else None
 
@@ -90,13 +91,20 @@ def test_messages_keep_their_order_through_a_relay_and_on_the_way_back(
             await asyncio.sleep(0)
 
     async def main():
-        async with cut({}, drops=drops, tls=tls) as (firewall, a, b, c):
+        async with cut({}, {}, drops=drops, tls=tls) as (firewall, a, b, *relays):
             await linked(a, b)
+            c, d = sorted(relays, key=lambda one: one.name != via(a, b))
             assert via(a, b) == via(b, a) == c.name and c.links.relayed_connections() == 2
             enough = asyncio.Event()
             flows = [(*ends, one) for ends in ((a, b), (b, a)) for one in (Channel.SIGNALS, Channel.RAFT)]
             floods = asyncio.gather(*(flood(*flow, enough) for flow in flows))
             await b.recorder.until_received(a.name, Channel.SIGNALS, 200)
+            for slow, fast in ((c, d), (d, c)):
+                monkeypatch.setattr(
+                    Link, "round_trip_s", lambda link, slow=slow: 20 * (link.via == slow.name)
+                )
+                await until(lambda slow=slow: not slow.links.relayed_connections())
+                assert via(a, b) == via(b, a) == fast.name
             firewall.healed.set()
             await until(lambda: not (via(a, b) or via(b, a) or c.links.relayed_connections()))
             enough.set()
@@ -105,11 +113,13 @@ def test_messages_keep_their_order_through_a_relay_and_on_the_way_back(
                 received = receiver.recorder.received_by[sender.name, channel]
                 assert all(one == numbered(number) for number, one in enumerate(received))
             await stopped(c)
+            await stopped(d)
             a.links.send(b.name, Channel.STORE, b"without the relay")
             await b.recorder.until_received(a.name, Channel.STORE, 1)
             assert len(a.recorder.events) == len(b.recorder.events) == 1
             if not drops:
                 assert f"{c.name} relays the link to {b.name}, because nothing listens" in caplog.text
+                assert f"{d.name} now relays the link to {b.name}" in caplog.text
                 assert "LinkConfig(relay=False)" in caplog.text
                 assert "is direct again" in caplog.text
 
