@@ -130,6 +130,8 @@ import asyncio, sys
 from dataclasses import dataclass, field
 import quorate
 
+ALL_PINNED = asyncio.Event()
+
 @dataclass
 class Notes:
     texts: list[str] = field(default_factory=list)
@@ -139,6 +141,8 @@ class Board(quorate.Durable[Notes], name="board"):
 
     def pin(self, text):
         self.state.texts.append(text)
+        if len(self.state.texts) == 100:
+            ALL_PINNED.set()
 
     def read(self):
         return self.state.texts
@@ -166,9 +170,8 @@ async def main(order):
             return
         await writer.call(Writer.write, *(f"{order}{number}" for number in range(50)))
         if order == "new":
-            while len(texts := await writer.call(Writer.read)) < 100:
-                await asyncio.sleep(0.05)
-            print(*texts)
+            await ALL_PINNED.wait()
+            print(*await writer.call(Writer.read))
 
 quorate.run(main(sys.argv[1]))
 """
