@@ -1,7 +1,8 @@
-"""Moves a lane to another connection, without a lost, repeated or reordered byte. The link does not notice.
+"""Moves a lane to another connection, without a lost, repeated or reordered byte.
 
 Each end begins the new connection with the number of bytes that it has written to the old one, and from then on writes only to the new
 one. It reads the new one only after that many bytes from the old one, which it then closes. If either fails before, the lane is lost.
+If the old one takes long, the link sends `BEHIND`, so that the peer does not take the unread new one for stalled.
 """
 
 import asyncio

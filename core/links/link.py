@@ -264,19 +264,22 @@ class Link:
     def may_move(self, lane: Lane) -> bool:
         """Whether the lane is relayed and open, and has finished its last move."""
         connection = self._relayed.get(lane)
-        if connection is None or not connection.is_open or self._peer_reason is not None:
+        if connection is None or self._peer_reason is not None:
             return False
-        return not isinstance(connection.transport, LaneMove)
+        return connection.is_open and not _is_moving(connection)
 
     def move(self, lane: Lane, new: Connection, via: str) -> None:
         """Continue a relayed lane on a connection that has just finished its handshake. `via` is its relay, if it has one."""
-        connection = self._relayed[lane] if via else self._relayed.pop(lane)
-        if not self._relayed or (via and lane is Lane.CONTROL):
+        connection = self._relayed[lane]
+        if not via:
+            del self._relayed[lane]
+            self.via = self.via if self._relayed else ""
+        elif lane is Lane.CONTROL:
             self.via = via
         LaneMove(connection, *new.release())
 
     def round_trip_s(self) -> float:
-        """Return the time of the last heartbeats, to the peer and back."""
+        """Return the round trip that the last heartbeat of the control lane has measured."""
         return 2 * self._skew.error_s
 
     # -- a link that nobody needs --------------------------------------------------------------------------
@@ -394,6 +397,8 @@ class Link:
             answered = self._probes.pop(payload, None)
             if answered is not None:
                 answered()
+        elif channel == Internal.BEHIND and (lane := int.from_bytes(payload)) in self._stalled_since:
+            self._stalled_since[Lane(lane)] = self._clock.monotonic()
         elif channel == Internal.NAMES:
             self._owner.link_names(self, payload)
         elif channel == Internal.UNNEEDED:
@@ -436,6 +441,8 @@ class Link:
                 continue
             heart = self._hearts[lane]
             verdict = heart.tick(now, connection.heard)
+            if connection.heard and self._peer_reason is None and _is_moving(connection):
+                self._control.send(Internal.BEHIND, lane.to_bytes())
             connection.heard = False
             if verdict is HeartbeatAction.DEAD:
                 reachable("links: a silent peer is given up")
@@ -512,3 +519,7 @@ class Link:
         self._signals.close(reason, linger=unconfirmed and not report)
         if report:
             self._owner.link_over(self, reason)
+
+
+def _is_moving(connection: Connection) -> bool:
+    return connection.is_open and isinstance(connection.transport, LaneMove)

@@ -1,7 +1,8 @@
 """Moves a relayed link to a better way, without a loss (`lane_move.py`). The node that has dialled the link does that.
 
 It keeps dialling directly, and moves the lanes when that works twice in a row. While heartbeats are slow, it also dials through
-other relays. It takes one if that whole dial is quicker than a heartbeat's round trip, which a slow end of the link prevents.
+other relays, and takes one if a whole dial through it is quicker than a heartbeat's round trip. The true cause may be an end that
+pauses, or the link's own load. So the rest after each change of the relay is longer than the last one.
 """
 
 import asyncio
@@ -20,10 +21,12 @@ from .arbitration import Attempt
 from .endpoint import Endpoint
 from .lane_dial import Abandoned, LaneDial, RelayedDial
 from .link import Link
-from .ways import STEPS, Ways
+from .ways import Ways
 
 log = logging.getLogger("quorate.links")
 
+SLOW = 0.25  # of `LinkConfig.probe_s`: a longer round trip is slow
+REST_GROWTH, LONGEST_REST_S = 4, 600.0
 _FAILURES = (OSError, UnicodeError, LinkError, Abandoned)  # of a dial
 
 
@@ -36,9 +39,8 @@ class RelayedLink:
         self._link = link
         self._attempt = attempt
         self._clock = endpoint.runtime.clock
-        self._moving = (
-            asyncio.Lock()
-        )  # of two moves at once, the peer might accept one that this end cannot make
+        # Of two moves at once, the peer might accept one that this end cannot make.
+        self._moving = asyncio.Lock()
 
     async def return_to_direct(self) -> None:
         """Move the lanes as soon as the peer can be reached directly."""
@@ -47,8 +49,7 @@ class RelayedLink:
         while link.via and not link.over:
             try:
                 async with patient_timeout(self._clock, endpoint.config.handshake_s):
-                    for lane in link.relayed_lanes():
-                        await self._try(LaneDial(endpoint, peer.address, lane), lane, moves=answered)
+                    await self._try(link.relayed_lanes(), moves=answered)
                 answered = True  # a move to a way that is cut again immediately would lose the link
             except _FAILURES as error:
                 answered = False
@@ -74,42 +75,57 @@ class RelayedLink:
         """Try one other relay at each look, if the round trip was long at this look and at the last one."""
         link, config = self._link, self._endpoint.config
         asked: set[str] = set()
-        before_s = 0.0
+        before_s, rest_s, rests_until = 0.0, config.backoff_max_s, 0.0
         while Lane.CONTROL in link.relayed_lanes() and not link.over:
             slow_s, before_s = min(before_s, link.round_trip_s()), link.round_trip_s()
-            if slow_s > config.probe_s / STEPS and (via := self._ways.other_relay(link, asked)):
+            is_due = slow_s > SLOW * config.probe_s and self._clock.monotonic() >= rests_until
+            if is_due and (via := self._ways.other_relay(link, asked)):
                 with suppress(*_FAILURES):
                     await self._change_relay(via, slow_s)
-                    before_s = 0.0
+                    rest_s = min(REST_GROWTH * rest_s, LONGEST_REST_S)
+                    rests_until = self._clock.monotonic() + rest_s
             await sleep(self._clock, config.backoff_max_s)
 
     async def _change_relay(self, via: str, slow_s: float) -> None:
-        """A peer on 0.6.0 takes the new way for the direct one, so it refuses further moves of this link."""
-        endpoint, link, former = self._endpoint, self._link, self._link.via
-        for lane in (Lane.SIGNALS, Lane.CONTROL):  # the round trip stays long until both have moved
-            await self._try(RelayedDial(endpoint, link.peer.name, lane, via), lane, moves=True, dial_s=slow_s)
+        # The control lane is last. If only the other one moves, the round trip stays long, and this is tried again.
+        await self._try([Lane.SIGNALS, Lane.CONTROL], moves=True, via=via, dial_s=slow_s)
         self._ways.proven = via
         reachable("links: a link leaves a slow relay")
-        log.warning(
-            "%s: %s now relays the link to %s, because a round trip through %s took %.1f s",
-            *(endpoint.name, via, link.peer.name, former, slow_s),
-        )
+        text = "%s: %s now relays the link to %s, whose round trip took %.1f s"
+        log.info(text, self._endpoint.name, via, self._link.peer.name, slow_s)
 
-    async def _try(self, dial: LaneDial, lane: Lane, *, moves: bool, dial_s: float | None = None) -> None:
-        """Return if the peer has answered within `dial_s`, and with `moves` if the lane has moved. Raises `_FAILURES`."""
-        link = self._link
+    async def _try(
+        self, lanes: list[Lane], *, moves: bool, via: str = "", dial_s: float | None = None
+    ) -> None:
+        """Dial each lane within `dial_s`. With `moves`, then move them in that order. Raises one of `_FAILURES`."""
+        endpoint, peer = self._endpoint, self._link.peer
+        dials: dict[Lane, LaneDial] = {}
         try:
-            async with timeout(self._clock, dial_s):
-                ident = await dial.identified()
-            async with self._moving:
-                if ident.run != self._attempt.run or not link.may_move(lane):
-                    raise Abandoned("the link is over, or the lane still moves")
-                if moves:
-                    own = self._endpoint.ident(token=self._attempt.token)
-                    await dial.opened(replace(own, moves=True, via=dial.via))
-                    if not (dial.connection.is_open and link.may_move(lane)):
-                        raise Abandoned("the link or the new connection is over")
-                    link.move(lane, dial.connection, dial.via)
+            for lane in lanes:
+                dial = (
+                    RelayedDial(endpoint, peer.name, lane, via)
+                    if via
+                    else LaneDial(endpoint, peer.address, lane)
+                )
+                dials[lane] = dial
+                async with timeout(self._clock, dial_s):
+                    ident = await dial.identified()
+                if ident.run != self._attempt.run:
+                    raise Abandoned("the peer has restarted")
+            if moves:
+                await self._move(dials)
         finally:
-            dial.connection.abort("the lane has not moved")
-            dial.forget()
+            for dial in dials.values():
+                dial.connection.abort("the lane has not moved")
+                dial.forget()
+
+    async def _move(self, dials: dict[Lane, LaneDial]) -> None:
+        link, own = self._link, self._endpoint.ident(token=self._attempt.token)
+        async with self._moving:
+            if not all(map(link.may_move, dials)):
+                raise Abandoned("the link is over, or a lane still moves")
+            for lane, dial in dials.items():
+                await dial.opened(replace(own, moves=True, via=dial.via))
+                if not (dial.connection.is_open and link.may_move(lane)):
+                    raise Abandoned("the link or the new connection is over")
+                link.move(lane, dial.connection, dial.via)

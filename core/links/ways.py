@@ -139,11 +139,13 @@ class Ways:
     def other_relay(self, link: Link, asked: set[str]) -> str:
         """The next node to ask in place of a link's relay, or "" if there is none. It is added to `asked`."""
         able = self._able_to_relay(link.peer.name, asked)
-        via = next((name for name in able if name != link.via), "")
-        if via in asked:  # all were asked
-            asked.clear()
-        asked.add(via)
-        return via
+        for name in able:
+            if name != link.via:
+                if name in asked:  # all were asked
+                    asked.clear()
+                asked.add(name)
+                return name
+        return ""
 
     def _able_to_relay(self, to: str, asked: set[str]) -> Iterator[str]:
         """Those that were `asked` come last. Those that this node hears come first, each kind from a random one on."""

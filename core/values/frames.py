@@ -58,6 +58,7 @@ class Internal(IntEnum):
     FRAGMENT = 26
     CLOCK = 27  # the hybrid clock of the sender, u64
     RECEIVED = 28  # how many bytes of fragments the sender has received in all, u64
+    BEHIND = 29  # the lane, u8, whose old connection the sender still reads; see `links/lane_move.py`
 
 
 class WhenFull(Enum):

@@ -3,7 +3,7 @@
 import asyncio
 import random
 from contextlib import suppress
-from itertools import combinations
+from itertools import combinations, pairwise
 
 import pytest
 
@@ -110,7 +110,7 @@ def test_the_return_to_the_direct_way_loses_nothing_and_fires_no_monitor(seed):
 
 
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 7))])
-def test_a_link_leaves_each_slow_relay_without_a_loss_and_still_returns_to_the_direct_way(seed, caplog):
+def test_a_link_leaves_each_slow_relay_without_a_loss_and_still_returns_to_the_direct_way(seed):
     async def main():
         async with Simulation(seed=seed, nodes=5, store="sql", exports=[Notebook]) as sim:
             here, draw, events, written = sim.node("n4"), random.Random(seed), [], []
@@ -134,7 +134,6 @@ def test_a_link_leaves_each_slow_relay_without_a_loss_and_still_returns_to_the_d
                         sim.link(end, slow[-1]).latency_s = draw.uniform(0.2, 0.9)
                     await write_until(notebook, lambda: via(sim, "n4", "n5") not in slow)
                     assert via(sim, "n4", "n5") == via(sim, "n5", "n4") != ""
-                    assert f"through {sim.full(slow[-1])} took" in caplog.text
                     await notebook.within(0.1).call(Notebook.write, len(written))
                     written.append(len(written))
                 sim.heal()
@@ -142,6 +141,46 @@ def test_a_link_leaves_each_slow_relay_without_a_loss_and_still_returns_to_the_d
 
             await sim.start("n4", write())
             assert not events and not via(sim, "n5", "n4")
+
+    simulate(main)
+
+
+@pytest.mark.parametrize(("sender", "receiver"), [("n3", "n4"), ("n4", "n3")])
+def test_a_move_keeps_the_link_while_the_old_way_takes_long_to_deliver_its_rest(sender, receiver):
+    async def main():
+        async with Simulation(seed=1, nodes=4, store="sql", exports=[Notebook]) as sim:
+            sim.cut("n3", "n4")
+            await sim.start("n3", sim.node("n3").connect(sim.full("n4")))
+            here, events, lines = sim.node(sender), [], [b"%010000d" % number for number in range(300)]
+
+            async def write():
+                notebook = await here.start_on(sim.full(receiver), Notebook)
+                here.on_nodes(events.append)
+                sim.host(via(sim, "n3", "n4")).read_bytes_s = 20_000
+                for line in lines:
+                    notebook.cast(Notebook.write, line)
+                    await asyncio.sleep(0.001)
+                sim.heal()
+                assert await notebook.within(120).call(Notebook.read) == lines
+
+            await sim.start(sender, write())
+            assert not events and not via(sim, "n3", "n4")
+
+    simulate(main)
+
+
+def test_an_end_that_keeps_pausing_makes_its_link_move_ever_more_seldom():
+    async def main():
+        async with Simulation(seed=1, nodes=4, store="sql", exports=[Notebook]) as sim:
+            sim.cut("n3", "n4")
+            notebook = await sim.start("n3", sim.node("n3").start_on(sim.full("n4"), Notebook))
+            draw, relays = random.Random(1), []
+            for _ in range(100):
+                sim.pause("n4", pause_s := draw.uniform(0.7, 1.3))
+                await sim.run_for(pause_s + draw.uniform(0.15, 0.45))
+                await sim.start("n3", notebook.call(Notebook.read))  # an idle link would close
+                relays.append(via(sim, "n3", "n4"))
+            assert 1 <= sum(one != other for one, other in pairwise(relays)) <= 4
 
     simulate(main)
 
