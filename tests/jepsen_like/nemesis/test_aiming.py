@@ -101,7 +101,7 @@ def test_a_few_plans_make_a_leader_lag_until_it_steps_down() -> None:
     ]
     assert 5 <= len(staged) <= 20
     assert sum(map(steps_down, staged)) >= 3
-    whole = RunSpec("register", seed=1932)  # found among the plans with the fewest faults near that scene
+    whole = RunSpec("register", seed=1775)  # found among the plans with the fewest faults near that scene
     assert "raft: a leader that lags steps down" in run(whole).marks
 
 
