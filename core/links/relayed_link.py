@@ -14,7 +14,7 @@ from quorate.core.authentication.explanations import dial_error
 from quorate.core.errors import LinkError
 from quorate.core.goals import reachable
 from quorate.core.runtime.hurry import patient_timeout
-from quorate.core.runtime.timers import sleep, timeout
+from quorate.core.runtime.timers import sleep
 from quorate.core.values.frames import Lane
 
 from .arbitration import Attempt
@@ -45,17 +45,18 @@ class RelayedLink:
     async def return_to_direct(self) -> None:
         """Move the lanes as soon as the peer can be reached directly."""
         endpoint, link, peer = self._endpoint, self._link, self._link.peer
+        dial_s = endpoint.config.handshake_s / 2  # a move needs the rest, or it loses the link
         warned = answered = False
         while link.via and not link.over:
             try:
-                async with patient_timeout(self._clock, endpoint.config.handshake_s):
-                    await self._try(link.relayed_lanes(), moves=answered)
+                for lane in link.relayed_lanes():
+                    await self._try([lane], dial_s, moves=answered)
                 answered = True  # a move to a way that is cut again immediately would lose the link
             except _FAILURES as error:
                 answered = False
                 if not warned and not link.over and not isinstance(error, Abandoned):
                     warned = True
-                    why = dial_error(peer.address, error, endpoint.config.handshake_s)
+                    why = dial_error(peer.address, error, dial_s)
                     log.warning(
                         "%s: %s relays the link to %s, because %s. If these nodes must stay apart, forbid their link in the topology, "
                         "or set links=LinkConfig(relay=False)",
@@ -88,15 +89,14 @@ class RelayedLink:
 
     async def _change_relay(self, via: str, slow_s: float) -> None:
         # The control lane is last. If only the other one moves, the round trip stays long, and this is tried again.
-        await self._try([Lane.SIGNALS, Lane.CONTROL], moves=True, via=via, dial_s=slow_s)
+        dial_s = min(slow_s, self._endpoint.config.probe_s)
+        await self._try([Lane.SIGNALS, Lane.CONTROL], dial_s, moves=True, via=via)
         self._ways.proven = via
         reachable("links: a link leaves a slow relay")
         text = "%s: %s now relays the link to %s, whose round trip took %.1f s"
         log.info(text, self._endpoint.name, via, self._link.peer.name, slow_s)
 
-    async def _try(
-        self, lanes: list[Lane], *, moves: bool, via: str = "", dial_s: float | None = None
-    ) -> None:
+    async def _try(self, lanes: list[Lane], dial_s: float, *, moves: bool, via: str = "") -> None:
         """Dial each lane within `dial_s`. With `moves`, then move them in that order. Raises one of `_FAILURES`."""
         endpoint, peer = self._endpoint, self._link.peer
         dials: dict[Lane, LaneDial] = {}
@@ -108,7 +108,7 @@ class RelayedLink:
                     else LaneDial(endpoint, peer.address, lane)
                 )
                 dials[lane] = dial
-                async with timeout(self._clock, dial_s):
+                async with patient_timeout(self._clock, dial_s):
                     ident = await dial.identified()
                 if ident.run != self._attempt.run:
                     raise Abandoned("the peer has restarted")

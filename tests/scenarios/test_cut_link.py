@@ -8,6 +8,7 @@ from itertools import combinations, pairwise
 import pytest
 
 import quorate
+from quorate.core.values.frames import Channel
 from quorate.jepsen_like import Simulation, simulate
 from tests.modelled import either_state, fields
 
@@ -145,8 +146,12 @@ def test_a_link_leaves_each_slow_relay_without_a_loss_and_still_returns_to_the_d
     simulate(main)
 
 
-@pytest.mark.parametrize(("sender", "receiver"), [("n3", "n4"), ("n4", "n3")])
-def test_a_move_keeps_the_link_while_the_old_way_takes_long_to_deliver_its_rest(sender, receiver):
+@pytest.mark.parametrize(
+    ("sender", "receiver", "control_frames"), [("n3", "n4", 0), ("n4", "n3", 0), ("n3", "n4", 30)]
+)
+def test_a_move_keeps_the_link_while_the_old_way_takes_long_to_deliver_its_rest(
+    sender, receiver, control_frames
+):
     async def main():
         async with Simulation(seed=1, nodes=4, store="sql", exports=[Notebook]) as sim:
             sim.cut("n3", "n4")
@@ -157,6 +162,8 @@ def test_a_move_keeps_the_link_while_the_old_way_takes_long_to_deliver_its_rest(
                 notebook = await here.start_on(sim.full(receiver), Notebook)
                 here.on_nodes(events.append)
                 sim.host(via(sim, "n3", "n4")).read_bytes_s = 20_000
+                for _ in range(control_frames):  # they hold up the receiver's reports
+                    sim.node(receiver)._layer.send(here.name, Channel.RAFT, bytes(10_000))
                 for line in lines:
                     notebook.cast(Notebook.write, line)
                     await asyncio.sleep(0.001)
@@ -164,6 +171,23 @@ def test_a_move_keeps_the_link_while_the_old_way_takes_long_to_deliver_its_rest(
                 assert await notebook.within(120).call(Notebook.read) == lines
 
             await sim.start(sender, write())
+            assert not events and not via(sim, "n3", "n4")
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("latency_s", [0.7, 0.8])
+def test_a_direct_way_that_is_almost_too_slow_for_a_handshake_does_not_cost_the_link(latency_s):
+    async def main():
+        async with Simulation(seed=1, nodes=4, store="sql", exports=[Notebook]) as sim:
+            here, events = sim.node("n3"), []
+            sim.cut("n3", "n4")
+            notebook = await sim.start("n3", here.start_on(sim.full("n4"), Notebook))
+            here.on_nodes(events.append)
+            sim.heal()
+            sim.link("n3", "n4").latency_s = latency_s
+            await sim.run_for(30)
+            assert await sim.start("n3", notebook.call(Notebook.read)) == []
             assert not events and not via(sim, "n3", "n4")
 
     simulate(main)
