@@ -436,9 +436,8 @@ class Link:
 
     def _tick(self) -> None:
         now = self._clock.monotonic()
-        if self._control.heard and _is_moving(
-            self._control
-        ):  # the peer's BEHIND may wait in the new connection
+        # The peer's BEHIND may wait in the new connection.
+        if self._control.heard and _is_moving(self._control):
             self._stalled_since = dict.fromkeys(Lane, now)
         for lane, connection in ((Lane.CONTROL, self._control), (Lane.SIGNALS, self._signals)):
             if connection in self._finished:
