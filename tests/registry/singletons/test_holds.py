@@ -56,7 +56,8 @@ def test_it_is_named_until_it_is_resumed_even_on_the_only_node(is_partitioned, c
             assert held_back(sim.node("n1")) == []
 
     simulate(main)
-    assert "holding back" in caplog.text
+    subject = "the partition report/" if is_partitioned else "the singleton 'report'"
+    assert f"holding back {subject}" in caplog.text
 
 
 def test_calls_wait_for_a_singleton_that_a_fault_run_kills_again_and_again():
@@ -174,8 +175,9 @@ def test_real_workers_serve_their_other_objects_beside_a_loop_that_ends_its_proc
         def has_calmed_down():
             alive = [one for one in workers if one.poll() is None]
             workers.extend(programs.start("worker.py") for _ in range(3 - len(alive)))
-            return any(re.search(r"beside death \['thumbnails'\] [4-9]", one.output()) for one in alive)
+            serves = any(re.search(r"beside death \['thumbnails'\] [4-9]", one.output()) for one in alive)
+            # The warning follows the stored failure, and may name the neighbours too.
+            return serves and any(re.search("holding back .*'thumbnails'", one.output()) for one in workers)
 
         until(has_calmed_down, lambda: "\n".join(one.output()[-1000:] for one in workers))
         assert len(workers) - 3 <= 10
-        assert any("holding back the singleton 'thumbnails'" in one.output() for one in workers)
