@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, ClassVar
 
+from quorate.consensus import VALUE_LIMIT_BYTES, NoQuorum
 from quorate.core import sleep
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.verdict import Verdict, judge
@@ -45,6 +46,7 @@ class Cues:
     reconcile: Cue | None = None
     terminate: Cue | None = None
     take_over: Cue | None = None
+    reminder: Cue | None = None
 
 
 class Diary(Singleton[list[str]]):
@@ -89,6 +91,21 @@ class Diary(Singleton[list[str]]):
         if word not in self._words:
             self._words.append(word)
         await self.checkpoint(self._words)
+
+    def forget(self, word: str) -> None:
+        """Take a word out of its memory."""
+        if word in self._words:
+            self._words.remove(word)
+
+    async def plan(self, word: str, after_s: float) -> None:
+        """Have a reminder add a word in memory."""
+        await self.set_reminder(self.remind, word, after_s=after_s)
+
+    def remind(self, word: str) -> None:
+        """The reminder of `plan`."""
+        self._words.append(word)
+        if self._cues.reminder is not None:
+            self._cues.reminder(self.pid.node)
 
     async def linger(self, seconds: float) -> None:
         """Keep a message in progress."""
@@ -169,7 +186,8 @@ class Episodes:
         long += [self.expired] if sim.has_database and stream.chance(EXPIRY_CHANCE) else []
         chosen += stream.sample(brief, BRIEF)
         need_undo = self.refused, self.contained
-        return chosen + [(episode, PlainDiary if episode in need_undo else Diary) for episode in long]
+        chosen += [(episode, PlainDiary if episode in need_undo else Diary) for episode in long]
+        return [*chosen, (self.repeated, Diary), (self.oversized, SharingDiary)]
 
     async def play(self, episode: Episode, kind: type[Diary]) -> None:
         """Record the result with f "episode"."""
@@ -181,7 +199,8 @@ class Episodes:
         await self._promise("all nodes are members again", self._is_whole)
         await self._promise("nothing is parked", lambda: not any(map(self._parked, sim.names)))
         await sim.run_for(BRIEF_S)  # a partition takes a state in before its object merges it
-        self._cues.hand_over = self._cues.reconcile = self._cues.terminate = self._cues.take_over = None
+        cues = self._cues
+        cues.hand_over = cues.reconcile = cues.terminate = cues.take_over = cues.reminder = None
         result = {
             "words": await self._call(sim.names[0], Diary.read),
             "expected": expected,
@@ -308,6 +327,22 @@ class Episodes:
         await asyncio.gather(lingering, return_exceptions=True)  # its caller may end first
         return [FIRST]
 
+    async def repeated(self) -> list[str]:
+        """The only work of a new owner is a reminder, which adds its word and then finds no quorum. Its repeat adds the word again."""
+        attempts: list[str] = []
+
+        def fail_once(node: str) -> None:
+            attempts.append(node)
+            if len(attempts) == 1:
+                raise NoQuorum("the store has no majority")
+
+        self._cues.reminder = fail_once
+        source, target = await self._begin()
+        await self._call(source, Diary.plan, SECOND, BRIEF_S * 2)
+        await self._move(target)
+        await self._promise("the reminder is repeated", lambda: len(attempts) > 1)
+        return [FIRST, SECOND]
+
     # -- a move is hindered --------------------------------------------------------------------------------
 
     async def doubted(self) -> list[str]:
@@ -389,6 +424,22 @@ class Episodes:
             if other != target:
                 self._sim.cut(other, target)
         await self._move(target)
+        return [FIRST]
+
+    async def oversized(self) -> list[str]:
+        """A state outgrows a checkpoint, so its partition cannot move. Then its node stops all the same."""
+        source, target = await self._begin()
+        ballast = "x" * VALUE_LIMIT_BYTES
+        await self._call(source, Diary.remember, ballast)
+        await self._ask_to_move(target)
+        await self._promise("it says why it stays", lambda: self._cannot_move(source))
+        heirs: list[str] = []
+        self._cues.take_over = self._cues.reconcile = heirs.append
+        await self._sim.stop(source, cancel=True)
+        await self._promise("the state arrives while its node is away", lambda: bool(heirs))
+        await self._call(target, Diary.forget, ballast)
+        self._sim.restart(source)
+        await self._sim.up(source)
         return [FIRST]
 
     # -- steps ---------------------------------------------------------------------------------------------
@@ -473,6 +524,10 @@ class Episodes:
     def _fence(self, asked: str) -> int:
         status = self._sim.node(asked).singletons.status_of(self._diary)
         return 0 if status is None else status.fence
+
+    def _cannot_move(self, asked: str) -> bool:
+        status = self._sim.node(asked).singletons.status_of(self._diary)
+        return status is not None and status.cannot_move is not None
 
     def _parked(self, name: str) -> int:
         return self._sim.node(name).singletons.parked()

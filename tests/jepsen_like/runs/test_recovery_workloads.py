@@ -131,6 +131,14 @@ def test_an_operator_restarts_an_owner_in_a_message_and_in_a_start() -> None:
         ("busy", Diary, "singletons: a message or a job outlasts a hand-over"),
         ("unanswered", Diary, "routing: a route gives up a flush without a reply"),
         ("unlinked", Diary, "singletons: a move goes through the store"),
+        ("repeated", Diary, "shards: an interrupted object has nothing to keep"),
+        ("oversized", SharingDiary, "partitions: one stays, because a state cannot be saved"),
+        (
+            "oversized",
+            SharingDiary,
+            "partitions: a state that is too large for a checkpoint is kept in memory",
+        ),
+        ("oversized", SharingDiary, "custody: a node without a disk leaves a state in pieces"),
     ],
 )
 def test_an_episode_reaches_its_branch(episode: str, kind: type[Diary], mark: str) -> None:
