@@ -1,6 +1,6 @@
 """Chooses the way of a link: direct, or through a third node that reaches both ends (`relay.py`).
 
-The direct dial begins first. If it fails or stays unanswered, and the peer is a member, other members are asked to relay, one
+The direct dial begins first. If it fails or stays unanswered, and the peer is a member, other nodes are asked to relay, one
 after the other. The first connection on which the peer identifies itself is used. The next dial goes on with those that were not asked.
 In a large cluster that would take long, so one dial at a time then asks many. The relay that was found last is always asked first.
 
@@ -148,7 +148,10 @@ class Ways:
         return ""
 
     def _able_to_relay(self, to: str, asked: set[str]) -> Iterator[str]:
-        """Those that were `asked` come last. Those that this node hears come first, each kind from a random one on."""
+        """Those that were `asked` come last, and members come before other linked nodes.
+
+        Apart from that, those that this node hears come first, each kind from a random one on.
+        """
         members = self._endpoint.members
         assert members is not None
         draw = self._endpoint.runtime.entropy.random()
@@ -162,9 +165,9 @@ class Ways:
         unlinked = rotated([name for name in members.names() if name not in links])
         unheard = [name for name, link in links.items() if not link.via and not link.is_heard()]
         others = [name for name in chain(heard, unlinked, unheard) if name not in (to, self._endpoint.name)]
-        others.sort(key=asked.__contains__)
-        # Without the peer's record, those of the relays may be unknown too.
-        unlisted = [name for name in links if links[name].peer.relays] if members.creation(to) == 0 else []
+        # A node has no record before there is a leader, and after its session has expired.
+        unlisted = {name for name, link in links.items() if link.peer.relays and not members.may_relay(name)}
+        others.sort(key=lambda name: (name in asked, name in unlisted))
         return (name for name in others if name in unlisted or members.may_relay(name))
 
 

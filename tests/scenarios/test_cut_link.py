@@ -257,6 +257,27 @@ def test_a_relay_obeys_the_topology(rule):
     simulate(main)
 
 
+def test_a_linked_node_whose_session_has_expired_still_relays():
+    async def main():
+        async with Simulation(seed=1, nodes=6, members=3, exports=[Notebook]) as sim:
+            await sim.run_for(5)
+            assert len(sim.node("n6").members()) == 6
+            sim.pause("n6")
+            await sim.run_for(15)
+            assert len(sim.node("n4").members()) == len(sim.node("n5").members()) == 5
+
+            for voter in sim.keepers:
+                sim.kill(voter)
+            sim.cut("n4", "n5")
+            sim.resume("n6")
+            await sim.run_for(5)
+            await sim.start("n6", sim.node("n6").connect(sim.full("n4")))
+            await sim.start("n4", sim.node("n4").connect(sim.full("n5"), 15))
+            assert via(sim, "n4", "n5") == "n6"
+
+    simulate(main)
+
+
 def test_a_member_that_has_restarted_is_not_called_cut():
     async def main():
         async with Simulation(seed=1, nodes=3, store="sql", exports=[Notebook]) as sim:

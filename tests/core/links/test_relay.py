@@ -173,6 +173,20 @@ def test_each_member_is_asked_in_turn_until_one_reaches_the_peer():
     run_on("asyncio", main())
 
 
+def test_a_linked_node_without_a_record_is_asked_after_the_members():
+    async def main():
+        async with cut({}, {}) as (_, a, b, unlisted, member):
+            a.links.set_members(Members([a.name, b.name, member.name]))
+            await linked(a, unlisted)
+            await linked(a, b)
+            assert via(a, b) == member.name
+
+            await stopped(member)
+            await until(lambda: b.name in a.links.stats() and via(a, b) == unlisted.name)
+
+    run_on("asyncio", main())
+
+
 def test_a_relay_that_is_too_slow_for_the_first_dial_gets_more_time():
     class Far(RealNetwork):
         async def create_connection(self, *args, **options):
