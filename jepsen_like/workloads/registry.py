@@ -17,7 +17,7 @@ What must hold:
 """
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -117,6 +117,7 @@ class Seat:
     epoch: int = 0
     sessions: int = 0
     waits: bool = False  # for the store
+    closing: bool = False
     gone: bool = False
     paused_until: float | None = None  # when its session ends, by its own clock, if the pause lasts that long
     labels: dict[Pid, str] = field(default_factory=dict)  # of its processes, in the history
@@ -225,6 +226,7 @@ class RegistryWorkload(Workload):
 
         def on_lost(lost: ClaimLost) -> None:
             self._lost(context, label, lost)
+            seat.dying.add(pid)
             seat.node.exit(pid, lost)
 
         async def action() -> Outcome:
@@ -355,8 +357,19 @@ class RegistryWorkload(Workload):
                 return claim
         raise Skipped
 
+    def _start(self, context: RunContext, seat: Seat, work: Callable[[Process], Awaitable[None]]) -> Pid:
+        async def run(process: Process) -> None:
+            try:
+                await work(process)
+            finally:
+                # A node that closes ends all its processes, which frees their names before its session is over.
+                if seat.closing and not seat.gone and process.pid not in seat.dying:
+                    context.tell(self._expired, seat.name, context.now)
+
+        return seat.node.spawn(run)
+
     def _spawn(self, context: RunContext, seat: Seat) -> Pid:
-        pid = seat.node.spawn(owner)
+        pid = self._start(context, seat, owner)
         seat.labels[pid] = f"{seat.holder}:{pid.serial}"
         context.tell(self._spawned, str(pid), seat.labels[pid])
         return pid
@@ -370,7 +383,7 @@ class RegistryWorkload(Workload):
                 if claim is not None and claim.kept() and not claim.valid() and not context.real:
                     note_wrong(context, f"the process of {claim} has taken a step without a lease")
 
-        pid = seat.node.spawn(work)
+        pid = self._start(context, seat, work)
         seat.pausing[pid] = None
         seat.labels[pid] = f"{seat.pausing_holder}:{pid.serial}"
         context.tell(self._spawned, str(pid), seat.labels[pid])
@@ -481,6 +494,8 @@ class RegistryWorkload(Workload):
             self._session_lost(context, event.node)
             if seat is not None:
                 seat.gone = True
+        elif seat is not None and event.kind == "closing":
+            seat.closing = True
         elif seat is not None and event.kind == "paused" and context.ready(event.node):
             left_s = seat.node.store.session.valid_for_s()
             if left_s > 0:
