@@ -19,7 +19,20 @@ from .launchers import require_real_threads
 from .loop import loop_factory
 
 R = TypeVar("R")
+_WAKE_S = 0.5
 _CLOSED_IN_CALL = "the connection was closed during this call, so its outcome is unknown: let calls return before the `with` block ends"
+
+
+def take(queue: SimpleQueue[R]) -> R:
+    """Wait for the next item, and wake up in between to run signal handlers.
+
+    A signal does not end a wait that begins just after it. Nor does one that another thread receives.
+    """
+    while True:
+        try:
+            return queue.get(timeout=_WAKE_S)
+        except Empty:
+            continue
 
 
 class Latch:
@@ -64,7 +77,7 @@ class _Call(Generic[R]):
         )  # None if it was cancelled
 
     def wait(self) -> tuple[R] | BaseException | None:
-        return self._outcome.get()
+        return take(self._outcome)
 
     def begin(self) -> None:
         try:
