@@ -23,7 +23,7 @@ _WAKE_S = 0.5
 _CLOSED_IN_CALL = "the connection was closed during this call, so its outcome is unknown: let calls return before the `with` block ends"
 
 
-def take(queue: SimpleQueue[R]) -> R:
+def wait(queue: SimpleQueue[R]) -> R:
     """Wait for the next item, and wake up in between to run signal handlers.
 
     A signal does not end a wait that begins just after it. Nor does one that another thread receives.
@@ -77,7 +77,7 @@ class _Call(Generic[R]):
         )  # None if it was cancelled
 
     def wait(self) -> tuple[R] | BaseException | None:
-        return take(self._outcome)
+        return wait(self._outcome)
 
     def begin(self) -> None:
         try:
