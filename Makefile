@@ -21,14 +21,14 @@ TESTS = $(BIN)/python -m pytest -q -p tests.durations -n $(WORKERS) --dist works
 # Tests start many processes. Without bytecode files, each of them would compile the library again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo test long internals nightly fast lint lowest pins docs bench large evidence restate sim explore jepsen jepsen-ci fuzz etcd restores soak planted mutants format clean
+.PHONY: help demo test long nightly fast lint lowest pins docs bench large evidence restate sim explore jepsen jepsen-ci fuzz etcd restores soak planted mutants format clean
 help:            ## what there is
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/\t/' | expand -t 12
 
 # The package alone, for the demo.
 $(PACKAGE): pyproject.toml Makefile
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
-	  { echo "quorate needs Python 3.11 or newer; try: make PYTHON=python3.12"; exit 1; }
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 15))' || \
+	  { echo "quorate needs Python 3.15 or newer; try: make PYTHON=python3.15"; exit 1; }
 	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
 	@echo "installing quorate into $(VENV) (once)"
 	@$(BIN)/$(INSTALL) --editable .
@@ -53,10 +53,6 @@ long: $(READY)   ## the tests that are long and seldom fail; CI runs them too
 	@$(TESTS) -m 'long and not alone and not nightly' --timeout 400
 	@$(TESTS) -m alone -n 0 $$(grep -rl --include='*.py' mark.alone tests)
 
-internals: $(READY) ## the long tests that depend on the interpreter's internals; CI runs them on the newest Python too
-	@$(TESTS) -m 'long and not alone and not nightly' --timeout 400 \
-	  tests/neighbours/test_eager.py tests/registry/models tests/scenarios/test_deadlocks.py tests/docs/test_first_steps.py
-
 nightly: $(READY) ## what is too slow for CI: each benchmark at a tiny size, and more variants of long tests
 	@$(TESTS) -m nightly --timeout 400
 
@@ -78,10 +74,10 @@ lint: $(READY)   ## ruff, mypy strict, pyright, import-linter, tests/static/, an
 lowest: $(READY) ## the package on the lowest versions that pyproject.toml allows, in a minute
 	@$(BIN)/python .ci/lowest.py
 
-pins:            ## renews constraints.txt, for all Pythons and systems; RENEW= keeps the versions that still fit
+pins:            ## renews constraints.txt, for all systems; RENEW= keeps the versions that still fit
 	@$(PYTHON) -m venv build/pins
 	@build/pins/bin/$(INSTALL) --upgrade uv
-	@build/pins/bin/uv pip compile --quiet pyproject.toml --group dev --group docs --universal --python-version 3.11 \
+	@build/pins/bin/uv pip compile --quiet pyproject.toml --group dev --group docs --universal --python-version 3.15 \
 	  --no-python-downloads --no-annotate --custom-compile-command 'make pins' --output-file $(PINS) $(RENEW)
 
 docs: $(READY)   ## the documentation site, in build/site

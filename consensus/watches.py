@@ -29,7 +29,7 @@ def call_isolated(callback: Callable[P, object], *args: P.args, **kwargs: P.kwar
     """Call `callback`. Log whatever it raises, including `CancelledError`, unless the program is exiting."""
     try:
         callback(*args, **kwargs)
-    except (KeyboardInterrupt, SystemExit):
+    except KeyboardInterrupt, SystemExit:
         raise
     except BaseException:
         logger.exception("a store callback raised an error; the store continues: %r", callback)

@@ -1,6 +1,6 @@
 # A node of Quorate. Build it from the root of the repository: docker build -f deploy/Dockerfile -t quorate:0.7.0 .
 # For your own program, begin with this image, copy your modules to /app, and pass --export or --application.
-FROM python:3.12-slim
+FROM python:3.15-slim
 
 # The base image decides the version.
 # hadolint ignore=DL3008

@@ -19,7 +19,7 @@ def make_thumbnail(data: bytes, side: int) -> bytes | None:  # a plain `def` may
     try:
         image = ImageOps.exif_transpose(Image.open(BytesIO(data), formats=["JPEG", "PNG", "GIF", "WEBP"]))
         image.thumbnail((side, side))
-    except (OSError, SyntaxError, ValueError, Image.DecompressionBombError):  # how Pillow refuses a file
+    except OSError, SyntaxError, ValueError, Image.DecompressionBombError:  # how Pillow refuses a file
         return None
     image.convert("RGB").save(small := BytesIO(), "JPEG")
     return small.getvalue()
@@ -43,7 +43,7 @@ async def thumbnail(request: Request) -> Response:
     node: quorate.Node = request.state.node
     try:
         small = await node.pool(images).run(make_thumbnail, bytes(data), side=128)
-    except (quorate.PoolFull, quorate.PoolTimeout):
+    except quorate.PoolFull, quorate.PoolTimeout:
         raise HTTPException(503, "all runners are busy", {"Retry-After": "1"}) from None
     if small is None:
         raise HTTPException(415, "the file is not a usable JPEG, PNG, GIF or WebP image")

@@ -155,7 +155,7 @@ def _scan(function: FunctionType, follow: Callable[[object], None]) -> Iterator[
         lines, first = inspect.getsourcelines(function)
         header = "if True:\n" if lines[0][0].isspace() else "\n"
         tree = ast.parse(header + "".join(lines))
-    except (OSError, SyntaxError):  # generated code, or a lambda in the middle of a statement
+    except OSError, SyntaxError:  # generated code, or a lambda in the middle of a statement
         return
     scope = dict(function.__globals__)
     for variable, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):

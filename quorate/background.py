@@ -368,7 +368,7 @@ class BackgroundNode(SyncClient):
         try:
             self._warn_if_brief()
             self.stop()
-        except (KeyboardInterrupt, SystemExit):  # raised here, it would skip the exit hooks of thread pools
+        except KeyboardInterrupt, SystemExit:  # raised here, it would skip the exit hooks of thread pools
             log.warning("the handover was interrupted; others take over when this node's session has expired")
 
 

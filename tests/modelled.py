@@ -43,7 +43,7 @@ class ByName:
         return (name for name in self.__dataclass_fields__ if name in self)
 
     def get(self, name, default=None):
-        return self[name] if name in self else default  # noqa: SIM401 -- this is `get`
+        return self[name] if name in self else default
 
     def items(self):
         return [(name, self[name]) for name in self]

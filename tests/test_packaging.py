@@ -100,4 +100,4 @@ def test_the_workflow_tries_each_listed_python():
     listed = re.findall(r"Python :: (3\.\d+)", " ".join(PROJECT["project"]["classifiers"]))
 
     assert re.findall(r'"(3\.\d+)"', (ROOT / ".github/workflows/ci.yml").read_text()) == listed
-    assert f"OLDEST={listed[0]}\nNEWEST={listed[-1]}\n" in (ROOT / ".ci/run").read_text()
+    assert f"version=${{1:-{listed[0]}}}\n" in (ROOT / ".ci/run").read_text()

@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
+        python: ["3.15"]
     container:
       image: python:${{ matrix.python }}-bookworm  # .ci/install needs root and Debian's packages
       options: --init --shm-size=1g  # tests leave orphans to be reaped, and Chromium needs shared memory

@@ -13,7 +13,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 120
     container:
-      image: python:3.11-bookworm  # .ci/install needs root and Debian's packages
+      image: python:3.15-bookworm  # .ci/install needs root and Debian's packages
       options: --init --shm-size=1g  # tests leave orphans to be reaped, and Chromium needs shared memory
     steps:
       - uses: actions/checkout@v5

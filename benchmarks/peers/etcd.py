@@ -100,7 +100,7 @@ async def _write(client: Any, attempt_s: float) -> None:
     while True:
         try:
             await asyncio.wait_for(client.put(b"probe", b""), attempt_s)
-        except (TimeoutError, aetcd.ClientError):
+        except TimeoutError, aetcd.ClientError:
             await asyncio.sleep(0.005)
         else:
             return

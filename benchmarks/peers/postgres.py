@@ -38,7 +38,7 @@ async def start(site: Site, *settings: str) -> str:
     while server.process.returncode is None:
         try:
             await execute(url, "CHECKPOINT")
-        except (OSError, asyncpg.CannotConnectNowError):
+        except OSError, asyncpg.CannotConnectNowError:
             await asyncio.sleep(0.05)
         else:
             return url

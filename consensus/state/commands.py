@@ -271,7 +271,7 @@ def _pack_compares(compares: Sequence[Compare]) -> Compares:
         try:
             key, value = compare.key, compare.value
             target, relation = _TARGETS[compare.target], _RELATIONS[compare.op]
-        except (KeyError, TypeError, AttributeError):
+        except KeyError, TypeError, AttributeError:
             raise EncodeError(f"{compare!r} is not a valid compare", f"if_[{len(packed)}]") from None
         if target == SESSION:
             key, relation = b"", EQUAL
@@ -320,7 +320,7 @@ def _pack_open(command: OpenSession) -> bytes:
     _integer(command.creation, "creation")
     try:
         size_bytes = len(command.holder.encode())
-    except (AttributeError, UnicodeEncodeError):
+    except AttributeError, UnicodeEncodeError:
         raise EncodeError("a holder must be a string that can be encoded in UTF-8", "holder") from None
     if size_bytes > NAME_LIMIT_BYTES:
         raise EncodeError(f"a holder's name can have at most {NAME_LIMIT_BYTES} bytes", "holder")

@@ -132,7 +132,7 @@ def unpack_entries(first_index: int, payload: memoryview) -> EntryBatch:
     """Decode the payload of an entries record. Raises `DecodeError`."""
     match unpack(payload):
         case [list(numbers), list(data)] if len(numbers) % 2 == 0:
-            runs = tuple(map(TermRun, numbers[::2], numbers[1::2]))
+            runs = tuple(map(TermRun, numbers[::2], numbers[1::2], strict=False))
             if sum(numbers[1::2]) == len(data) > 0:
                 return EntryBatch(first_index, runs, data)
     raise DecodeError("an entries record must hold entries")

@@ -110,7 +110,7 @@ class Events(Generic[E]):
                 added, rival = await _answer(ref.call(Variant(OFFER), token, rival, old, *handler))
                 if rival is None:
                     return HandlerRef(self, added)
-        except (asyncio.CancelledError, GeneratorExit):
+        except asyncio.CancelledError, GeneratorExit:
             with suppress(QuorateError, RuntimeError), ungated():  # the loop may be closed
                 ref.cast(Variant(RETRACT), token)  # now, so that it precedes the caller's next attempt
             raise

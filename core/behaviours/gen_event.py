@@ -430,7 +430,7 @@ class GenEvent(GenServer, Generic[E], behaviour=True):
         if not kernel.is_here(owner):
             try:
                 kernel.codec.encode(gone)
-            except (EncodeError, TooLarge):
+            except EncodeError, TooLarge:
                 gone = HandlerGone(self.pid, id, safe_repr(reason))
         kernel.forward(owner, gone)  # queued even if the link to its node is busy
         more = any(other.owner == owner for other in self._handlers.values())

@@ -35,7 +35,7 @@ class _Records(Discovery):
         resolver = self._resolver or Resolver()  # reads the settings of the system, which may have changed
         try:
             return await resolver.resolve(self._name, kind, search=True)
-        except (NXDOMAIN, NoAnswer):
+        except NXDOMAIN, NoAnswer:
             return ()
         except DNSException as error:
             raise OSError(f"DNS has no answer for {self._name}: {error}") from error

@@ -86,7 +86,7 @@ def _encode_exception(codec: Codec, error: Exception) -> tuple[int, bytes]:
         if needs_no_export(type(error)):
             body = [type(error).__name__, list(error.args), *exception_parts(error)]
         return EXCEPTION, codec.encode(body)
-    except (EncodeError, TooLarge):
+    except EncodeError, TooLarge:
         return RAISED, codec.encode(list(exception_parts(error)))
 
 

@@ -61,7 +61,7 @@ class RemoteReply:
     def fail(self, error: Exception) -> None:
         try:
             self._send(self._failure(error), [])
-        except (TooLarge, Busy):
+        except TooLarge, Busy:
             self._send(
                 self._failure(
                     ResultLost(

@@ -79,7 +79,7 @@ class Relay:
                 await endpoint.runtime.network.create_connection(lambda: far, address.host, address.port)
         except ConnectionRefusedError:
             return Refusal.NOTHING_LISTENS
-        except (OSError, UnicodeError, ConfigError):
+        except OSError, UnicodeError, ConfigError:
             return Refusal.NOT_RELAYED
         return Refusal.NOT_RELAYED if far.transport is None else None
 

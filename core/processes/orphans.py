@@ -54,7 +54,7 @@ class Orphans:
         call.undo = partial(stop_orphan, kernel, stop=stop)
         try:
             return await kernel.deadlines.wait_for(call, self._timeout_s, send)
-        except (asyncio.CancelledError, GeneratorExit):
+        except asyncio.CancelledError, GeneratorExit:
             if call.undo is None and stop.forget is None:  # it was withdrawn
                 stop.reply(None)
             with suppress(RuntimeError):  # the loop may be closed

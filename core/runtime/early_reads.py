@@ -67,7 +67,7 @@ def _with_data_on_windows(readers: Readers, wait_s: float) -> list[int]:
         return []
     try:
         return select.select(list(readers), [], [], wait_s)[0]
-    except (OSError, ValueError):  # one was closed, or there are too many
+    except OSError, ValueError:  # one was closed, or there are too many
         return []
 
 

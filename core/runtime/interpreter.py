@@ -204,7 +204,7 @@ def _handle_records(fd: int, fields: Mapping[str, object]) -> None:
         for line in lines:
             try:
                 record = logging.makeLogRecord({**fields, **json.loads(line)})
-            except (ValueError, TypeError):  # the child was killed while it wrote
+            except ValueError, TypeError:  # the child was killed while it wrote
                 continue
             if record.name == SCRIPT:
                 record.name = sys.modules["__main__"].__name__

@@ -106,7 +106,7 @@ class Leftovers:
     def _assigned(self, *, private: bool) -> str:
         """New variables do not count, because lazy imports make those."""
         for module, now, before in self._libraries:
-            if all(map(is_, before.values(), now.values())):
+            if all(map(is_, before.values(), now.values(), strict=False)):
                 continue
             for name, old in before.items():
                 changed = name.startswith("_") == private and now.get(name) is not old

@@ -4,7 +4,6 @@ The scheduler reports processes, with the stacks that the monitor has seen. `Blo
 """
 
 import asyncio
-import gc
 import os
 import sys
 import threading
@@ -70,25 +69,15 @@ _FORKS = _Forks()
 
 
 def frames_of(thread: int) -> list[FrameType]:
-    """The stack of a thread, innermost frame first. It is empty if reading it could crash the process.
-
-    Python 3.11 may collect garbage while it makes a frame's object. The thread then runs on, and freed memory is read.
-    """
+    """The stack of a thread, innermost frame first. It is empty if reading it could crash the process."""
     if _FORKS.untold() or not hasattr(sys, "_current_frames"):
         own = thread == threading.get_ident()
         return [frame for frame, _ in traceback.walk_stack(sys._getframe())] if own else []
-    pause = sys.version_info < (3, 12) and gc.isenabled()
-    if pause:
-        gc.disable()
-    try:
-        frames, frame = [], sys._current_frames().get(thread)
-        while frame is not None:
-            frames.append(frame)
-            frame = frame.f_back
-        return frames
-    finally:
-        if pause:
-            gc.enable()
+    frames, frame = [], sys._current_frames().get(thread)
+    while frame is not None:
+        frames.append(frame)
+        frame = frame.f_back
+    return frames
 
 
 def calls_of(frames: Sequence[FrameType]) -> list[Call]:
@@ -324,7 +313,7 @@ def _run_queue_s(thread: int) -> float:
     try:
         with open(f"/proc/self/task/{thread}/schedstat", "rb") as file:
             return int(file.read().split()[1]) / 1e9
-    except (OSError, IndexError, ValueError):
+    except OSError, IndexError, ValueError:
         return 0.0
 
 

@@ -193,7 +193,7 @@ class TLSServer:
         for _ in range(_ACCEPTS_AT_ONCE):
             try:
                 connection, _ = listening.accept()
-            except (BlockingIOError, ConnectionAbortedError):
+            except BlockingIOError, ConnectionAbortedError:
                 return
             except OSError:
                 self._loop.remove_reader(listening.fileno())
@@ -376,7 +376,7 @@ def _tune(connection: Any) -> None:
     ):
         try:
             connection.setsockopt(level, option, value)
-        except (OSError, AttributeError):
+        except OSError, AttributeError:
             continue
 
 

@@ -273,5 +273,5 @@ def _report_failure(name: str) -> None:
     try:
         sys.stderr.write(f"a handler or filter of the logger {name!r} raised, so a log record was lost:\n")
         traceback.print_exc(file=sys.stderr)
-    except (OSError, ValueError):  # stderr is closed
+    except OSError, ValueError:  # stderr is closed
         pass

@@ -1,25 +1,18 @@
 """Reads signatures and annotations, also those with a name that only a type checker knows.
 
-From Python 3.14 on, such a name needs no quotes, and `inspect` raises `NameError` for it. So the library reads a
+Such a name needs no quotes, and `inspect` raises `NameError` for it. So the library reads a
 program's functions and classes only through this module.
 """
 
 import inspect
-import sys
+from annotationlib import Format
 from collections.abc import Callable
 from typing import Any
-
-_LENIENT: dict[str, Any] = {}
-_AS_TEXT: dict[str, Any] = {}
-if sys.version_info >= (3, 14):
-    from annotationlib import Format
-
-    _LENIENT, _AS_TEXT = {"annotation_format": Format.FORWARDREF}, {"format": Format.STRING}
 
 
 def signature(function: Callable[..., Any], *, follow_wrapped: bool = True) -> inspect.Signature:
     """Like `inspect.signature`. An unknown name becomes a `ForwardRef`."""
-    return inspect.signature(function, follow_wrapped=follow_wrapped, **_LENIENT)
+    return inspect.signature(function, follow_wrapped=follow_wrapped, annotation_format=Format.FORWARDREF)
 
 
 def annotations_of(thing: Any) -> dict[str, Any]:
@@ -31,4 +24,4 @@ def annotations_of(thing: Any) -> dict[str, Any]:
         AttributeError,
         TypeError,
     ):  # also a submodule, or a class that is generic only in its stub
-        return inspect.get_annotations(thing, **_AS_TEXT)
+        return inspect.get_annotations(thing, format=Format.STRING)

@@ -527,8 +527,8 @@ class TaskFactory:
         self.marks: WeakSet[object] = WeakSet() if earlier is None else earlier.marks
         self.inner = cast("Any", loop.get_task_factory())
         self.installed: Any = self
-        make_eager = getattr(asyncio, "create_eager_task_factory", None)  # from Python 3.12
-        if make_eager is not None and getattr(self.inner, "__code__", None) is make_eager(None).__code__:
+        make_eager = cast("Any", asyncio.create_eager_task_factory)
+        if getattr(self.inner, "__code__", None) is make_eager(None).__code__:
             constructor = self.inner.__closure__[0].cell_contents
             self.installed = make_eager(lambda steps, **options: self._create(constructor, steps, options))
             self.installed._quorate_factory = self

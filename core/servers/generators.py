@@ -212,7 +212,7 @@ class Producer:
         outlet, before = self.outlet, self.outlet.position - self._repeats
         try:
             data = outlet.kernel.codec.encode(item)
-        except (EncodeError, TooLarge):  # an item for this node need not be encodable
+        except EncodeError, TooLarge:  # an item for this node need not be encodable
             data = b""
         crc = crc32(data, int.from_bytes(outlet.digests[-4:]))
         outlet.digests = outlet.digests[: 4 * before.bit_length()] + crc.to_bytes(4)

@@ -265,7 +265,7 @@ def _travelling(kernel: "Kernel", state: dict[str, Any]) -> dict[str, Any]:
         try:
             kernel.codec.encode_for_anyone(value)
             told[name] = value
-        except (EncodeError, TooLarge):
+        except EncodeError, TooLarge:
             told[name] = safe_repr(value, TEXT_LIMIT)
     try:
         kernel.codec.encode(told)

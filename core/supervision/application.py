@@ -181,7 +181,7 @@ class Applications:
         try:
             async with timeout(self._kernel.clock, self._kernel.config.exit_deadline_s):
                 await application.stop(self._node)
-        except (Exception, Exit, asyncio.CancelledError):
+        except Exception, Exit, asyncio.CancelledError:
             log.exception(
                 "%s: the stop method of application %s failed",
                 self._kernel.name,

@@ -57,7 +57,7 @@ async def bill(node: quorate.Node) -> None:
             await asyncio.sleep(0.5)  # your writes, each with claim.fence
     except quorate.ClaimLost:
         print("interrupted: a part may be done")
-    except (quorate.NameTaken, quorate.StoreError):
+    except quorate.NameTaken, quorate.StoreError:
         print("not begun: the lock is busy, or the store is away")
 
 

@@ -47,7 +47,7 @@ def guarded(check: Callable[[], Checked]) -> Checked:
     """Call a checker. A failed `assert` or `pytest.fail` becomes `invalid`, and any other error `unknown`. Raises `ConfigError`."""
     try:
         return check()
-    except (ConfigError, KeyboardInterrupt):
+    except ConfigError, KeyboardInterrupt:
         raise
     except BaseException as error:  # noqa: BLE001 -- also `SystemExit`, and the exception of `pytest.fail`
         failed = isinstance(error, AssertionError) or type(error).__name__ == "Failed"

@@ -214,7 +214,7 @@ class MajorityProbe:
                 self._tell(
                     f"{holder} dead", f"{holder}, which was down or stuck all that time, still has a session"
                 )
-        except (QuorateError, NodeDied, NodeIsDown):
+        except QuorateError, NodeDied, NodeIsDown:
             await sleep(sim.clock, self.settle_s / 2.0)  # it only has to succeed in time
         else:
             await sleep(sim.clock, self.patience_s)

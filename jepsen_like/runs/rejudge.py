@@ -77,7 +77,7 @@ def _check(record: RunRecord, name: str) -> tuple[list[Verdict], list[Window]]:
     try:
         workload = kind()
         verdicts, windows = workload.check(RunContext(record.nodes, history=record.history))
-    except (HistoryError, KeyboardInterrupt):
+    except HistoryError, KeyboardInterrupt:
         raise
     except BaseException as error:  # noqa: BLE001 -- a user's checker may need the state of the run, and fail in any way
         doubt = f"{name} cannot be checked from a history alone: {type(error).__name__}: {error}"

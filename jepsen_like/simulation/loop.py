@@ -26,7 +26,7 @@ import sys
 import warnings
 from asyncio import events
 from collections import deque
-from collections.abc import Callable, Coroutine, Generator, Iterator, MutableSequence
+from collections.abc import Callable, Coroutine, Iterator, MutableSequence
 from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar, copy_context
 from heapq import heapify, heappop, heappush
@@ -444,7 +444,7 @@ class SimLoop(asyncio.BaseEventLoop):
                 handle._context.run(handle._callback, *handle._args)
             else:  # the usual case, and much faster without the unpacking
                 handle._context.run(handle._callback)
-        except (SystemExit, KeyboardInterrupt):
+        except SystemExit, KeyboardInterrupt:
             raise
         except BaseException as error:  # noqa: BLE001 -- as in every loop, the exception handler decides
             self.call_exception_handler(
@@ -469,9 +469,7 @@ class SimLoop(asyncio.BaseEventLoop):
 
     # -- tasks ---------------------------------------------------------------------------------------------
 
-    def create_task(
-        self, coro: Generator[Any, None, T] | Coroutine[Any, Any, T], **options: Any
-    ) -> asyncio.Task[T]:
+    def create_task(self, coro: Coroutine[Any, Any, T], **options: Any) -> asyncio.Task[T]:
         """Create a task, with the program's task factory if one is set, and keep a reference to it (see `keep`)."""
         here = group = _GROUP.get(self.current)
         context: Context | None = options.get("context")

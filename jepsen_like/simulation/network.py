@@ -170,6 +170,7 @@ class SimNetwork:
             except BaseException:
                 end.abort()
                 raise
+            end.accepted_by = listener
             end.begin(protocol)
 
         self.loop.call_soon(made, context=listener.context)
@@ -254,6 +255,17 @@ class SimServer(asyncio.AbstractServer):
         self._listener.close()
         if self._forever is not None:
             self._forever.cancel()
+
+    def close_clients(self) -> None:
+        for end in self._clients():
+            end.close()
+
+    def abort_clients(self) -> None:
+        for end in self._clients():
+            end.abort()
+
+    def _clients(self) -> list[End]:
+        return [end for end in self._listener.host.ends if end.accepted_by is self._listener]
 
     async def wait_closed(self) -> None:
         await asyncio.sleep(0)

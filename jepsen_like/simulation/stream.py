@@ -217,7 +217,7 @@ class Pipe:
         protocol: Any = target.protocol
         try:
             protocol.data_received(piece)
-        except (SystemExit, KeyboardInterrupt):
+        except SystemExit, KeyboardInterrupt:
             raise
         except BaseException as error:  # noqa: BLE001 -- it closes the connection, as in asyncio's transports
             target.fail(error)
@@ -287,6 +287,7 @@ class End(asyncio.Transport):
         self.host = host
         self.port = port
         self.context = context
+        self.accepted_by: object = None  # the listener, at a server's end
         self.closed = False  # the kernel has closed the socket
         self.reading_paused = False
         self.waits_for_room = False
@@ -352,7 +353,7 @@ class End(asyncio.Transport):
         self.protocol = protocol
         try:
             protocol.connection_made(self)
-        except (SystemExit, KeyboardInterrupt):
+        except SystemExit, KeyboardInterrupt:
             raise
         except BaseException as error:  # noqa: BLE001 -- the loop's handler decides
             self.fail(error)
@@ -466,7 +467,7 @@ class End(asyncio.Transport):
         """Handle the peer's end of stream."""
         try:
             keep = self.protocol.eof_received() if isinstance(self.protocol, asyncio.Protocol) else None
-        except (SystemExit, KeyboardInterrupt):
+        except SystemExit, KeyboardInterrupt:
             raise
         except BaseException as error:  # noqa: BLE001 -- it closes the connection, as in asyncio's transports
             self.fail(error)

@@ -218,7 +218,7 @@ async def _client(context: RunContext, workload: Workload, number: int, ops: Seq
             if certain is None:
                 continue
             context.acted = True
-        except (NodeDied, NodeIsDown):
+        except NodeDied, NodeIsDown:
             certain = False
         if not certain:
             process = context.new_process()

@@ -87,7 +87,7 @@ def _named_in(path: Path) -> str | None:
     try:
         extensions = x509.load_pem_x509_certificate(read_file(path)).extensions
         names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except (OSError, ValueError, x509.ExtensionNotFound):
+    except OSError, ValueError, x509.ExtensionNotFound:
         return None
     return ", ".join(
         uri.removeprefix(SCHEME) for uri in names.get_values_for_type(x509.UniformResourceIdentifier)
@@ -106,7 +106,7 @@ def _key(path: Path) -> "EllipticCurvePrivateKey":
         )
     try:
         key = pem.load_pem_private_key(read_file(path), None)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         key = None
     if not isinstance(key, ec.EllipticCurvePrivateKey):
         raise ConfigError(f"{path} is not a key from `quorate certs make`: use another directory")

@@ -196,6 +196,6 @@ def _initial(model: str, text: str | None) -> dict[str, Any]:
         freeze(value)
     except json.JSONDecodeError:
         return {"initial": text}
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise NoVerdict("--initial is nested too deeply, or has a number with too many digits") from None
     return {"initial": value}

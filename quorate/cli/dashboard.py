@@ -264,7 +264,7 @@ async def _free_port(runtime: Runtime, host: str, wanted: int | None) -> int:
 def _operator() -> str:
     try:
         return f"{getpass.getuser()}@{platform.node()}"
-    except (KeyError, OSError):  # in a container, the user may have no name
+    except KeyError, OSError:  # in a container, the user may have no name
         return f"uid {os.getuid()}@{platform.node()}"
 
 

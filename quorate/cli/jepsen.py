@@ -33,7 +33,7 @@ class _Group(TyperGroup):
     def invoke(self, ctx: Any) -> Any:
         try:
             return super().invoke(ctx)
-        except (BrokenPipeError, NoVerdict):
+        except BrokenPipeError, NoVerdict:
             raise
         except (QuorateError, OSError) as error:
             raise NoVerdict(one_line(error)) from error

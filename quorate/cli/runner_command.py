@@ -129,7 +129,7 @@ def _node_of(found: object) -> Node | None:
 def _takes_no_arguments(found: Any) -> bool:
     try:
         signature(found).bind()
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
     return not inspect.iscoroutinefunction(found)
 

@@ -66,7 +66,7 @@ class _Trace:
                         target = found["target"]
                         output.say(f"tracing {found['title']}; Ctrl-C ends it", err=True)
                     await self._follow(client, target)
-            except (LinkError, CallTimeout):
+            except LinkError, CallTimeout:
                 if target is None or self._clock.monotonic() > self._answered_at + RECONNECT_S:
                     raise
             if node is not None:  # otherwise the database lists the nodes

@@ -71,7 +71,7 @@ async def finish_move(
         while after is not None:
             try:
                 after = await _rename_page(store, prefix, partial(rename, codec, moved), after)
-            except (DiskFailed, StoreStopped):
+            except DiskFailed, StoreStopped:
                 raise
             except StoreError:
                 await sleep(clock, RETRY_S)

@@ -189,7 +189,7 @@ async def _fields(request: Request, *names: str) -> list[str]:
                 raise HTTPException(413)
         found: Any = json.loads(body)
         return [found.get(name, "").encode().decode() for name in names]
-    except (ValueError, AttributeError, RecursionError, ClientDisconnect):
+    except ValueError, AttributeError, RecursionError, ClientDisconnect:
         raise ConfigError(f"the body must be a JSON object with the texts {', '.join(names)}") from None
 
 

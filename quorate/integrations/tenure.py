@@ -316,7 +316,7 @@ async def compete(node: Node, name: str, take_over: Callable[[Tenure], Awaitable
                 await Tenure(node, claim).serve(take_over)
                 log.warning("this process has lost %r, and starts no jobs until it owns it again", name)
             await sleep(node.runtime.clock, RETRY_S)
-    except (Exception, asyncio.CancelledError):  # not `GeneratorExit`: then the event loop is gone
+    except Exception, asyncio.CancelledError:  # not `GeneratorExit`: then the event loop is gone
         node.exit(standby.pid, "shutdown")
         raise
 

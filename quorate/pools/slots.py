@@ -187,9 +187,9 @@ class Slots:
                     left_s,
                     list(self._unlinked),
                 )
-        except (NodeDown, CalleeExited, Busy):
+        except NodeDown, CalleeExited, Busy:
             pass  # no manager has the ticket for long
-        except (CallError, StoreError, DoesNotStart):
+        except CallError, StoreError, DoesNotStart:
             self.release(ticket)
         except BaseException as error:
             self.release(ticket)

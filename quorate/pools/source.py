@@ -37,7 +37,7 @@ class Source(GenServer):
                     if (skip := skip - 1) < 0:
                         yield DONE, item
             self.returned = True
-        except (GeneratorExit, KeyboardInterrupt):
+        except GeneratorExit, KeyboardInterrupt:
             raise
         except BaseException as error:
             task = asyncio.current_task()

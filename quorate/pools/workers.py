@@ -249,7 +249,7 @@ def work(load: Callable[[], tuple[Exports, str]], parent: ToParent | None = None
     """The child's side. `load` imports the application, and returns its exports and version. A simulation passes its own `parent`."""
     try:
         exports, version = load()
-    except (Exception, SystemExit):  # noqa: BLE001 -- whatever the application's import raises
+    except Exception, SystemExit:  # noqa: BLE001 -- whatever the application's import raises
         why = traceback.format_exc().rstrip()[-10_000:]
         parent = parent or Parent()
         parent.receive()

@@ -53,7 +53,7 @@ class Cursor(NamedTuple):
     removals: int = 0
 
     def includes(self, other: "Cursor") -> bool:
-        return self.creation == other.creation and all(map(int.__ge__, self, other))
+        return self.creation == other.creation and all(map(int.__ge__, self, other, strict=False))
 
 
 class Page(NamedTuple):

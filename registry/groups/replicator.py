@@ -360,7 +360,7 @@ class Replicator:
             try:
                 if not await self._copy_pages(calls):
                     await sleep(self._clock, PAUSE_S)
-            except (Busy, ResultLost):  # a send queue is full, but the link works
+            except Busy, ResultLost:  # a send queue is full, but the link works
                 await sleep(self._clock, PAUSE_S)
             except QuorateError as error:
                 self._copies.failed(peer)

@@ -76,11 +76,9 @@ from .singleton_names import SingletonAccess, SingletonEntry, SingletonNames
 from .strong import StrongNames
 
 if TYPE_CHECKING:
-    import typing_extensions
-
     from .bulk import Prepared
 
-    E = typing_extensions.TypeVar("E", default=Entry)
+    E = TypeVar("E", default=Entry)
 else:
     E = TypeVar("E")
 
@@ -573,7 +571,7 @@ class Registry:
         claim = only or names.claim(key)
         try:
             return await names.unregister(key, only, timeout_s)
-        except (NoQuorum, OutcomeUnknown):
+        except NoQuorum, OutcomeUnknown:
             if not has_waited(self._kernel, self._session, before):
                 raise
         if claim is not None:  # not by its name, which may have a new owner on this node by now

@@ -186,7 +186,7 @@ class Standbys:
     async def _enqueue(self, put: Put, timeout_s: float | None) -> None:
         try:
             await self._writes.txn(put.session, [], [put], timeout_s=timeout_s)
-        except (NoQuorum, Overloaded):
+        except NoQuorum, Overloaded:
             self._gone(put.key)
             raise
         if self._store.peek(put.key).value is None:  # after a snapshot, no event may show it

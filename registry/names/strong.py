@@ -714,7 +714,7 @@ class StrongNames:
             reason = ClaimLost(claim.name, claim.fence, taken.owner)
         except SingletonConflict:
             reason = ClaimLost(claim.name, claim.fence)
-        except (NotLocal, StoreStopped):
+        except NotLocal, StoreStopped:
             reason = None
         except (EncodeError, TooLarge) as error:  # its metadata has changed since it was registered
             self._log(claim).error("cannot register the name %r again: %s", claim.name, error)

@@ -1,8 +1,6 @@
 """What `set_reminder` and `cancel_reminder` return. With a model, `await` is optional; without one, it must not be forgotten."""
 
-import asyncio
 import inspect
-import sys
 from collections.abc import Awaitable, Callable
 from typing import Any, ClassVar, Protocol, TypeVar
 
@@ -15,10 +13,7 @@ F = TypeVar("F", bound=Callable[..., Awaitable[None]])
 
 def coroutine_function(method: F) -> F:
     """Mark a `def` that returns a coroutine, so that `unittest.mock` replaces it with a mock that can be awaited."""
-    if sys.version_info >= (3, 12):
-        inspect.markcoroutinefunction(method)
-    else:
-        method.__dict__["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
+    inspect.markcoroutinefunction(method)
     return method
 
 

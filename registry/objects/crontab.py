@@ -73,7 +73,7 @@ def zone_of(name: str) -> tzinfo:
         return _utc()
     try:
         return ZoneInfo(name)
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         known = {one.lower(): one for one in sorted(available_timezones())}
     if not known:
         raise ValueError(
@@ -143,7 +143,7 @@ def _read(expression: str) -> tuple[str, ...]:
     texts = typed if len(typed) == len(FIELDS) else ["0", *typed]
     if "?" in texts:
         texts = _from_quartz(texts)
-    fields = tuple(map(Field.plain, FIELDS, texts))
+    fields = tuple(map(Field.plain, FIELDS, texts, strict=False))
     for field, text, plain in zip(FIELDS, texts, fields, strict=True):
         if not _has_times([plain if one is field else "*" for one in FIELDS]):
             order = ". Of six fields, the first is the second, and none is the year" if texts is typed else ""
@@ -191,7 +191,7 @@ def _from_quartz(texts: list[str]) -> list[str]:
 def _has_times(fields: list[str]) -> bool:
     try:
         return next(CronSim(" ".join(fields), datetime.min.replace(year=2000)), None) is not None
-    except (CronSimError, AssertionError):  # it asserts that no step follows a `#`
+    except CronSimError, AssertionError:  # it asserts that no step follows a `#`
         return False
 
 

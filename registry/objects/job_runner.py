@@ -149,7 +149,7 @@ class JobRunner:
                 return
             result, error = await self._call(run)
             await self._job.save()
-        except (asyncio.CancelledError, Interrupted):
+        except asyncio.CancelledError, Interrupted:
             if self._work.held and not self._job.has_ended():  # by an orderly move or stop
                 reachable("jobs: a stop has cancelled a run")
                 with suppress(TimeoutError, QuorateError):

@@ -36,7 +36,7 @@ class Reference(NamedTuple):
             if isinstance(self.key, MemberDescriptorType):
                 return self.key.__get__(self.holder)
             return self.holder.get(self.key) if isinstance(self.holder, dict) else self.holder[self.key]
-        except (AttributeError, IndexError, ValueError):  # it is empty
+        except AttributeError, IndexError, ValueError:  # it is empty
             return None
 
     def set(self, value: object) -> None:

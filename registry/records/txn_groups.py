@@ -138,7 +138,7 @@ class TxnGroups:
         ops = [op for txn in group for op in txn.then]
         try:
             done = await self._store.txn(guards, ops, timeout_s=timeout_s, urgent=self._urgent)
-        except (EncodeError, TooLarge):  # nothing was sent
+        except EncodeError, TooLarge:  # nothing was sent
             return False
         except Exception as error:  # noqa: BLE001 -- it is raised in the callers
             for txn in group:

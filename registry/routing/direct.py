@@ -100,7 +100,7 @@ class Entrance:
                 args, kwargs = self.codec.decode(arguments)
                 if key:
                     _, _, args, kwargs = args
-            except (DecodeError, TypeError, ValueError):
+            except DecodeError, TypeError, ValueError:
                 args = kwargs = None  # the usual way tells the caller
             if type(args) is list and type(kwargs) is dict:
                 caller = DirectCaller(self, router_pid(node, creation, serial), name, key, sequence)

@@ -375,7 +375,7 @@ class SingletonProxy:
                 watch(answer)
             try:
                 return codec.decode(codec.encode(answer))
-            except (EncodeError, TooLarge, DecodeError):
+            except EncodeError, TooLarge, DecodeError:
                 raise decode_answer(codec, *encode_value(codec, answer))[1] from None  # type: ignore[misc]  # it fails alike
         waiting = PendingCall(
             router.kernel.loop.create_future(), method, EntityTarget(self, key) if key else self
@@ -400,7 +400,7 @@ class SingletonProxy:
             arguments = router.codec.encode(
                 [[key, method, [*args], kwargs], {}] if key else [[*args], kwargs]
             )
-        except (EncodeError, TooLarge):  # the usual way reports it
+        except EncodeError, TooLarge:  # the usual way reports it
             return NOT_INLINE
         waiting = PendingCall(
             router.kernel.loop.create_future(), method, EntityTarget(self, key) if key else self
@@ -410,7 +410,7 @@ class SingletonProxy:
         content = (ENTITY if key else method, arguments, [*call_chain_or(me)], None)
         try:
             router.transport.post(owner.host, DirectCall((*envelope, *content, key, method)))
-        except (EncodeError, TooLarge):  # as above
+        except EncodeError, TooLarge:  # as above
             self.route.withdraw(sequence)
             return NOT_INLINE
         return waiting

@@ -116,7 +116,7 @@ class Traffic:
     def encoded(self, value: object) -> bytes:
         try:
             return self._codec.encode(value)
-        except (EncodeError, TooLarge):
+        except EncodeError, TooLarge:
             return b"\xc0"
 
     def raw_value(self, depth: int = 2) -> bytes:

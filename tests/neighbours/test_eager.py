@@ -1,7 +1,5 @@
 """With asyncio's eager task factory, processes and pools keep their contract, and a name has one owner."""
 
-import sys
-
 import pytest
 
 from .plugin import ONE_OWNER, beside
@@ -10,7 +8,6 @@ from .test_tracers import output_of
 pytestmark = [
     pytest.mark.long,
     pytest.mark.timeout(900),
-    pytest.mark.skipif(sys.version_info < (3, 12), reason="tasks start eagerly from Python 3.12 on"),
 ]
 
 

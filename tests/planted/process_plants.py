@@ -60,7 +60,7 @@ def registration_without_quorum() -> Planted:
     ) -> Claim:
         try:
             return await register(self, key, asked, timeout_s)
-        except (NoQuorum, OutcomeUnknown):
+        except NoQuorum, OutcomeUnknown:
             if self._store.peek(key).value is not None:
                 raise
             return self._hold(key, asked, 0, self._store.status().revision + 1, self._store.session.id)

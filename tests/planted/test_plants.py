@@ -289,7 +289,7 @@ def a_name_cannot_be_had_without_a_quorum() -> bool:
             async def register() -> bool:
                 try:
                     await node.registry.register("name", node.spawn(idle), timeout_s=1.0)
-                except (NoQuorum, OutcomeUnknown):
+                except NoQuorum, OutcomeUnknown:
                     return True
                 return False
 

@@ -34,7 +34,7 @@ def free_base_port(also: tuple[int, ...] = (1, 2)) -> int:
                     server = await network.create_server(asyncio.Protocol, "127.0.0.1", base + more)
                     server.close()
                     await server.wait_closed()
-            except (OSError, OverflowError):
+            except OSError, OverflowError:
                 continue
             return base
 

@@ -1,12 +1,11 @@
-"""From Python 3.14 on, a name under `TYPE_CHECKING` needs no quotes."""
+"""A name under `TYPE_CHECKING` needs no quotes."""
 
-import sys
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 import quorate
 
-if TYPE_CHECKING or sys.version_info < (3, 14):
+if TYPE_CHECKING:
     from collections.abc import Sequence
     from datetime import datetime
 

@@ -71,7 +71,7 @@ def ask(port: int) -> tuple[int, int] | None:
         connection.request("POST", "/")
         response = connection.getresponse()
         body = response.read()
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return None
     finally:
         connection.close()

@@ -323,7 +323,7 @@ def decode(payload: bytes) -> Message:
     if raw[0] == _PROPOSALS:
         if len(raw) % 2 == 0:
             raise DecodeError("proposals must be pairs of an id and a command")
-        return Proposals(tuple(map(_proposal, raw[1::2], raw[2::2])))
+        return Proposals(tuple(map(_proposal, raw[1::2], raw[2::2], strict=False)))
     match raw:
         case [1, int(number), bytes(command)]:
             return _proposal(number, command)

@@ -276,7 +276,7 @@ class EtcdStore:
             async with timeout(self._clock, self._timing.election_s * 2):
                 await changed.wait()
             return True
-        except (StoreError, TimeoutError):
+        except StoreError, TimeoutError:
             return False
         finally:
             watch.cancel()

@@ -304,7 +304,7 @@ class _Hints:
             try:
                 async with asyncio.timeout(HINT_TIMEOUT_S):
                     await self._sender.run(lambda connection: self._notify(connection, channel))
-            except (DatabaseProblem, TimeoutError):
+            except DatabaseProblem, TimeoutError:
                 self._test_again()
             await asyncio.sleep(HINT_GAP_S)
 

@@ -209,7 +209,7 @@ def close_spares(*, forked: bool = False) -> None:
 def _stat_of(path: Path) -> os.stat_result | None:
     try:
         return path.stat()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
 
 

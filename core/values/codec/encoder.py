@@ -171,7 +171,7 @@ class Encoder:
         """Encode an exit reason. If it is too large or cannot be encoded, its `repr` is used, so this never fails."""
         try:
             data = self.encode_for_anyone(reason, "reason")
-        except (EncodeError, TooLarge):
+        except EncodeError, TooLarge:
             return self.encode(safe_repr(reason), "reason")
         return data if len(data) <= REASON_LIMIT_BYTES else self.encode(safe_repr(reason), "reason")
 

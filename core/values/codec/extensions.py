@@ -165,7 +165,7 @@ def _local_fields(value: datetime | time) -> list[Any]:
     return [fixed_isoformat(value), value.fold, "", *_own_name(value.tzinfo)]
 
 
-def _local(kind: type[datetime] | type[time]) -> Callable[[str, int, str], object]:
+def _local(kind: type[datetime | time]) -> Callable[[str, int, str], object]:
     def create(text: str, fold: int, key: str, name: object = None) -> object:
         value = kind.fromisoformat(_short(text))
         if type(name) is bytes and (offset := value.utcoffset()) is not None:
@@ -191,7 +191,7 @@ def _layout(code: Code, kind: type, **fields: type) -> Layout:
     return Layout(code, lambda value: [getattr(value, name) for name in names], tuple(fields.values()), kind)
 
 
-def _address(kind: type[Pid] | type[Alias]) -> Callable[[str, int, int], object]:
+def _address(kind: type[Pid | Alias]) -> Callable[[str, int, int], object]:
     def create(node: str, creation: int, number: int) -> object:
         if not 0 <= creation | number < NUMBER_LIMIT:  # a signal to it would close the link with its node
             raise DecodeError(f"the numbers of a {kind.__name__} must be from 0 to 2^63 - 1")

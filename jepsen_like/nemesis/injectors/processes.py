@@ -162,7 +162,7 @@ class Drain(FaultInjector):
                 await self.sim.start(name, self.sim.node(name).drain(DRAIN_S))
             if self.sim.boot(name) == boot:
                 await self.sim.stop(name, drain_s=None, cancel=True)
-        except (NodeDied, NodeIsDown):
+        except NodeDied, NodeIsDown:
             pass  # another fault was faster
         except Exception as error:  # noqa: BLE001 -- it is a finding
             self.context.findings.append(f"{name} could not be stopped at {self.sim.now:.3f} s: {error!r}")

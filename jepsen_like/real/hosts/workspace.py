@@ -219,7 +219,7 @@ def _try_lock(path: Path) -> int | None:
     try:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         path.stat()  # the previous holder may have removed it
-    except (BlockingIOError, FileNotFoundError):
+    except BlockingIOError, FileNotFoundError:
         os.close(lock)
         return None
     return lock

@@ -113,7 +113,7 @@ def _by_endpoints(dialler: Endpoint, listener: Endpoint) -> Callable[[int], bool
     def holds(pid: int) -> bool:
         try:
             connections = psutil.Process(pid).net_connections("tcp")
-        except (psutil.Error, OSError):
+        except psutil.Error, OSError:
             return False
         return any(plain(each.laddr) == dialler and plain(each.raddr) == listener for each in connections)
 

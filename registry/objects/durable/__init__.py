@@ -33,9 +33,7 @@ from .entry import DurableCell, ways_in
 from .runtime import DurableRuntime
 
 if TYPE_CHECKING:
-    import typing_extensions
-
-    Model = typing_extensions.TypeVar("Model", default=StoredState)
+    Model = TypeVar("Model", default=StoredState)
 else:
     Model = TypeVar("Model")
 

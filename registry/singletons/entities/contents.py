@@ -61,7 +61,7 @@ async def _state(
 def plain_value(data: bytes) -> object:
     try:
         value = _json(_unpacked(data))
-    except (ValueError, TypeError, RecursionError):
+    except ValueError, TypeError, RecursionError:
         return _json(data)
     match value:
         case {"$type": "quorate.Versioned", "state": state, "version": int(version)}:

@@ -77,7 +77,7 @@ async def line_of(kind: str, key: bytes, look: Look) -> dict[str, Any]:
             state.update({name.decode(): await _exported(parts, name) for name in names})
         line["dicts"] = sorted(name.decode() for name in parts.rows(ORDERS))
         line["unset"] = {name.decode(): tagged(raw(data)) for name, data in parts.rows(UNSET).items()}
-    except (ValueError, TypeError, LookupError, RecursionError, DecodeError):
+    except ValueError, TypeError, LookupError, RecursionError, DecodeError:
         return line | {"lacks": "a stored value is damaged, or from a later release"}
     return line | {"state": state or None, "digest": await _digest(content)}
 

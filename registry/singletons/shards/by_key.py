@@ -202,7 +202,7 @@ class StatesByKey:
 
         try:
             written = await record.write(self._lease, change)
-        except (OutcomeUnknown, asyncio.CancelledError, GeneratorExit):
+        except OutcomeUnknown, asyncio.CancelledError, GeneratorExit:
             self._doubted[key] = record
             raise
         if traced:
@@ -269,7 +269,7 @@ class StatesByKey:
         """The key's next start finds the state, or `blocks` does. Raises as `put_away` does."""
         try:
             saving = self.put_away(activation, handed)
-        except (EncodeError, TooLarge):
+        except EncodeError, TooLarge:
             if not self.carry(activation, handed):
                 raise
         else:

@@ -33,7 +33,7 @@ def _copy(value: Any, above: dict[int, Any]) -> Any:
         if ATOMS.issuperset(map(type, value)):
             return value
         members = [_copy(one, above) for one in value]
-        return value if all(map(is_, members, value)) else tuple.__new__(kind, members)
+        return value if all(map(is_, members, value, strict=False)) else tuple.__new__(kind, members)
     if isinstance(value, Enum):
         return value
     if id(value) in above:

@@ -24,7 +24,7 @@ def come_back(
                 or validators[type(snapshot.records[record])][name](value) is not value
             ):
                 return False
-    except (KeyError, Unstorable):
+    except KeyError, Unstorable:
         return False
     return True
 

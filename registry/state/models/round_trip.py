@@ -76,7 +76,7 @@ class RoundTrip:
         if shape.is_model:
             set_given(loaded, given_in(value))  # as a load does, in case `loaded` is kept
         if shape.in_dict and tuple(mine := vars(value)) == shape.names == tuple(theirs := vars(loaded)):
-            if all(map(is_, mine.values(), theirs.values())):
+            if all(map(is_, mine.values(), theirs.values(), strict=False)):
                 return []
         else:
             mine, theirs = attributes(value, shape), attributes(loaded, shape)
@@ -101,7 +101,7 @@ class RoundTrip:
             raise Unstorable(
                 "a deque would be loaded without its maxlen. Leave that out, and remove old members with popleft()"
             )
-        if isinstance(value, set | frozenset) or all(map(is_, value, loaded)):
+        if isinstance(value, set | frozenset) or all(map(is_, value, loaded, strict=False)):
             return []
         return self._entries(dict(enumerate(value)), dict(enumerate(loaded)), "[{}]")
 

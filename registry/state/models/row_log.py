@@ -22,7 +22,7 @@ def _is_equal(row: Any, copied: Any) -> bool:
         return False
     if now is None or then is None or isinstance(row, set):
         return row is copied or bool(row == copied)
-    return list(now) == list(then) and all(map(_is_equal, now.values(), then.values()))
+    return list(now) == list(then) and all(map(_is_equal, now.values(), then.values(), strict=False))
 
 
 class RowLog:

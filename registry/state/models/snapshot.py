@@ -115,7 +115,7 @@ class Snapshot:
             return False
         groups = self._groups()
         return list(map(len, groups)) == self._sizes and all(
-            map(is_, chain.from_iterable(groups), self.members)
+            map(is_, chain.from_iterable(groups), self.members, strict=False)
         )
 
     def changed_apart_from(self, free: Collection[int]) -> bool:
@@ -147,7 +147,7 @@ class Snapshot:
             return None
         found: list[Assignment] = []
         starts: list[int] = []
-        for member in compress(count(), map(is_not, chain.from_iterable(groups), self.members)):
+        for member in compress(count(), map(is_not, chain.from_iterable(groups), self.members, strict=False)):
             starts = starts or [0, *accumulate(self._sizes)]
             group = bisect_right(starts, member) - 1
             record = group - len(groups) + len(self.records)

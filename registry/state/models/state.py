@@ -298,7 +298,7 @@ class ModelState:
                 if values[name] is not self._tables.shown(name) or self._rows_differ(one):
                     return True
             return not all(map(Snapshot.is_intact, self._outdated))
-        except (Unstorable, QuorateError):
+        except Unstorable, QuorateError:
             return True
 
     def changes(self) -> Changes:

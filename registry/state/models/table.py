@@ -1,20 +1,16 @@
 """`Table`: the part of a model that may grow without limit."""
 
 from collections.abc import ItemsView, Iterable, Iterator, KeysView, Mapping, MutableMapping, ValuesView
-from typing import TYPE_CHECKING, Any, Literal, NoReturn, Protocol, Self, get_args
+from typing import TYPE_CHECKING, Any, Literal, NoReturn, Protocol, Self, TypeVar, get_args
 
 from quorate import aliases as _aliases
 
 from .rows import Rows
 
 if TYPE_CHECKING:
-    from typing_extensions import TypeVar
-
     K = TypeVar("K", default=Any)
     V = TypeVar("V", default=Any)
 else:
-    from typing import TypeVar
-
     K = TypeVar("K")
     V = TypeVar("V")
 

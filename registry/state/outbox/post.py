@@ -130,7 +130,7 @@ class Post:
 
         try:
             return await ask(self.ref(*sender), CONFIRM, stream, number, absent=True) is True
-        except (NoProcess, NotCallable):
+        except NoProcess, NotCallable:
             return not is_entity(sender) and await self._store.get(WANTS + (sender[1] or sender[0])) is None
 
 

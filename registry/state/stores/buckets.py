@@ -117,7 +117,7 @@ def as_rows(path: bytes, records: Sequence[KeyValue], changes: Changes) -> list[
         return None
     if None in changes.values() and parts_in(records).keys() <= changes.keys():
         return None
-    return list(map(Put, rows, rows.values()))
+    return list(map(Put, rows, rows.values(), strict=False))
 
 
 def apart_key(state: bytes, part: bytes) -> bytes:

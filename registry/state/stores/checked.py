@@ -164,7 +164,7 @@ class Adapted(CheckedStore):
         """A store that was written for 0.3.0 may reject the owners and the key that it never got."""
         try:
             yield
-        except (OSError, StaleFence, TooLarge):
+        except OSError, StaleFence, TooLarge:
             raise
         except Exception as error:
             if not self._explained and _is_new(owner, key):

@@ -16,7 +16,7 @@ async def both(first: Awaitable[A], second: Coroutine[Any, Any, B]) -> tuple[A, 
     task = asyncio.create_task(second)
     try:
         return await first, await task
-    except (Exception, asyncio.CancelledError):
+    except Exception, asyncio.CancelledError:
         task.cancel()
         await asyncio.gather(task, return_exceptions=True)
         raise

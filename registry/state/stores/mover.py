@@ -224,7 +224,7 @@ class Mover:
         layout = self._homes.layout()
         try:
             await work()
-        except (Overtaken, ClaimLost):
+        except Overtaken, ClaimLost:
             return False
         except Exception as error:  # noqa: BLE001 -- whatever the client of a database raises
             if not self._problem and layout == self._homes.layout():

@@ -169,7 +169,7 @@ class Transfer:
         while True:
             try:
                 return (await claim.txn(guards, then, [Get(self.record.key)])).results[0]
-            except (ClaimLost, StoreError):  # the ownership may go on under a new fence
+            except ClaimLost, StoreError:  # the ownership may go on under a new fence
                 if not claim.lasts():
                     raise
             await sleep(self._clock, RETRY_S)

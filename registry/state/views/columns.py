@@ -56,7 +56,7 @@ class Columns:
         try:
             plain = flatten(value, UnknownFields(self._types, Codec(), lambda _: None))[0]
             return Codec().encode(_without(secret_names(self._types), plain))
-        except (Unstorable, EncodeError):
+        except Unstorable, EncodeError:
             return b""
 
     def shapes(self, node: Node) -> list[dict[str, Any]]:

@@ -225,7 +225,7 @@ def answer_of(call: asyncio.Task[object]) -> object:
         return call.result()
     except Refusal as refusal:
         return ["error", *refusal.args]
-    except (CalleeExited, NoProcess, RemoteError):
+    except CalleeExited, NoProcess, RemoteError:
         return "died"
 
 

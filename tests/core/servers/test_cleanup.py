@@ -263,7 +263,6 @@ def test_a_signal_handler_that_interrupts_a_task_still_ends_the_program():
     assert isinstance(tasks[-1].exception(), SystemExit)
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="there are no eager tasks before")
 def test_anyio_and_httpx_work_beside_eager_tasks_and_their_tasks_belong_to_the_process():
     async def answer(reader, writer):
         await reader.readuntil(b"\r\n\r\n")

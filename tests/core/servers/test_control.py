@@ -122,7 +122,7 @@ def test_a_handler_cannot_go_on_behind_a_closed_gate_by_catching_what_it_awaited
                 try:
                     async with timeout(self.clock, 1.0):
                         await self.answer
-                except (OSError, TimeoutError):
+                except OSError, TimeoutError:
                     self.lines.append("charged again")
 
     async def main(node: ProcessNode, world: World) -> None:

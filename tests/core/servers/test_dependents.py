@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import contextvars
 import math
-import sys
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
@@ -172,7 +171,7 @@ def test_a_task_cannot_go_on_behind_a_closed_gate_by_catching_what_it_awaited(pl
                 try:
                     async with timeout(world.clock, 1.0):
                         await answer
-                except (OSError, TimeoutError):
+                except OSError, TimeoutError:
                     lines.append("charged again")
 
         gate = Gate()
@@ -341,11 +340,7 @@ def test_eager_tasks_belong_to_their_process_too(play: Play) -> None:
     play.one(main)
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="there are no eager tasks before")
 def test_asyncios_own_eager_tasks_belong_to_their_process(play: Play) -> None:
-    if play.loop == "uvloop" and sys.version_info[:2] == (3, 13):
-        pytest.skip("uvloop passes an argument that the eager factory of this version does not take")
-
     async def main(node: ProcessNode, world: World) -> None:
         gate, ticks = Gate(), Ticks()
         asyncio.get_running_loop().set_task_factory(getattr(asyncio, "eager_task_factory"))  # noqa: B009

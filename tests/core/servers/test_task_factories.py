@@ -1,7 +1,6 @@
 """The tasks of a gated process stay behind its gate, whichever task factory the program sets, and whenever it does so."""
 
 import asyncio
-import sys
 from contextlib import suppress
 
 import anyio
@@ -43,10 +42,9 @@ FACTORIES = {
     "replacing": lambda _: wrapping(traced, None),
     "busy": lambda before: wrapping(busy, before),
     "none": lambda _: None,
+    "eager": lambda _: asyncio.eager_task_factory,
+    "eager wrapper": lambda _: wrapping(traced, eager),
 }
-if sys.version_info >= (3, 12):
-    FACTORIES["eager"] = lambda _: asyncio.eager_task_factory
-    FACTORIES["eager wrapper"] = lambda _: wrapping(traced, eager)
 
 
 def install(kind):
@@ -58,8 +56,6 @@ def install(kind):
 @pytest.fixture(params=[(kind, when) for kind in FACTORIES for when in ("before", "after")], ids=" ".join)
 def owner(request, play):
     kind, when = request.param
-    if (kind, play.loop, sys.version_info[:2]) == ("eager", "uvloop", (3, 13)):
-        pytest.skip("uvloop passes an argument that the eager factory of this version does not take")
 
     def owner(node, gate):
         if when == "before":

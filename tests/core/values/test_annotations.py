@@ -9,12 +9,11 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass, field, make_dataclass
 from fractions import Fraction
 from http import HTTPStatus
-from typing import Annotated, Generic, Literal, NewType, TypedDict, TypeVar
+from typing import Annotated, Generic, Literal, NewType, TypeAliasType, TypedDict, TypeVar
 
 import msgpack
 import pydantic
 import pytest
-from typing_extensions import TypeAliasType
 
 import quorate
 from quorate.core import Code, Codec, DecodeError, EncodeError, Exports, RemoteError

@@ -109,7 +109,7 @@ def same(one: Any, other: Any) -> bool:
     if type(one) is not type(other) or one != other:
         return False
     if isinstance(one, list | tuple):
-        return all(map(same, one, other))
+        return all(map(same, one, other, strict=False))
     if isinstance(one, dict):
         return all(same(part, other[key]) for key, part in one.items())
     return True

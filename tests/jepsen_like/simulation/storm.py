@@ -50,7 +50,7 @@ async def client(sim: Simulation, short: str) -> None:
     while True:
         try:
             await act(node, draw, owners)
-        except (QuorateError, TimeoutError):
+        except QuorateError, TimeoutError:
             sim.trace.event(sim.now, f"{short} went on")
         await sleep(node.runtime.clock, draw.uniform(0.0, 0.2))
 

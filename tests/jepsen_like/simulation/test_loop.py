@@ -3,7 +3,6 @@
 import asyncio
 import gc
 import itertools
-import sys
 import time
 from collections.abc import AsyncIterator
 from contextvars import Context
@@ -228,7 +227,6 @@ def test_tasks_of_a_programs_own_factory_are_held_as_others_are() -> None:
     simulate(main)
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="tasks start eagerly from Python 3.12 on")
 def test_tasks_start_eagerly_in_the_process_that_makes_them_and_in_no_other() -> None:
     did: list[str] = []
 

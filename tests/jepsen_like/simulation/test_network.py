@@ -879,6 +879,45 @@ def test_streams_of_asyncio_work_between_processes() -> None:
     on_wires(test, jitter_s=0.01)
 
 
+@pytest.mark.parametrize(("method", "seen"), [("close_clients", b""), ("abort_clients", "reset")])
+def test_a_server_ends_its_own_clients_and_not_those_of_its_successor(method, seen) -> None:
+    async def test(wires: Wires) -> None:
+        writers = []
+
+        async def greet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            writers.append(writer)
+            writer.write(b"hello\n")
+
+        async def listen():
+            return await asyncio.start_server(greet, "0.0.0.0", PORT)
+
+        async def connect():
+            reader, writer = await asyncio.open_connection("b", PORT)
+            writers.append(writer)
+            await reader.readline()
+            return reader
+
+        async def rest(reader):
+            try:
+                return await asyncio.wait_for(reader.read(), 5.0)
+            except ConnectionResetError:
+                return "reset"
+            except TimeoutError:
+                return "open"
+
+        old = await wires.run("b", listen())
+        first = await wires.run("a", connect())
+        old.close()
+        await wires.run("b", listen())
+        second = await wires.run("a", connect())
+        getattr(old, method)()
+        assert [await wires.run("a", rest(one)) for one in (first, second)] == [seen, "open"]
+        for writer in writers:
+            writer.close()
+
+    on_wires(test)
+
+
 def test_a_small_http_server_and_its_client_work_through_a_cut() -> None:
     async def test(wires: Wires) -> None:
         async def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

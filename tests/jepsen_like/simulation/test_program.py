@@ -412,7 +412,6 @@ def test_a_function_keeps_its_hash_and_can_be_pickled(function):
     assert function in simulate(main)
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="they are new in Python 3.14")
 @pytest.mark.parametrize("name", ["uuid6", "uuid7"])
 def test_uuids_with_a_time_are_the_same_in_a_replay(name):
     draw = getattr(uuid, name)

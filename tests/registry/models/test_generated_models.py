@@ -99,7 +99,7 @@ def changed_into(value, target):
         for name in names:
             setattr(value, name, changed_into(getattr(value, name), getattr(target, name)))
     elif isinstance(value, list | deque):
-        members = [*map(changed_into, value, target), *list(target)[len(value) :]]
+        members = [*map(changed_into, value, target, strict=False), *list(target)[len(value) :]]
         value.clear()
         value.extend(members)
     elif isinstance(value, dict | Table | set):

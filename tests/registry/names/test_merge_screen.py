@@ -180,7 +180,7 @@ class Conflict:
                     acknowledged.append(number)
                 except NoProcess:
                     break
-                except (CalleeExited, CallTimeout):
+                except CalleeExited, CallTimeout:
                     pass
                 await asyncio.sleep(0.05)
             return acknowledged

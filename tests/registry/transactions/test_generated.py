@@ -244,7 +244,7 @@ class Real(Method):
         try:
             async with quorate.transaction():
                 yield
-        except (Refusal, LookupError):
+        except Refusal, LookupError:
             self.variables = {name: self.variables[name] for name in next(self.valid)}
             raise
 
