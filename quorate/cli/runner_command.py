@@ -123,6 +123,9 @@ def _node_of(found: object) -> Node | None:
         if inspect.isfunction(one) and inspect.isfunction(inner := inspect.unwrap(one)):
             parts = inspect.getclosurevars(inner).nonlocals
             candidates += [parts[name] for name in _MERGED if name in parts]
+        router = getattr(one, "__self__", None)
+        if one == getattr(router, "lifespan_context", None):  # newer releases of FastAPI keep a list
+            candidates += getattr(router, "_lifespan_contexts", ())
     return None
 
 

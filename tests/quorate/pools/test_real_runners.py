@@ -73,6 +73,8 @@ async def voter_names():
         "import starlette.applications as web; node = web.Starlette(lifespan=quorate.asgi.lifespan(**given))",
         "import fastapi; node = fastapi.FastAPI(lifespan=quorate.asgi.lifespan(**given))\n"
         + "node.include_router(fastapi.APIRouter())\n" * 2,
+        "import fastapi; node = fastapi.FastAPI()\n"
+        + "node.include_router(fastapi.APIRouter(lifespan=quorate.asgi.lifespan(**given)))",
     ],
 )
 def test_each_way_to_have_a_node_leads_to_it_and_opens_nothing(machine, monkeypatch, text):
