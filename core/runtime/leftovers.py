@@ -39,7 +39,7 @@ _ATOMS = frozenset({type(None), bool, int, float, complex, str, bytes, range, ob
 _CLEAR = frozenset(
     """object tuple list dict set frozenset deque OrderedDict defaultdict SimpleNamespace mappingproxy cell method partial property
     staticmethod classmethod _lru_cache_wrapper member_descriptor getset_descriptor method_descriptor wrapper_descriptor _tuplegetter
-    GenericAlias UnionType Generic int float str bytes""".split()  # noqa: SIM905 -- shorter
+    classmethod_descriptor GenericAlias UnionType Generic frozendict sentinel int float str bytes""".split()  # noqa: SIM905 -- shorter
 )
 # Variables that the ordinary use of a library sets.
 _CACHES = frozenset(

@@ -6,6 +6,7 @@ its own, so everything that is added here needs a simulated counterpart.
 """
 
 import asyncio
+import builtins
 import ssl
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -181,7 +182,7 @@ class Disk(Protocol):
 
     def exists(self, path: str) -> bool: ...
 
-    def list(self, path: str = "") -> list[str]:
+    def list(self, path: str = "") -> builtins.list[str]:
         """Names in a directory, sorted. Empty if there is no such directory."""
         ...
 

@@ -4,6 +4,7 @@
 """
 
 import asyncio
+import builtins
 import errno
 import logging
 import os
@@ -365,7 +366,7 @@ class RealDisk:
     def exists(self, path: str) -> bool:
         return self._at(path).exists()
 
-    def list(self, path: str = "") -> list[str]:
+    def list(self, path: str = "") -> builtins.list[str]:
         try:
             return sorted(self._descriptors.take(partial(os.listdir, self._at(path))))
         except FileNotFoundError:

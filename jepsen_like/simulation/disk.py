@@ -6,6 +6,7 @@ entropy: the same random numbers leave the same disk.
 """
 
 import asyncio
+import builtins
 import errno
 import os
 import sqlite3
@@ -419,7 +420,7 @@ class SimDisk:
         """How many syncs are waiting for `thaw`."""
         return sum(not future.done() for future in self._medium.frozen_syncs)
 
-    def files(self) -> list[str]:
+    def files(self) -> builtins.list[str]:
         """The paths of all files, sorted."""
         found: list[str] = []
 
@@ -478,7 +479,7 @@ class SimDisk:
             return False
         return name in directory.seen
 
-    def list(self, path: str = "") -> list[str]:
+    def list(self, path: str = "") -> builtins.list[str]:
         self.require_alive()
         try:
             return sorted(self._directory(path).seen)

@@ -214,7 +214,7 @@ def test_a_worker_that_is_paused_in_a_write_does_not_block_its_successor(server)
         acknowledged = int(worker.stdout.readline())
         server.admin.client_pause(int(PATIENCE_S * 1000), all=False)
         await until(lambda: server.admin.info("clients")["blocked_clients"])
-        with closing(sqlite3.connect(server.store.removeprefix("sqlite://"), PATIENCE_S)) as store:
+        with closing(sqlite3.connect(server.store.removeprefix("sqlite://"), timeout=PATIENCE_S)) as store:
             store.execute("BEGIN IMMEDIATE")  # so that the worker is not paused with that lock
             worker.send_signal(signal.SIGSTOP)
             await asyncio.to_thread(os.waitpid, worker.pid, os.WUNTRACED)

@@ -108,7 +108,7 @@ def program(file, code):
         sys.executable,
         "-S",
         "-c",
-        f"import sqlite3; c = sqlite3.connect({str(file)!r}, 60); {code}; c.close()",
+        f"import sqlite3; c = sqlite3.connect({str(file)!r}, timeout=60); {code}; c.close()",
     ]
 
 
@@ -303,6 +303,7 @@ def test_a_forked_child_has_none_of_the_files(user):
 
 AS_ANOTHER_USER = """
 import asyncio, os, sys
+import urllib.request  # pathlib imports it late, and the other user may be unable to read this Python
 from quorate.registry.state.stores.sqlite import SqliteStates
 async def main():
     states = SqliteStates(sys.argv[1])

@@ -44,6 +44,8 @@ def creates():
     global fresh
     fresh = 1
 def rotates(): recent.append(2)
+frozen = frozendict(a=[])
+def nests_in_frozen(): frozen["a"].append(1)
 def nests(): nested["a"][0].append(1)
 def grows(): large[-1] = None
 def counts(): next(numbers)
@@ -67,7 +69,7 @@ def tell(function):
     function()
     print(function.__name__, leftovers.found())
 
-for function in (reads, assigns, creates, rotates, nests, grows, counts, rolls, sets_class, sets_instance, caches, defaults, calls_helper,
+for function in (reads, assigns, creates, rotates, nests, nests_in_frozen, grows, counts, rolls, sets_class, sets_instance, caches, defaults, calls_helper,
                  changes_late_item, inserts, imports_loaded, imports_new, calls_team, exports, sets_local, sets_variable, signals, sets_library, calls_setter):
     tell(function)
 """
@@ -82,9 +84,10 @@ def test_a_change_of_the_applications_objects_is_noticed_and_a_read_is_not(progr
     assert program.wait(90) == 0, program.output()
     found = dict(line.partition(" ")[::2] for line in program.output().splitlines())
     assert found.pop("reads") == ""
-    assert len(found) == 23 and all(found.values()), found
+    assert len(found) == 24 and all(found.values()), found
     assert (found["nests"], found["calls_helper"]) == ("changes nested", "changes known")
     assert found["signals"] == "changes batch"
+    assert found["nests_in_frozen"] == "changes frozen"
     assert found["sets_library"] == "changes logging.raiseExceptions"
 
 

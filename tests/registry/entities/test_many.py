@@ -86,7 +86,11 @@ def test_a_running_entity_has_few_objects_and_leaves_none_to_the_garbage_collect
         loop: Any = asyncio.get_running_loop()
         loop.suspended()  # the simulated loop forgets the tasks that are done
         gc.collect()
-        return len(gc.get_objects())
+        # The budgets leave out dicts of plain values, which Python tracks although they are in no cycle.
+        return sum(
+            type(one) is not dict or any(map(gc.is_tracked, gc.get_referents(one)))
+            for one in gc.get_objects()
+        )
 
     async def main() -> None:
         async with Simulation(seed=1, nodes=1, exports=[kind]) as sim:
