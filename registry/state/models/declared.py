@@ -264,9 +264,9 @@ class Types:
 def _checked_adapter(hint: Any) -> Any:
     import pydantic  # only programs with a model load it
 
-    if tuple(map(int, re.findall(r"\d+", pydantic.VERSION))) < (2, 14):
+    if tuple(map(int, re.findall(r"\d+", pydantic.VERSION))) < (2, 12):
         raise ImportError(
-            f"Durable[{hint.__qualname__}] needs pydantic 2.14 or newer, but {pydantic.VERSION} is installed. Run "
+            f"Durable[{hint.__qualname__}] needs pydantic 2.12 or newer, but {pydantic.VERSION} is installed. Run "
             "`pip install 'pydantic>=2.14'`, or use a Durable without a model"
         )
     try:

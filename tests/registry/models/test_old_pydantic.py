@@ -28,3 +28,16 @@ def test_an_old_pydantic_can_be_installed_and_is_refused_only_for_a_model(versio
 
         class Typed(quorate.Durable[Count]):
             pass
+
+
+def test_a_pydantic_that_earlier_releases_accepted_is_not_refused(monkeypatch):
+    monkeypatch.setattr(pydantic, "VERSION", "2.12.0")
+
+    @dataclass
+    class Count:
+        value: int = 0
+
+    class Typed(quorate.Durable[Count]):
+        pass
+
+    assert issubclass(Typed, quorate.Durable)
