@@ -32,7 +32,7 @@ OBJECTS = 20_000  # that are compared
 MODULES = 100  # of libraries. A run that imports more should not do so again
 # The objects of these packages never change, or only to be faster.
 _STEADY = frozenset(
-    "__future__ _abc _struct _thread datetime decimal django enum logging pathlib quorate re typing zoneinfo".split()  # noqa: SIM905 -- shorter
+    "__future__ _abc _struct _thread annotationlib datetime decimal django enum logging pathlib quorate re typing zoneinfo".split()  # noqa: SIM905 -- shorter
 )
 _ATOMS = frozenset({type(None), bool, int, float, complex, str, bytes, range, object, type(...), CodeType})
 # The types that are written in C, and whose whole content the garbage collector shows.
@@ -168,9 +168,12 @@ class Leftovers:
             if not all(map(_is_clear, kind.__mro__)):
                 self.unseen = self.unseen or f"uses a {kind.__qualname__} in {name}, which may change unseen"
                 return
-            with suppress(AttributeError):  # otherwise its first use would look like a change
-                object.__getattribute__(value, "__dict__")
-            parts = gc.get_referents(value)
+            # The garbage collector omits the names of attributes, and the keys of a dict.
+            with suppress(AttributeError):  # first, or making `__dict__` would look like a change
+                parts += object.__getattribute__(value, "__dict__")
+            if issubclass(kind, dict):
+                parts += dict.keys(value)
+            parts += gc.get_referents(value)
             parts = [len(parts), *parts]
         yield from ((name, one) for one in parts)
 

@@ -44,6 +44,19 @@ def creates():
     global fresh
     fresh = 1
 def rotates(): recent.append(2)
+import collections, dataclasses
+counter, tally = collections.Counter(old=1), collections.defaultdict(int, old=1)
+def renames_in_counter(): counter["new"] = counter.pop("old")
+def renames_in_tally(): tally["new"] = tally.pop("old")
+class Bag: pass
+bag = Bag(); bag.old = 1
+def renames_attribute(): del bag.old; bag.new = 1
+@dataclasses.dataclass
+class Tree:
+    children: list[Tree]
+    parent: Tree | None = None
+TREE = Tree([])
+def reads_tree(): return TREE.parent
 frozen = frozendict(a=[])
 def nests_in_frozen(): frozen["a"].append(1)
 def nests(): nested["a"][0].append(1)
@@ -69,7 +82,8 @@ def tell(function):
     function()
     print(function.__name__, leftovers.found())
 
-for function in (reads, assigns, creates, rotates, nests, nests_in_frozen, grows, counts, rolls, sets_class, sets_instance, caches, defaults, calls_helper,
+for function in (reads, reads_tree, renames_in_counter, renames_in_tally, renames_attribute,
+                 assigns, creates, rotates, nests, nests_in_frozen, grows, counts, rolls, sets_class, sets_instance, caches, defaults, calls_helper,
                  changes_late_item, inserts, imports_loaded, imports_new, calls_team, exports, sets_local, sets_variable, signals, sets_library, calls_setter):
     tell(function)
 """
@@ -84,7 +98,8 @@ def test_a_change_of_the_applications_objects_is_noticed_and_a_read_is_not(progr
     assert program.wait(90) == 0, program.output()
     found = dict(line.partition(" ")[::2] for line in program.output().splitlines())
     assert found.pop("reads") == ""
-    assert len(found) == 24 and all(found.values()), found
+    assert found.pop("reads_tree") == ""
+    assert len(found) == 27 and all(found.values()), found
     assert (found["nests"], found["calls_helper"]) == ("changes nested", "changes known")
     assert found["signals"] == "changes batch"
     assert found["nests_in_frozen"] == "changes frozen"
