@@ -113,10 +113,12 @@ class Listener:
     port: int
     factory: Callable[[], asyncio.BaseProtocol]
     context: Context
+    changed: asyncio.Event = field(default_factory=asyncio.Event)  # it, or one of its connections, has closed
 
     def close(self) -> None:
         if self.host.listeners.get(self.port) is self:
             del self.host.listeners[self.port]
+        self.changed.set()
 
 
 EventKind = Literal[

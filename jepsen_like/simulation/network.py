@@ -11,6 +11,7 @@ only on the calls made and on the random numbers of the stream.
 
 import asyncio
 import errno
+import logging
 import ssl
 from collections.abc import Callable
 from contextvars import Context, copy_context
@@ -27,6 +28,8 @@ from .loop import Group, SimLoop, current_group
 from .stream import End
 from .tape import Stream
 from .trace import Trace
+
+log = logging.getLogger("quorate.simulation")
 
 
 class SimNetwork:
@@ -237,11 +240,12 @@ def _context() -> Context:
 
 
 class SimServer(asyncio.AbstractServer):
-    """A listening socket. It implements asyncio's server and the `Server` of the `Network` port."""
+    """A listening socket, as asyncio's server."""
 
     def __init__(self, listener: Listener) -> None:
         self._listener = listener
         self._forever: asyncio.Future[None] | None = None
+        self._served_forever = False
 
     def port(self) -> int:
         return self._listener.port
@@ -268,7 +272,28 @@ class SimServer(asyncio.AbstractServer):
         return [end for end in self._listener.host.ends if end.accepted_by is self._listener]
 
     async def wait_closed(self) -> None:
+        """Wait until the server and its connections are closed.
+
+        On a server that is closed already, uvloop does not wait for the connections, but asyncio's own loop does. The
+        simulation cannot know which of them the program will use. So it returns, and gives advice.
+        """
+        if self.is_serving():
+            while self.is_serving() or self._clients():
+                self._listener.changed.clear()
+                await self._listener.changed.wait()
+            return
         await asyncio.sleep(0)
+        self._advise_of_clients()
+
+    def _advise_of_clients(self) -> None:
+        count = sum(not end.is_closing() for end in self._clients())
+        if count and not self._served_forever:  # at the end of `serve_forever`, asyncio closes them
+            log.warning(
+                "the closed server on port %d still has %s. On asyncio's own loop, `wait_closed()` and the end of `async with` wait "
+                "for those, perhaps for ever. uvloop and the simulation do not. Close the connections first [advice]",
+                self.port(),
+                "1 open connection" if count == 1 else f"{count} open connections",
+            )
 
     def get_loop(self) -> asyncio.AbstractEventLoop:
         return asyncio.get_running_loop()
@@ -284,6 +309,7 @@ class SimServer(asyncio.AbstractServer):
         if self._forever is not None or not self.is_serving():
             raise RuntimeError(f"{self!r} is closed, or already in serve_forever()")
         self._forever = asyncio.get_running_loop().create_future()
+        self._served_forever = True
         try:
             await self._forever
         finally:
@@ -295,6 +321,23 @@ class SimServer(asyncio.AbstractServer):
 
     async def __aexit__(self, *exc: object) -> None:
         self.close()
+        self._advise_of_clients()
+
+
+@dataclass(frozen=True, slots=True)
+class SimPort:
+    """A listening socket, as the `Server` of the `Network` port."""
+
+    listener: Listener
+
+    def port(self) -> int:
+        return self.listener.port
+
+    def close(self) -> None:
+        self.listener.close()
+
+    async def wait_closed(self) -> None:
+        await asyncio.sleep(0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -325,7 +368,7 @@ class HostNetwork:
     ) -> Server:
         """Listen on the node's own host; `host` is ignored. Raises `OSError`, and `NotSimulated` for TLS."""
         _refuse_tls(tls)
-        return SimServer(self._network.listen(self._host, port, factory, self._group.context))
+        return SimPort(self._network.listen(self._host, port, factory, self._group.context))
 
     async def create_connection(
         self,

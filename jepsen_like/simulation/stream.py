@@ -39,6 +39,12 @@ class HostState(Protocol):
     waiting: list[Callable[[], None]]
 
 
+class Acceptor(Protocol):
+    """The part of a listener that its connections use."""
+
+    changed: asyncio.Event
+
+
 class Wires(Protocol):
     """The part of the network that a connection uses."""
 
@@ -287,7 +293,7 @@ class End(asyncio.Transport):
         self.host = host
         self.port = port
         self.context = context
-        self.accepted_by: object = None  # the listener, at a server's end
+        self.accepted_by: Acceptor | None = None  # the listener, at a server's end
         self.closed = False  # the kernel has closed the socket
         self.reading_paused = False
         self.waits_for_room = False
@@ -509,6 +515,8 @@ class End(asyncio.Transport):
         """Remove the connection from the kernel of this host."""
         self.closed = self._closing = True
         self.host.ends.pop(self, None)
+        if self.accepted_by is not None:
+            self.accepted_by.changed.set()
         self.into.resume()
 
     def abandon(self) -> None:

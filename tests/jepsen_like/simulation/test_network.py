@@ -918,6 +918,55 @@ def test_a_server_ends_its_own_clients_and_not_those_of_its_successor(method, se
     on_wires(test)
 
 
+async def server_with_a_client(wires: Wires):
+    """Return the server, and the writers of its end and of the client's."""
+    accepted = asyncio.Queue()
+    server = await wires.run(
+        "b", asyncio.start_server(lambda _, writer: accepted.put(writer), "0.0.0.0", PORT)
+    )
+    _, client = await wires.run("a", asyncio.open_connection("b", PORT))
+    return server, await accepted.get(), client
+
+
+@pytest.mark.parametrize("server_first", [True, False])
+def test_a_wait_on_an_open_server_ends_when_it_and_its_connections_are_closed(server_first) -> None:
+    async def test(wires: Wires) -> None:
+        server, writer, client = await server_with_a_client(wires)
+        waiting = wires.run("b", server.wait_closed())
+        for one in (server, writer) if server_first else (writer, server):
+            await wires.sleep(1.0)
+            assert not waiting.done()
+            one.close()
+        await asyncio.wait_for(waiting, 1.0)
+        client.close()
+
+    on_wires(test)
+
+
+@pytest.mark.parametrize("way", ["wait_closed", "with", "close_clients", "serve_forever"])
+def test_a_wait_that_only_uvloop_would_end_gets_advice(way, caplog) -> None:
+    async def stop(server) -> None:
+        if way in ("with", "serve_forever"):
+            async with server:
+                if way == "serve_forever":
+                    with pytest.raises(TimeoutError):
+                        await asyncio.wait_for(server.serve_forever(), 1.0)
+            return
+        server.close()
+        if way == "close_clients":
+            server.close_clients()
+        await server.wait_closed()
+
+    async def test(wires: Wires) -> None:
+        server, writer, client = await server_with_a_client(wires)
+        await wires.run("b", stop(server))
+        writer.close()
+        client.close()
+
+    on_wires(test)
+    assert ("still has 1 open connection" in caplog.text) == (way in ("wait_closed", "with"))
+
+
 def test_a_small_http_server_and_its_client_work_through_a_cut() -> None:
     async def test(wires: Wires) -> None:
         async def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
