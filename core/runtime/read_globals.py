@@ -10,7 +10,7 @@ import inspect
 import sys
 from collections.abc import Callable, Iterator
 from itertools import islice, pairwise
-from types import CodeType, FunctionType, ModuleType
+from types import CodeType, FunctionType, LazyImportType, ModuleType
 from typing import Any
 
 FUNCTIONS = 50  # that are followed
@@ -42,11 +42,11 @@ class ReadGlobals:
                     self._places[f"{name}.{attribute}"] = vars(value), attribute
 
     def digests(self) -> dict[str, bytes]:
-        """Of the present values, by name."""
+        """Of the present values, by name. A lazy import has none until it is used."""
         return {
             name: _digest(scope.get(key))
             for name, (scope, key) in self._places.items()
-            if key in scope and not key.startswith("__")
+            if key in scope and not key.startswith("__") and type(scope[key]) is not LazyImportType
         }
 
 
@@ -70,10 +70,12 @@ def _text(value: Any, parts: int) -> str:
         return hex(value)
     if kind in (str, bytes):
         return f"{len(value)} {value[:CHARACTERS]!a}"
-    if kind not in (list, tuple, dict, set, frozenset):
+    if kind not in (list, tuple, dict, frozendict, set, frozenset):
         return "object"
     if len(value) >= parts:
         return f"{len(value)} items"
-    items = tuple(value.copy().items() if kind is dict else value)  # another thread may change it
+    items = tuple(
+        value.copy().items() if kind in (dict, frozendict) else value
+    )  # another thread may change it
     # Sorted, because the order of whatever was made from a set differs between processes.
     return f"[{','.join(sorted(_text(one, parts // max(len(items), 2)) for one in items))}]"

@@ -1,6 +1,7 @@
 """Looks up the names in string annotations, also those that their module has only under `if TYPE_CHECKING:`.
 
-A lookup never imports a module: its author may have had a reason not to. `Scope.missing` has the modules that it would need.
+A lookup never imports such a module: its author may have had a reason not to. `Scope.missing` has the modules that it would need.
+A lookup does resolve a `lazy import`, as Python does for an annotation without quotes.
 """
 
 import ast
@@ -13,6 +14,8 @@ from functools import lru_cache
 from importlib.util import resolve_name
 from types import ModuleType
 from typing import Any, ForwardRef, NamedTuple
+
+from quorate.core.runtime.lazy_imports import resolved
 
 from .default_names import name_of_module
 
@@ -71,7 +74,7 @@ class Scope:
     def _named(self, name: str) -> object:
         for names in (self._local, self._names, vars(builtins)):
             if name in names:
-                return names[name]
+                return resolved(names[name])
         module = sys.modules.get(self._names.get("__name__", ""))
         found = [self._value(one) for one in (_for_checkers(module).get(name, ()) if module else ())]
         for one in found:

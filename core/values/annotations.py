@@ -196,7 +196,7 @@ class TypeSearch:
         try:
             self._add([scope.resolve(ast.parse(text.strip(), mode="eval").body)], scope)
         except Exception as error:  # noqa: BLE001 -- as in `_run`
-            if isinstance(error, NameError | AttributeError):
+            if isinstance(error, NameError | AttributeError | ImportError):
                 self._unresolved[text, id(scope), self._place] = scope
             self._add(_parts(text), scope)
 

@@ -238,6 +238,35 @@ def test_a_module_under_type_checking_is_imported_when_it_is_needed(statement, h
             del sys.modules[name]
 
 
+@pytest.mark.parametrize(
+    ("statement", "hint"),
+    [
+        ("lazy from late_money import Money", "list[Money]"),
+        ("lazy import late_money", "late_money.Money | None"),
+    ],
+)
+@pytest.mark.parametrize("installed_later", [False, True])
+def test_a_lazy_import_names_a_type_in_a_string_annotation(
+    statement, hint, installed_later, tmp_path, monkeypatch
+):
+    def install():
+        (tmp_path / "late_money.py").write_text("import enum\nMoney = enum.Enum('Money', 'EUR')\n")
+        importlib.invalidate_caches()
+
+    (tmp_path / "late_till.py").write_text(f"{statement}\nasync def pay(money: {hint!r}): ...\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    try:
+        if not installed_later:
+            install()
+        codec = Codec(exports_of(importlib.import_module("late_till").pay))
+        install()
+        euro = importlib.import_module("late_money").Money.EUR
+        assert codec.decode(codec.encode(euro)) is euro
+    finally:
+        for name in ("late_money", "late_till"):
+            sys.modules.pop(name, None)
+
+
 def test_a_standard_error_is_declared_without_its_subclasses():
     exports = exports_of(quorate.raises(ConnectionResetError, Exception)(declaring()))
     error = sent(ConnectionResetError(104, "reset"), exports)
