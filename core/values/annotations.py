@@ -43,6 +43,7 @@ class TypeSearch:
         self._bases: list[type] = []  # whose subclasses count
         self._unresolved: dict[tuple[str, int, str], Scope] = {}  # by text, `id` of the scope, and place
         self._imported: set[str] = set()
+        self._advised: set[str] = set()  # places
 
     def add(self, code: object) -> list[type]:
         """Return the types that a class or a function declares, and that were not found before."""
@@ -166,7 +167,9 @@ class TypeSearch:
             self._add([hint.__value__], Scope.of(hint))
 
     def _class(self, kind: type) -> Iterator[type]:
-        if kind in (Path, PurePath, PathLike):
+        if kind is frozendict:
+            self._advise_of_frozendict()
+        elif kind in (Path, PurePath, PathLike):
             self._add(one for base in (PurePath, Path) for one in _subclasses(base) if is_given(one))
         elif is_given(kind) and kind.__name__.startswith("IPvAny"):
             self._add(one for one in IP_TYPES if one.__name__.endswith(kind.__name__.removeprefix("IPvAny")))
@@ -190,6 +193,17 @@ class TypeSearch:
             self._bases.append(kind)
             self._add(_subclasses(kind))
             self._fields(kind)
+
+    def _advise_of_frozendict(self) -> None:
+        """Only the fields of a message restore one: see `frozendicts.py`."""
+        is_field = ":." in self._place
+        if self._place and not is_field and self._place not in self._advised:
+            self._advised.add(self._place)
+            log.warning(
+                "%s declares a frozendict, but that becomes a dict when it is sent to another node, or stored. Declare a Mapping, "
+                "or make the frozendict a field of a dataclass [advice]",
+                self._place.replace(":", ".").lstrip("."),
+            )
 
     def _text(self, text: str, scope: Scope) -> None:
         """Resolve a string annotation. If that fails, its parts may still name types."""

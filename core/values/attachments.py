@@ -12,7 +12,7 @@ ATTACHED_BYTES = 256 * 1024  # from this size on
 _BREADTH = 16  # members of each list and dict that `has_large` looks at
 _DEPTH = 3
 _BYTES = (bytes, bytearray, memoryview)
-OF_INTEREST = frozenset((*_BYTES, list, dict))  # types that may be large bytes, or contain some
+OF_INTEREST = frozenset((*_BYTES, list, dict, frozendict))  # types that may be large bytes, or contain some
 
 
 def has_large(parts: Iterable[Any]) -> bool:
@@ -27,7 +27,7 @@ def has_large(parts: Iterable[Any]) -> bool:
             if (kind := type(part)) is not int and kind in OF_INTEREST and part:
                 if kind is list:
                     inner += part[:_BREADTH]
-                elif kind is dict:
+                elif kind is dict or kind is frozendict:
                     inner += islice(part.values(), _BREADTH)
                 elif len(part) >= ATTACHED_BYTES:
                     return True
@@ -40,7 +40,7 @@ def detached(value: Any, attach: Callable[[bytes], object]) -> Any:
     kind = type(value)
     if kind is list:
         return [detached(part, attach) if type(part) in OF_INTEREST else part for part in value]
-    if kind is dict:
+    if kind is dict or kind is frozendict:
         return {key: detached(part, attach) for key, part in value.items()}
     if kind in _BYTES and len(value) >= ATTACHED_BYTES:
         return attach(bytes(value))  # a copy only if it can change

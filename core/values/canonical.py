@@ -84,7 +84,7 @@ def _outline(codec: Codec, value: Any) -> Any:
             for name, one in parts.items()
             if one != defaults.get(name, MISSING)
         ]
-    elif isinstance(value, dict):
+    elif isinstance(value, dict | frozendict):
         pairs = [[_outline(codec, key), _outline(codec, part)] for key, part in value.items()]
     elif kind is list or kind is tuple or (kind is deque and codec.is_inferred(kind)):
         return ["list", blake2b(codec.encode([_outline(codec, part) for part in value])).digest()]
@@ -110,9 +110,9 @@ def _ordered(value: Any, depth: int) -> Any:
         if math.isnan(value):
             raise EncodeError("NaN cannot be part of a name, since it never equals itself", "name")
         return value + 0.0  # -0.0 becomes 0.0
-    if kind is dict:
+    if kind is dict or kind is frozendict:
         pairs = [(_ordered(key, depth + 1), _ordered(part, depth + 1)) for key, part in value.items()]
-        return dict(sorted(pairs, key=lambda pair: _CANONICAL.encode(pair[0], "name")))
+        return kind(sorted(pairs, key=lambda pair: _CANONICAL.encode(pair[0], "name")))
     if kind is list or kind is tuple or kind is set or kind is frozenset:
         return kind(_ordered(part, depth + 1) for part in value)
     return value

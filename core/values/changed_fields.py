@@ -14,6 +14,7 @@ from typing import Annotated, Any, Literal, Union, get_args, get_origin, get_typ
 from quorate.core.runtime.safe_logger import SafeLogger
 
 from .annotations import is_given
+from .frozendicts import restorer
 from .message_types import field_names_of, is_model
 
 log = SafeLogger("quorate.links")
@@ -25,13 +26,17 @@ _COLLECTIONS = (list, tuple, set, frozenset)
 
 
 class ChangedFields:
-    """Those of one class. `enums` converts the fields that declare enums, and `plain` are those that take an enum's value."""
+    """Those of one class. `converters` are for fields that declare frozendicts or enums, and `plain` fields take an enum's value."""
 
     def __init__(self, kind: Any) -> None:
         self._names = frozenset(field_names_of(kind) or ())
         self._by_alias = {alias: name for name, some in aliases_of(kind).items() for alias in some}
-        self.enums = _enum_fields(kind, lambda _, enum: _to_member(enum))
-        self.plain = [name for name, hint in _hints(kind).items() if _is_plain(hint)]
+        hints = _hints(kind)
+        self.converters = [
+            *_enum_fields(kind, lambda _, enum: _to_member(enum)),
+            *((name, restore) for name, hint in hints.items() if (restore := restorer(hint))),
+        ]
+        self.plain = [name for name, hint in hints.items() if _is_plain(hint)]
 
     def rename(self, body: list[Any]) -> None:
         """Give the fields in the body of a message this class's names. Its fourth member has the sender's `former_names`."""
@@ -164,8 +169,8 @@ def _converter(hint: Any, at_enum: Callable[[type[Enum]], Convert]) -> Convert:
 
 def _within(inner: list[Convert], value: Any) -> Any:
     kind = type(value)
-    if kind is dict and len(inner) == 2:
-        return {inner[0](key): inner[1](one) for key, one in value.items()}
+    if kind in (dict, frozendict) and len(inner) == 2:
+        return kind({inner[0](key): inner[1](one) for key, one in value.items()})
     if kind in _COLLECTIONS and len(inner) == 1:
         return kind(map(inner[0], value))
     if kind is tuple and len(inner) == len(value):

@@ -92,6 +92,8 @@ def _steps(key: Any) -> int:
         return 1 + len(key) // _STEP_BYTES
     if kind is frozenset:
         return 1 + sum(map(_steps, key)) * (1 + len(key) - len(set(map(hash, key))))
+    if kind is frozendict:
+        return _steps(frozenset(key)) + sum(map(_steps, key.values()))
     if isinstance(key, tuple):
         return 1 + sum(map(_steps, key))
     if is_secret(kind) and is_converted(kind):

@@ -2,8 +2,8 @@
 
 A `Codec` supports msgpack's own types (None, bool, int, float, str, bytes, list, dict), those of `extensions.py`, and
 the exported ones of `message_types.py`. An exception keeps its type if that is exported, and otherwise arrives as a
-`RemoteError`. An exported class itself is sent as its name. bytearray and memoryview arrive as bytes. (`packing.py` has
-raw msgpack, for records whose layout the library defines.)
+`RemoteError`. An exported class itself is sent as its name. bytearray and memoryview arrive as bytes, and
+`frozendicts.py` says when a frozendict arrives as one. (`packing.py` has raw msgpack, for records whose layout the library defines.)
 
 A decoder returns only built-in, library and exported types, and raises only `DecodeError`, whatever the bytes.
 """

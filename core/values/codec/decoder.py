@@ -22,6 +22,7 @@ from quorate.core.errors import DecodeError, RemoteError
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.values.changed_fields import ENUM_VALUES, ChangedFields
 from quorate.core.values.declared_errors import rebuilt
+from quorate.core.values.frozendicts import hashable
 from quorate.core.values.hash_guard import UNGUARDED, HashGuard
 from quorate.core.values.message_types import (
     MessageTypes,
@@ -85,8 +86,8 @@ class Decoder:
         decoders: dict[Code, Callable[[Any], object]] = {
             **{layout.code: layout.from_fields for layout in LAYOUTS.values()},
             Code.TUPLE: lambda body: tuple(_members(body)),
-            Code.SET: lambda body: set(self._keys(_members(body))),
-            Code.FROZENSET: lambda body: frozenset(self._keys(_members(body))),
+            Code.SET: partial(self._set, set),
+            Code.FROZENSET: partial(self._set, frozenset),
             Code.DATETIME: datetime_from_text,
             Code.CLASS: self._class,
             Code.MESSAGE: self._message,
@@ -123,7 +124,11 @@ class Decoder:
         self._limited = limited
         try:
             if not limited:
-                value = unpackb(data, ext_hook=self._hook, strict_map_key=False, timestamp=AS_DATETIME)
+                try:
+                    value = unpackb(data, ext_hook=self._hook, strict_map_key=False, timestamp=AS_DATETIME)
+                except TypeError:  # perhaps a key was a frozendict, which only `_dict` restores
+                    self._depth, self._parts = 0, Parts(sys.maxsize)
+                    value = self._unpack_counting(data, self._parts)
             elif len(data) > self._uncounted_bytes or self._attachments:
                 value = self._decode_carefully(data)
             else:
@@ -137,7 +142,7 @@ class Decoder:
                         timestamp=AS_DATETIME,
                         max_map_len=UNGUARDED,
                     )
-                except ValueError:  # perhaps a large dict or int
+                except ValueError, TypeError:  # perhaps a large dict or int, or a key that was a frozendict
                     value = self._decode_carefully(data)
             if self._has_unknown and (unknown := _first_unknown(value)):
                 raise DecodeError(unknown.problem)
@@ -256,6 +261,13 @@ class Decoder:
             self._guard = HashGuard(self._monotonic, long_keys=bool(self._attachments))
         return self._guard
 
+    def _set(self, kind: Callable[[list[Any]], object], body: Any) -> object:
+        members = _members(body)
+        try:
+            return kind(self._keys(members))
+        except TypeError:
+            return kind(self._keys(list(map(hashable, members))))
+
     def _keys(self, keys: list[Any]) -> list[Any]:
         if self._limited:
             self._guarding().examine(keys)
@@ -266,7 +278,11 @@ class Decoder:
             self._parts.entries(pairs)
         for key, _ in pairs:
             if type(key) is not str:  # the hashes of strings cannot be chosen
-                return self._guarding().build(pairs)
+                build = self._guarding().build if self._limited else dict
+                try:
+                    return build(pairs)
+                except TypeError:
+                    return build([(hashable(key), part) for key, part in pairs])
         return dict(pairs)
 
     # -- unknown types
@@ -356,7 +372,7 @@ class Decoder:
                     unknown = {key: part for key, part in fields.items() if key not in names}
                     self.on_unknown_fields(message.kind, unknown, sorted(names.difference(fields)))
                 fields = _known_fields(name, message, names, fields)
-        for key, convert in message.changed.enums:
+        for key, convert in message.changed.converters:
             if key in fields:
                 fields[key] = convert(fields[key])
         try:
@@ -473,7 +489,7 @@ def _first_unknown(value: Any) -> _Unknown | None:
         kind = type(part)
         if kind is list:
             pending += part
-        elif kind is dict:
+        elif kind is dict or kind is frozendict:
             pending += part
             pending += part.values()
         elif kind is _Unknown:

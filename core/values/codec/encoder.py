@@ -400,7 +400,7 @@ class Encoder:
         if (names := field_names_of(kind)) is not None:
             known = names if self._name(kind) or kind in self._encoders else ()
             return [(f"{path}.{name}", getattr(value, name)) for name in known if _has(value, name)]
-        if isinstance(value, dict):
+        if isinstance(value, dict | frozendict):
             keys: list[tuple[str, object]] = [(f"key {safe_repr(key, 100)} of {path}", key) for key in value]
             return keys + [(f"{path}[{safe_repr(key, 100)}]", part) for key, part in value.items()]
         if isinstance(value, list | tuple | deque):

@@ -17,7 +17,22 @@ from .table import MARK, Table
 
 Node = dict[str, Any]  # of a core schema
 
-_EMPTY = (list, dict, set, frozenset, tuple, deque, defaultdict, OrderedDict, Counter, str, int, float, Table)
+_EMPTY = (
+    list,
+    dict,
+    frozendict,
+    set,
+    frozenset,
+    tuple,
+    deque,
+    defaultdict,
+    OrderedDict,
+    Counter,
+    str,
+    int,
+    float,
+    Table,
+)
 INNER = (
     *(
         "schema",

@@ -5,7 +5,7 @@ exclusions describe what it shows to others, so they apply only to types that ha
 """
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from enum import Enum
 from typing import Any
 
@@ -77,7 +77,10 @@ class Flattener:
         if isinstance(value, Enum):
             return flatten(value.value, self._unknown)[0]
         if isinstance(value, dict):
+            self._note(value, self._snapshot.dicts)
             return self._dict(value, depth + 1)
+        if kind is frozendict:
+            return self._frozendict(value, depth + 1)
         if isinstance(value, tuple | set | frozenset):
             return self._collection(value, depth + 1)
         return self._other(value)
@@ -123,8 +126,14 @@ class Flattener:
             raise
         return members
 
-    def _dict(self, value: dict[Any, Any], depth: int) -> dict[Any, Any]:
-        self._note(value, self._snapshot.dicts)
+    def _frozendict(self, value: Mapping[Any, Any], depth: int) -> dict[Any, Any]:
+        before = self._mutables
+        plain = self._dict(value, depth)
+        if self._mutables > before:
+            self._note(value, self._snapshot.dicts)
+        return plain
+
+    def _dict(self, value: Mapping[Any, Any], depth: int) -> dict[Any, Any]:
         plain: dict[Any, Any] = {}
         for key, one in value.items():
             try:
@@ -143,7 +152,7 @@ class Flattener:
             hash(plain)
         except TypeError:
             raise Unstorable(
-                "a stored key cannot have named fields. Use a str, a tuple or a NamedTuple"
+                "a stored key cannot be a frozendict, or have named fields. Use a str, a tuple or a NamedTuple"
             ) from None
         return plain
 

@@ -54,7 +54,7 @@ class Guard:
         if (shape := shape_of(type(value))) is not None:
             self.snapshot.slotted.append(value)
             return list(attributes(value, shape).values())
-        if isinstance(value, dict):
+        if isinstance(value, dict) or type(value) is frozendict:
             self.snapshot.dicts.append(value)
             return list(value.values())
         if isinstance(value, list | deque | set | tuple):

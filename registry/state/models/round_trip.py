@@ -5,7 +5,7 @@ An equal value of the declared type (0 in a `Decimal` field) replaces the one in
 """
 
 from collections import defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import datetime, time
 from decimal import Decimal
 from enum import Enum
@@ -40,6 +40,8 @@ class RoundTrip:
         """The object to keep: `value`, mended in place, or else `loaded`. Raises `Unstorable`."""
         kind = type(value)
         shape = shape_of(kind)
+        if kind is frozendict:
+            return self._frozendict(value, loaded)
         if shape is None and (not isinstance(value, _CONTAINERS) or isinstance(value, Enum)):
             return self._leaf(value, loaded)
         if kind is not type(loaded) and _origin(kind) is not _origin(type(loaded)):
@@ -71,6 +73,18 @@ class RoundTrip:
             else:
                 value[at] = one
         return value
+
+    def _frozendict(self, value: Any, loaded: Any) -> Any:
+        """Where a dict is declared, it is replaced by one."""
+        if not isinstance(loaded, dict | frozendict):
+            return self._leaf(value, loaded)
+        mend = dict(self._entries(value, loaded, "[{!r:.100}]"))
+        if type(loaded) is frozendict and not mend and not _has_other_keys(value, loaded):
+            return value
+        self.replacements += 1
+        if type(loaded) not in (dict, frozendict):
+            return loaded
+        return type(loaded)({key: mend.get(key, value[key]) for key in loaded})
 
     def _fields(self, value: Any, loaded: Any, shape: Shape) -> list[tuple[Any, Any]]:
         if shape.is_model:
@@ -105,7 +119,9 @@ class RoundTrip:
             return []
         return self._entries(dict(enumerate(value)), dict(enumerate(loaded)), "[{}]")
 
-    def _entries(self, mine: dict[Any, Any], theirs: dict[Any, Any], step: str) -> list[tuple[Any, Any]]:
+    def _entries(
+        self, mine: Mapping[Any, Any], theirs: Mapping[Any, Any], step: str
+    ) -> list[tuple[Any, Any]]:
         """The entries to replace."""
         mend = []
         for at, one in mine.items():

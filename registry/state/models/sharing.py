@@ -32,6 +32,8 @@ def members_of(value: Any) -> dict[Any, Any] | None:
         return attributes(value, shape)
     if isinstance(value, dict):
         return value
+    if type(value) is frozendict:
+        return dict(value)
     if isinstance(value, list | deque | tuple):
         return dict(enumerate(value))
     return {} if isinstance(value, set) else None
@@ -39,11 +41,13 @@ def members_of(value: Any) -> dict[Any, Any] | None:
 
 def is_fixed(value: object) -> bool:
     shape = shape_of(type(value))
-    return shape.frozen if shape else isinstance(value, tuple)
+    return shape.frozen if shape else isinstance(value, tuple) or type(value) is frozendict
 
 
 def with_members(fixed: Any, members: list[tuple[Any, Any]]) -> Any:
-    """A copy of a tuple or of a frozen record, in which these members are replaced."""
+    """A copy of a tuple, a frozendict or a frozen record, in which these members are replaced."""
+    if type(fixed) is frozendict:
+        return fixed | dict(members)
     if (shape := shape_of(type(fixed))) is None:
         return tuple.__new__(type(fixed), (dict(enumerate(fixed)) | dict(members)).values())
     new = copy(fixed)

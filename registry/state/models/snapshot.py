@@ -180,7 +180,7 @@ class Snapshot:
             values = dict(zip(keys, next(groups), strict=True))
             if (shape := shape_of(type(one))) is not None:
                 reset(one, shape, values)
-            else:
+            elif type(one) is not frozendict:
                 one.clear()
                 one.update(values)
         for record, given in zip(chain(self.records, self.slotted), self._given, strict=False):

@@ -123,6 +123,8 @@ class UnknownFields:
             return isinstance(stored, dict) and self._record(stored, loaded, shape)
         if isinstance(loaded, dict) and isinstance(stored, dict):
             pairs = self._entries(stored, loaded)
+        elif type(loaded) is frozendict and isinstance(stored, dict):
+            pairs = self._entries(stored, dict(loaded))
         elif isinstance(loaded, list | tuple | deque | set | frozenset) and isinstance(stored, list | tuple):
             pairs = _members(stored, loaded)
         elif hasattr(type(loaded), "get_secret_value"):
