@@ -20,7 +20,6 @@ from typing import Any
 
 from quorate.core import Exports, Factory
 from quorate.core.goals import always, goal_event, listener_for, reachable, set_listener, sometimes
-from quorate.core.runtime.lazy_imports import resolved
 
 from .verdict import Verdict, judge
 
@@ -176,9 +175,8 @@ def _scan(function: FunctionType, follow: Callable[[object], None]) -> Iterator[
 
 def _resolve(node: ast.AST, scope: dict[str, Any]) -> object:
     """Return what `name` or `module.name` stands for, or None."""
-    with suppress(ImportError):  # a lazy import may be of an optional package
-        if isinstance(node, ast.Name):
-            return resolved(scope.get(node.id))
-        if isinstance(node, ast.Attribute) and isinstance(module := _resolve(node.value, scope), ModuleType):
-            return resolved(vars(module).get(node.attr))
+    if isinstance(node, ast.Name):
+        return scope.get(node.id)
+    if isinstance(node, ast.Attribute) and isinstance(module := _resolve(node.value, scope), ModuleType):
+        return vars(module).get(node.attr)
     return None

@@ -1,21 +1,18 @@
-"""Looks up the names in string annotations, also those that their module has only under `if TYPE_CHECKING:`.
+"""Looks up the names in string annotations, also those that their module imports lazily, or only under `if TYPE_CHECKING:`.
 
-A lookup never imports such a module: its author may have had a reason not to. `Scope.missing` has the modules that it would need.
-A lookup does resolve a `lazy import`, as Python does for an annotation without quotes.
+A lookup never imports a module: its author may have had a reason not to. `Scope.missing` has the modules that it would need.
 """
 
 import ast
 import builtins
 import inspect
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import lru_cache
 from importlib.util import resolve_name
-from types import ModuleType
+from types import LazyImportType, ModuleType
 from typing import Any, ForwardRef, NamedTuple
-
-from quorate.core.runtime.lazy_imports import resolved
 
 from .default_names import name_of_module
 
@@ -74,9 +71,11 @@ class Scope:
     def _named(self, name: str) -> object:
         for names in (self._local, self._names, vars(builtins)):
             if name in names:
-                return resolved(names[name])
+                if type(names[name]) is LazyImportType:
+                    break
+                return names[name]
         module = sys.modules.get(self._names.get("__name__", ""))
-        found = [self._value(one) for one in (_for_checkers(module).get(name, ()) if module else ())]
+        found = [self._value(one) for one in (_deferred(module).get(name, ()) if module else ())]
         for one in found:
             if one is not None:
                 return one
@@ -100,16 +99,25 @@ def _loaded(name: str) -> ModuleType | None:
 
 
 @lru_cache(maxsize=1000)
-def _for_checkers(module: ModuleType) -> dict[str, list[_Import | str]]:
-    """What each name under `if TYPE_CHECKING:` stands for: imports, or the text of an alias."""
+def _deferred(module: ModuleType) -> dict[str, list[_Import | str]]:
+    """What each name stands for that the module may not have loaded: imports, or the text of an alias."""
     found: dict[str, list[_Import | str]] = {}
     with suppress(OSError, TypeError, SyntaxError, ImportError):  # there is no source, or it has changed
         for block in ast.parse(inspect.getsource(module)).body:
-            if isinstance(block, ast.If) and "TYPE_CHECKING" in ast.unparse(block.test):
-                for statement in ast.walk(block):
-                    for name, binding in _bindings(statement, module.__package__):
-                        found.setdefault(name, []).append(binding)
+            for statement in _deferred_in(block):
+                for name, binding in _bindings(statement, module.__package__):
+                    found.setdefault(name, []).append(binding)
     return found
+
+
+def _deferred_in(block: ast.stmt) -> Iterable[ast.AST]:
+    if isinstance(block, ast.Import | ast.ImportFrom):  # `__lazy_modules__` can make any of these lazy
+        return [block]
+    if not isinstance(block, ast.If):
+        return []
+    if "TYPE_CHECKING" in ast.unparse(block.test):
+        return ast.walk(block)
+    return [one for one in ast.walk(block) if getattr(one, "is_lazy", False)]
 
 
 def _bindings(statement: ast.AST, package: str | None) -> Iterator[tuple[str, _Import | str]]:

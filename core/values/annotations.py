@@ -21,6 +21,7 @@ from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.runtime.signatures import annotations_of
 
 from .annotation_scope import Scope
+from .frozendicts import needs_restoring
 from .message_types import IP_TYPES, field_names_of, has_schema, is_converted, is_model, why_not_whole
 from .text import exception_summary
 
@@ -43,7 +44,6 @@ class TypeSearch:
         self._bases: list[type] = []  # whose subclasses count
         self._unresolved: dict[tuple[str, int, str], Scope] = {}  # by text, `id` of the scope, and place
         self._imported: set[str] = set()
-        self._advised: set[str] = set()  # places
 
     def add(self, code: object) -> list[type]:
         """Return the types that a class or a function declares, and that were not found before."""
@@ -93,7 +93,7 @@ class TypeSearch:
                     import_module(name)
                 except (Exception, SystemExit) as error:  # noqa: BLE001 -- a module may raise anything
                     log.warning(
-                        "the types of %s, which is imported under TYPE_CHECKING, cannot be received: %s",
+                        "the types of %s, which is imported lazily or under TYPE_CHECKING, cannot be received: %s",
                         name,
                         exception_summary(error),
                     )
@@ -117,9 +117,9 @@ class TypeSearch:
         self._add(getattr(function, "_quorate_raises", ()))
         function = inspect.unwrap(function)
         if not str(function.__module__).startswith(_OWN) and (hints := annotations_of(function)):
-            self._add_named(
-                f"{owner.__name__ if owner else ''}:{function.__name__}", hints, Scope.of(function, owner)
-            )
+            scope = Scope.of(function, owner)
+            self._add_named(f"{owner.__name__ if owner else ''}:{function.__name__}", hints, scope)
+            _advise_of_frozendicts(function.__qualname__, hints, scope)
 
     def _fields(self, kind: Any) -> None:
         names = field_names_of(kind)
@@ -167,9 +167,7 @@ class TypeSearch:
             self._add([hint.__value__], Scope.of(hint))
 
     def _class(self, kind: type) -> Iterator[type]:
-        if kind is frozendict:
-            self._advise_of_frozendict()
-        elif kind in (Path, PurePath, PathLike):
+        if kind in (Path, PurePath, PathLike):
             self._add(one for base in (PurePath, Path) for one in _subclasses(base) if is_given(one))
         elif is_given(kind) and kind.__name__.startswith("IPvAny"):
             self._add(one for one in IP_TYPES if one.__name__.endswith(kind.__name__.removeprefix("IPvAny")))
@@ -194,30 +192,36 @@ class TypeSearch:
             self._add(_subclasses(kind))
             self._fields(kind)
 
-    def _advise_of_frozendict(self) -> None:
-        """Only the fields of a message restore one: see `frozendicts.py`."""
-        is_field = ":." in self._place
-        if self._place and not is_field and self._place not in self._advised:
-            self._advised.add(self._place)
-            log.warning(
-                "%s declares a frozendict, but that becomes a dict when it is sent to another node, or stored. Declare a Mapping, "
-                "or make the frozendict a field of a dataclass [advice]",
-                self._place.replace(":", ".").lstrip("."),
-            )
-
     def _text(self, text: str, scope: Scope) -> None:
         """Resolve a string annotation. If that fails, its parts may still name types."""
         try:
-            self._add([scope.resolve(ast.parse(text.strip(), mode="eval").body)], scope)
+            self._add([scope.resolve(_parsed(text))], scope)
         except Exception as error:  # noqa: BLE001 -- as in `_run`
-            if isinstance(error, NameError | AttributeError | ImportError):
+            if isinstance(error, NameError | AttributeError):
                 self._unresolved[text, id(scope), self._place] = scope
             self._add(_parts(text), scope)
 
 
+def _advise_of_frozendicts(function: str, hints: dict[str, Any], scope: Scope) -> None:
+    """A receiver restores only those in the fields of a message, not those in arguments and results."""
+    for name, hint in hints.items():
+        with suppress(Exception):  # as in `TypeSearch._run`
+            if needs_restoring(scope.resolve(_parsed(hint)) if isinstance(hint, str) else hint):
+                log.warning(
+                    "%s declares a frozendict for `%s`, but that becomes a dict when it is sent to another node, or stored. "
+                    "Make the frozendict a field of a dataclass, or declare a Mapping [advice]",
+                    function,
+                    name,
+                )
+
+
+def _parsed(text: str) -> ast.expr:
+    return ast.parse(text.strip(), mode="eval").body
+
+
 def _parts(text: str) -> list[str]:
     with suppress(SyntaxError, ValueError):
-        match ast.parse(text.strip(), mode="eval").body:
+        match _parsed(text):
             case ast.BinOp(left, _, right):
                 return [ast.unparse(left), ast.unparse(right)]
             case ast.Subscript(generic, inside):

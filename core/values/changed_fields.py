@@ -14,7 +14,7 @@ from typing import Annotated, Any, Literal, Union, get_args, get_origin, get_typ
 from quorate.core.runtime.safe_logger import SafeLogger
 
 from .annotations import is_given
-from .frozendicts import restorer
+from .frozendicts import needs_restoring, restored
 from .message_types import field_names_of, is_model
 
 log = SafeLogger("quorate.links")
@@ -32,9 +32,9 @@ class ChangedFields:
         self._names = frozenset(field_names_of(kind) or ())
         self._by_alias = {alias: name for name, some in aliases_of(kind).items() for alias in some}
         hints = _hints(kind)
-        self.converters = [
+        self.converters: list[tuple[str, Convert]] = [
             *_enum_fields(kind, lambda _, enum: _to_member(enum)),
-            *((name, restore) for name, hint in hints.items() if (restore := restorer(hint))),
+            *((name, partial(restored, hint)) for name, hint in hints.items() if needs_restoring(hint)),
         ]
         self.plain = [name for name, hint in hints.items() if _is_plain(hint)]
 

@@ -4,16 +4,19 @@ msgpack encodes a `frozendict` as a dict, and asks no hook. A sender could find 
 receiver restores those that it can be sure of: in a key or a member of a set, and in a field whose annotation says so.
 """
 
-from collections.abc import Callable
-from functools import partial
+from collections import deque
+from collections.abc import Iterable, Mapping
+from collections.abc import Set as AbstractSet
+from contextlib import suppress
 from types import NoneType, UnionType
-from typing import Annotated, Any, TypeAliasType, get_args, get_origin
+from typing import Annotated, Any, Final, NewType, TypeAliasType, get_args, get_origin
+
+from msgpack import unpackb
 
 from .message_types import field_names_of
 
-Restore = Callable[[Any], Any]
-
 _SIMPLE = (NoneType, bool, int, float, str, bytes)
+_CONTAINER_MODULES = ("builtins", "collections", "collections.abc")
 
 
 def hashable(key: Any) -> Any:
@@ -30,53 +33,57 @@ def hashable(key: Any) -> Any:
     return key
 
 
-def restorer(hint: Any, aliases: dict[TypeAliasType, Restore | None] | None = None) -> Restore | None:
-    """A function that freezes the dicts where `hint` allows only a frozendict. None if it has no such place.
+def dict_of(pairs: Iterable[tuple[Any, Any]]) -> dict[Any, Any]:
+    return {hashable(key): part for key, part in pairs}
 
-    `aliases` has those that were met, because an alias may refer to itself.
-    """
-    aliases = {} if aliases is None else aliases
+
+def raw(data: bytes) -> Any:
+    """A stored value as msgpack has it, with its extensions still encoded."""
+    try:
+        return unpackb(data, strict_map_key=False)
+    except TypeError:
+        return unpackb(data, strict_map_key=False, object_pairs_hook=dict_of)
+
+
+def needs_restoring(hint: Any, seen: tuple[Any, ...] = ()) -> bool:
+    """Whether an annotation has a frozendict that `restored` reaches. `seen` ends the walk through a recursive alias."""
+    if any(hint is one for one in seen):
+        return False
+    origin, members = _container(hint)
+    return origin is frozendict or any(needs_restoring(one, (*seen, hint)) for one in members)
+
+
+def restored(hint: Any, value: Any) -> Any:
+    """Freeze the dicts of a received value where `hint` allows only a frozendict. It may change the value in place."""
+    if type(value) in _SIMPLE:
+        return value
+    origin, members = _container(hint)
+    if len(members) == 1 and isinstance(value, dict | list | deque):
+        for at, part in list(value.items() if isinstance(value, dict) else enumerate(value)):
+            value[at] = restored(members[0], part)
+    elif len(members) == 1 and type(value) is tuple:
+        return tuple(restored(members[0], part) for part in value)
+    elif type(value) is tuple and len(members) == len(value):
+        return tuple(map(restored, members, value, strict=True))
+    return frozendict(value) if origin is frozendict and type(value) is dict else value
+
+
+def _container(hint: Any) -> tuple[Any, tuple[Any, ...]]:
+    """The class that an annotation stands for, and the annotations of its members. Those of keys and sets are left out."""
     origin, arguments = get_origin(hint) or hint, get_args(hint)
     if isinstance(origin, TypeAliasType):
-        return _of_alias(origin, aliases)
-    if origin is Annotated:
-        return restorer(arguments[0], aliases)
-    if origin is UnionType:
-        choices = [one for one in arguments if one not in _SIMPLE]
-        return restorer(choices[0], aliases) if len(choices) == 1 else None
-    if getattr(origin, "__module__", None) not in ("builtins", "collections.abc"):
-        return None
-    inner = [restorer(one, aliases) for one in arguments if one is not ...]
-    if origin is not frozendict and not any(inner):
-        return None
-    return partial(_within, origin is frozendict, [one or _same for one in inner])
-
-
-def _of_alias(alias: TypeAliasType, aliases: dict[TypeAliasType, Restore | None]) -> Restore | None:
-    if alias not in aliases:
-        try:
-            hint = alias.__value__
-        except NameError:  # only a type checker knows one of its names
-            return None
-        aliases[alias] = None  # first without its references to itself
-        if restorer(hint, dict(aliases)) is not None:
-            aliases[alias] = lambda value: whole(value)
-            whole = restorer(hint, aliases) or _same
-    return aliases[alias]
-
-
-def _within(freezes: bool, inner: list[Restore], value: Any) -> Any:
-    kind = type(value)
-    if kind is dict:
-        if len(inner) == 2 and inner[1] is not _same:
-            value = {key: inner[1](part) for key, part in value.items()}
-        return frozendict(value) if freezes else value
-    if kind in (list, tuple) and len(inner) == 1:
-        return kind(map(inner[0], value))
-    if kind is tuple and len(inner) == len(value):
-        return tuple(restore(one) for restore, one in zip(inner, value, strict=True))
-    return value
-
-
-def _same(value: Any) -> Any:
-    return value
+        with suppress(NameError):  # only a type checker knows one of its names
+            return _container(origin.__value__)
+    elif isinstance(origin, NewType):
+        return _container(origin.__supertype__)
+    elif (origin is Annotated or origin is Final) and arguments:
+        return _container(arguments[0])
+    elif origin is UnionType:
+        if len(choices := [one for one in arguments if one not in _SIMPLE]) == 1:
+            return _container(choices[0])
+    elif isinstance(origin, type) and origin.__module__ in _CONTAINER_MODULES:
+        if issubclass(origin, Mapping):
+            return origin, arguments[1:]
+        if not issubclass(origin, AbstractSet):
+            return origin, tuple(one for one in arguments if one is not ...)
+    return origin, ()

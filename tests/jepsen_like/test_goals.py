@@ -1,6 +1,5 @@
 """Goals are silent in production, found in the source, and judged over many runs."""
 
-import importlib
 import json
 import subprocess
 import sys
@@ -89,19 +88,6 @@ def test_goals_are_found_in_methods_and_in_what_they_name_but_not_in_overridden_
     exports.export(Shop)
     events = declared({"class": Shop, "factory": quorate.factory(Shop), "exports": exports}[form])
     assert sorted(event["name"] for event in events) == ["audited", "counted", "inherited"]
-
-
-def test_goals_are_found_through_lazy_imports(tmp_path, monkeypatch) -> None:
-    (tmp_path / "lazy_till.py").write_text(
-        "lazy import quorate, absent_module\nlazy from quorate import reachable\n"
-        "def pay():\n    absent_module.call()\n    reachable('paid')\n    quorate.always(True, 'counted')\n"
-    )
-    monkeypatch.syspath_prepend(tmp_path)
-    try:
-        events = declared(importlib.import_module("lazy_till").pay)
-    finally:
-        del sys.modules["lazy_till"]
-    assert sorted(event["name"] for event in events) == ["counted", "paid"]
 
 
 def test_a_goal_whose_line_never_runs_is_unknown_unless_others_are_required() -> None:

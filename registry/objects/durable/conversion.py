@@ -30,10 +30,11 @@ from numbers import Number
 from typing import Any, Literal, cast
 from weakref import WeakSet
 
-from msgpack import ExtType, packb, unpackb
+from msgpack import ExtType, packb
 
 from quorate.core import Code, current_log
 from quorate.core.runtime.safe_logger import ADVICE, NOTICE
+from quorate.core.values.frozendicts import raw
 from quorate.core.values.message_types import field_names_of
 from quorate.registry.logs import LOGGER
 from quorate.registry.objects.singleton import Singleton
@@ -322,9 +323,9 @@ async def make_checkpoint(
 
 def verbatim(data: bytes | None) -> object:
     """A checkpoint without its version. Its types stay encoded, so its bytes do not depend on the present classes."""
-    value = None if data is None else unpackb(data, strict_map_key=False)
+    value = None if data is None else raw(data)
     if isinstance(value, ExtType) and value.code == Code.MESSAGE:
-        name, fields, *_ = unpackb(value.data, strict_map_key=False)
+        name, fields, *_ = raw(value.data)
         if name == "quorate.Versioned":
             return fields["state"]
     return value

@@ -11,6 +11,7 @@ from msgpack import unpackb
 
 from quorate.core import Code, DecodeError, pack
 from quorate.core.values.codec.limits import SIZE_LIMIT_BYTES, Parts, uncounted_bytes
+from quorate.core.values.frozendicts import raw
 from quorate.registry.records.keys import decode_name
 
 TURN_BYTES = 16 * 1024
@@ -40,7 +41,7 @@ async def require_storable(
         if not part[0] or len(data) <= small_bytes or accepted.get(part) == data:
             continue
         name, is_row, key = part.partition(b"\0")
-        whole = None if is_row else unpackb(data, strict_map_key=False)
+        whole = None if is_row else raw(data)
         # A model stores each entry of a dict as a value of its own.
         for value in map(pack, whole.values()) if isinstance(whole, dict) else [data]:
             await pace.step(len(value))
@@ -66,7 +67,7 @@ def _is_over(value: bytes, parts: Parts) -> bool:
 
     def extension(code: int, body: bytes) -> None:
         if code == Code.MESSAGE:
-            nested.append(pack(unpackb(body, strict_map_key=False)[1]))
+            nested.append(pack(raw(body)[1]))
         elif code in (Code.TUPLE, Code.SET, Code.FROZENSET):
             nested.append(body)
         elif code not in (Code.ENUM, Code.REGISTERED, Code.CONVERTED):

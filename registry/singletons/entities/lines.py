@@ -14,6 +14,7 @@ from hashlib import blake2b
 from typing import Any, NamedTuple
 
 from quorate.core import Codec, DecodeError, pack, slices
+from quorate.core.values.frozendicts import raw
 from quorate.registry.description import description_of
 from quorate.registry.records.keys import decode_name, encode_name
 from quorate.registry.state.models.layout import (
@@ -30,7 +31,7 @@ from quorate.registry.state.transactions.parts import FORMER, IMPORTED, VERSION,
 from .catalog import AT_ONCE, Look
 from .effort import Pace, require_storable
 from .literals import key_in, text_of_key
-from .tags import CODEC, TOO_DEEP, field_names, is_object, raw, tagged, untagged
+from .tags import CODEC, TOO_DEEP, field_names, is_object, tagged, untagged
 from .validation import conformed, require_upgrades
 
 FORMAT = 1

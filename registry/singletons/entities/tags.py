@@ -15,11 +15,12 @@ from datetime import date, datetime, time
 from decimal import Decimal
 from typing import Any
 
-from msgpack import ExtType, unpackb
+from msgpack import ExtType
 
 from quorate.core import Code, Codec, pack
 from quorate.core.runtime.real import UUID, load_time_zone
 from quorate.core.values.codec import DEPTH_LIMIT
+from quorate.core.values.frozendicts import dict_of, raw
 
 from .effort import Pace
 from .mask import STARS
@@ -41,10 +42,6 @@ _TEXTS: dict[str, Callable[[str], object]] = {
 }
 
 
-def raw(data: bytes) -> Any:
-    return unpackb(data, strict_map_key=False)
-
-
 def tagged(value: Any) -> Any:
     match value:
         case ExtType(Code.MESSAGE, data) if is_object((body := raw(data))[1]) and len(body) <= 3:
@@ -60,9 +57,9 @@ def tagged(value: Any) -> Any:
             }
         case list():
             return list(map(tagged, value))
-        case dict() if is_object(value):
+        case dict() | frozendict() if is_object(value):
             return {key: tagged(one) for key, one in value.items()}
-        case dict():
+        case dict() | frozendict():
             return {"$dict": [tagged(list(pair)) for pair in value.items()]}
         case bytes():
             return {"$bytes": value.hex()}
@@ -103,7 +100,7 @@ async def untagged(given: Any, pace: Pace, nesting: int = 0) -> Any:
         case {"$type": str(name), **rest}:
             return ExtType(Code.MESSAGE, pack([name, await untagged(rest, pace, nesting + 1)]))
         case {"$dict": list(pairs), **rest} if not rest and all(type(one) is list for one in pairs):
-            if len(found := dict(await untagged(pairs, pace, nesting))) < len(pairs):
+            if len(found := dict_of(await untagged(pairs, pace, nesting))) < len(pairs):
                 raise ValueError('a "$dict" has a key twice')
             return found
         case dict():
@@ -150,7 +147,7 @@ async def field_names(data: bytes, pace: Pace) -> set[str]:
                     names.update(members[1])
             case list(members):
                 waiting += members
-            case dict(entries):
+            case dict() | frozendict() as entries:
                 waiting += [*entries, *entries.values()]
     return names
 

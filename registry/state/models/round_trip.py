@@ -40,7 +40,7 @@ class RoundTrip:
         """The object to keep: `value`, mended in place, or else `loaded`. Raises `Unstorable`."""
         kind = type(value)
         shape = shape_of(kind)
-        if kind is frozendict:
+        if kind is frozendict and type(loaded) is frozendict:
             return self._frozendict(value, loaded)
         if shape is None and (not isinstance(value, _CONTAINERS) or isinstance(value, Enum)):
             return self._leaf(value, loaded)
@@ -75,16 +75,11 @@ class RoundTrip:
         return value
 
     def _frozendict(self, value: Any, loaded: Any) -> Any:
-        """Where a dict is declared, it is replaced by one."""
-        if not isinstance(loaded, dict | frozendict):
-            return self._leaf(value, loaded)
         mend = dict(self._entries(value, loaded, "[{!r:.100}]"))
-        if type(loaded) is frozendict and not mend and not _has_other_keys(value, loaded):
+        if not mend and not _has_other_keys(value, loaded):
             return value
         self.replacements += 1
-        if type(loaded) not in (dict, frozendict):
-            return loaded
-        return type(loaded)({key: mend.get(key, value[key]) for key in loaded})
+        return frozendict({key: mend.get(key, value[key]) for key in loaded})
 
     def _fields(self, value: Any, loaded: Any, shape: Shape) -> list[tuple[Any, Any]]:
         if shape.is_model:
@@ -163,7 +158,7 @@ class RoundTrip:
 def _has_other_keys(value: Any, loaded: Any) -> bool:
     """Whether a load changes the type of a key or a member, as from "red" to that member of a `StrEnum`."""
     kinds = set(map(type, value))
-    if tuple in kinds:
+    if tuple in kinds or frozendict in kinds:
         return set(map(repr, value)) != set(map(repr, loaded))
     return kinds != set(map(type, loaded))
 

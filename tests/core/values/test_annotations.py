@@ -243,25 +243,22 @@ def test_a_module_under_type_checking_is_imported_when_it_is_needed(statement, h
     [
         ("lazy from late_money import Money", "list[Money]"),
         ("lazy import late_money", "late_money.Money | None"),
+        ("if True:\n    lazy from late_money import Money as M", "M"),
+        ("__lazy_modules__ = ['late_money']\nfrom late_money import Money", "Money"),
     ],
 )
-@pytest.mark.parametrize("installed_later", [False, True])
-def test_a_lazy_import_names_a_type_in_a_string_annotation(
-    statement, hint, installed_later, tmp_path, monkeypatch
+def test_a_lazy_import_in_a_string_annotation_is_loaded_when_it_is_needed(
+    statement, hint, tmp_path, monkeypatch
 ):
-    def install():
-        (tmp_path / "late_money.py").write_text("import enum\nMoney = enum.Enum('Money', 'EUR')\n")
-        importlib.invalidate_caches()
-
+    (tmp_path / "late_money.py").write_text("import enum\nMoney = enum.Enum('Money', 'EUR')\n")
     (tmp_path / "late_till.py").write_text(f"{statement}\nasync def pay(money: {hint!r}): ...\n")
     monkeypatch.syspath_prepend(tmp_path)
+    data = msgpack.packb(msgpack.ExtType(Code.ENUM, msgpack.packb(["late_money.Money", "EUR"])))
     try:
-        if not installed_later:
-            install()
-        codec = Codec(exports_of(importlib.import_module("late_till").pay))
-        install()
-        euro = importlib.import_module("late_money").Money.EUR
-        assert codec.decode(codec.encode(euro)) is euro
+        receiver, sender = (Codec(exports_of(importlib.import_module("late_till").pay)) for _ in range(2))
+        assert "late_money" not in sys.modules
+        euro = receiver.decode(data)
+        assert receiver.decode(sender.encode(euro)) is euro is sys.modules["late_money"].Money.EUR
     finally:
         for name in ("late_money", "late_till"):
             sys.modules.pop(name, None)

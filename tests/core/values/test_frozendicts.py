@@ -1,14 +1,19 @@
 """msgpack sends a `frozendict` as a dict, so the receiver restores it, or its annotation gets advice."""
 
+import json
+import re
+import subprocess
+import sys
+from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass, make_dataclass
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, Any, Final, NamedTuple, NewType
 
 import pydantic
 import pytest
 
-from quorate.core import Codec, DecodeError, Exports, canonical
-from quorate.core.values.canonical import fingerprint
+import quorate
+from quorate.core import Codec, DecodeError, EncodeError, Exports
 
 ONE = frozendict(b=1, a=2)
 
@@ -51,6 +56,7 @@ def model_of(hint):
         (Annotated[Rates, "a note"] | str | None, ONE),
         (Rates | None, None),
         (Named[int], ONE),
+        (NewType("Limits", frozendict[str, int]), ONE),
         (Tree, frozendict(a=frozendict(b=1))),
         (dict[str, list[Rates]], {"a": [ONE]}),
         (tuple[Rates, ...], (ONE, ONE)),
@@ -86,11 +92,14 @@ def test_large_frozen_keys_with_one_hash_are_refused():
         Codec().decode(Codec().encode(dict.fromkeys(keys)))
 
 
-def test_equal_frozendicts_are_one_name_and_one_call():
-    forms = [ONE, frozendict(a=2, b=1), dict(ONE)]
-    assert len({canonical(("room", one)) for one in forms}) == 1
-    assert canonical({ONE}) == canonical({frozendict(a=2, b=1)})
-    assert len({fingerprint(Codec(), [one], {}, 16) for one in forms}) == 1
+def test_a_name_keeps_its_released_bytes_and_gets_advice():
+    code = (
+        "import logging; logging.basicConfig(); from quorate.core import canonical\n"
+        "for _ in range(2): print(canonical(frozendict(b=1, a=2)).hex())"
+    )
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=True)
+    assert done.stdout.split() == ["82a16201a16102"] * 2
+    assert done.stderr.count("Its order counts") == 1
 
 
 def test_large_bytes_in_a_frozendict_are_attached():
@@ -100,18 +109,40 @@ def test_large_bytes_in_a_frozendict_are_attached():
 
 
 def test_an_error_names_the_part_of_a_frozendict():
-    with pytest.raises(Exception, match=r"message\['a'\] \(builtins.object\)"):
+    with pytest.raises(EncodeError, match=r"message\['a'\] \(builtins.object\)"):
         Codec().encode(frozendict(a=object()))
 
 
-def test_an_argument_or_a_result_gets_advice_but_a_field_does_not(caplog):
+def test_only_an_argument_or_a_result_that_would_be_a_dict_gets_advice(caplog):
     Holder = dataclass_of(frozendict[str, int])
 
-    async def convert(rates: Rates, holder: Holder) -> list[frozendict[str, int]]: ...
+    async def convert(
+        rates: Rates, holder: Holder, seen: set[Rates], counts: dict[Rates, int]
+    ) -> "list[Rates]": ...
 
     codec_of(convert)
-    assert sorted(one.getMessage().split()[0] for one in caplog.records) == [
-        "convert.rates",
-        "convert.return",
+    assert re.findall(r"convert declares a frozendict for `(\w+)`.*\[advice]", caplog.text) == [
+        "rates",
+        "return",
     ]
-    assert all(one.getMessage().endswith("[advice]") for one in caplog.records)
+
+
+def test_a_field_restores_those_in_a_deque():
+    codec = codec_of(kind := dataclass_of(Final[deque[Rates]]))
+    assert repr(codec.decode(codec.encode(kind(deque([ONE])))).x) == repr(deque([ONE]))
+
+
+def test_a_frozen_key_is_exported_and_imported():
+    class Cache(quorate.Durable, name="cache"):
+        def put(self) -> None:
+            self.state["rows"]["a"] = {ONE: 1, (ONE,): {ONE}}
+
+        def get(self) -> str:
+            return repr(self.state["rows"]["a"])
+
+    with quorate.Sandbox(Cache) as box:
+        box.entity(Cache, "k").call(Cache.put)
+        line = box.entities(Cache).export_state("k")
+    with quorate.Sandbox(Cache) as box:
+        box.entities(Cache).import_state(json.loads(json.dumps(line)), create=True)
+        assert box.entity(Cache, "k").call(Cache.get) == repr({ONE: 1, (ONE,): {ONE}})

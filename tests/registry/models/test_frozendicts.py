@@ -21,7 +21,7 @@ Lists = frozendict[str, list[int]]
         (frozendict[Size, Decimal], frozendict(s=1), frozendict({Size.S: Decimal(1)})),
         (frozendict[str, Decimal], frozendict(s=1), frozendict(s=Decimal(1))),
         (dict[str, bytes], frozendict(a=b"\xff"), {"a": b"\xff"}),
-        (set[frozendict[str, int]], {frozendict(a=1)}, {frozendict(a=1)}),
+        (set[frozendict[str, Decimal]], {frozendict(a=1)}, {frozendict(a=Decimal(1))}),
     ],
 )
 def test_it_is_saved_and_loaded(hint, value, kept):
@@ -64,6 +64,15 @@ def test_unknown_fields_of_its_values_are_kept():
     with stored.deployed(holding(frozendict[str, Old])).message() as state:
         state.x["a"].n = 2
     assert stored.loaded().x == {"a": New(2, "kept")}
+
+
+def test_a_constant_that_is_assigned_to_a_dict_field_stays_as_it_is():
+    constant = frozendict(a=[1])
+    with (stored := Stored(holding(dict[str, list[int]]))).message() as state:
+        state.x = constant
+    with stored.message() as state:
+        state.x["a"].append(2)
+    assert (constant, stored.loaded().x) == ({"a": [1]}, {"a": [1, 2]})
 
 
 def test_a_caller_shares_none_of_its_values():
