@@ -68,6 +68,13 @@ class Scope:
                 return self.resolve(left) | self.resolve(right)
         return ast.literal_eval(expression)
 
+    def evaluated(self, hint: Any) -> Any:
+        """An annotation that may be a string, as a type. `Any` if it cannot be resolved."""
+        try:
+            return self.resolve(parsed(hint)) if isinstance(hint, str) else hint
+        except Exception:  # noqa: BLE001 -- an annotation may be any expression
+            return Any
+
     def _named(self, name: str) -> object:
         for names in (self._local, self._names, vars(builtins)):
             if name in names:
@@ -91,6 +98,10 @@ class Scope:
         if binding.attribute and not hasattr(module, binding.attribute):  # perhaps a module of this package
             self.missing[f"{binding.module}.{binding.attribute}"] = None
         return getattr(module, binding.attribute, None) if binding.attribute else module
+
+
+def parsed(text: str) -> ast.expr:
+    return ast.parse(text.strip(), mode="eval").body
 
 
 def _loaded(name: str) -> ModuleType | None:

@@ -20,7 +20,7 @@ from quorate.core.errors import CallError
 from quorate.core.runtime.safe_logger import SafeLogger
 from quorate.core.runtime.signatures import annotations_of
 
-from .annotation_scope import Scope
+from .annotation_scope import Scope, parsed
 from .frozendicts import needs_restoring
 from .message_types import IP_TYPES, field_names_of, has_schema, is_converted, is_model, why_not_whole
 from .text import exception_summary
@@ -195,7 +195,7 @@ class TypeSearch:
     def _text(self, text: str, scope: Scope) -> None:
         """Resolve a string annotation. If that fails, its parts may still name types."""
         try:
-            self._add([scope.resolve(_parsed(text))], scope)
+            self._add([scope.resolve(parsed(text))], scope)
         except Exception as error:  # noqa: BLE001 -- as in `_run`
             if isinstance(error, NameError | AttributeError):
                 self._unresolved[text, id(scope), self._place] = scope
@@ -205,23 +205,18 @@ class TypeSearch:
 def _advise_of_frozendicts(function: str, hints: dict[str, Any], scope: Scope) -> None:
     """A receiver restores only those in the fields of a message, not those in arguments and results."""
     for name, hint in hints.items():
-        with suppress(Exception):  # as in `TypeSearch._run`
-            if needs_restoring(scope.resolve(_parsed(hint)) if isinstance(hint, str) else hint):
-                log.warning(
-                    "%s declares a frozendict for `%s`, but that becomes a dict when it is sent to another node, or stored. "
-                    "Make the frozendict a field of a dataclass, or declare a Mapping [advice]",
-                    function,
-                    name,
-                )
-
-
-def _parsed(text: str) -> ast.expr:
-    return ast.parse(text.strip(), mode="eval").body
+        if needs_restoring(scope.evaluated(hint)):
+            log.warning(
+                "%s declares a frozendict for `%s`, but that becomes a dict when it is sent to another node, or stored. "
+                "Make the frozendict a field of a dataclass, or declare a Mapping [advice]",
+                function,
+                name,
+            )
 
 
 def _parts(text: str) -> list[str]:
     with suppress(SyntaxError, ValueError):
-        match _parsed(text):
+        match parsed(text):
             case ast.BinOp(left, _, right):
                 return [ast.unparse(left), ast.unparse(right)]
             case ast.Subscript(generic, inside):

@@ -52,16 +52,21 @@ def canonical(value: object) -> bytes:
     return _CANONICAL.encode(_ordered(value, 0), "name")
 
 
-def fingerprint(codec: Codec, args: Sequence[Any], kwargs: Mapping[str, Any], size_bytes: int) -> bytes:
-    """A digest that is the same for equal arguments, in every process. Raises `EncodeError`, `TooLarge`."""
+def fingerprint(
+    codec: Codec, args: Sequence[Any], kwargs: Mapping[str, Any], size_bytes: int, *, thawed: bool = False
+) -> bytes:
+    """A digest that is the same for equal arguments, in every process. Raises `EncodeError`, `TooLarge`.
+
+    If it is `thawed`, a frozendict counts as a dict.
+    """
     if kwargs or not _PLAIN.issuperset(map(type, args)):
         codec.encode_call(tuple(args), kwargs)  # its error names the argument, and it limits the depth
-        by_name = [["by name", _outline(codec, dict(kwargs))]] if kwargs else []
-        args = [_outline(codec, one) for one in args] + by_name
+        by_name = [["by name", _outline(codec, dict(kwargs), thawed)]] if kwargs else []
+        args = [_outline(codec, one, thawed) for one in args] + by_name
     return blake2b(codec.encode(list(args), "arguments"), digest_size=size_bytes).digest()
 
 
-def _outline(codec: Codec, value: Any) -> Any:
+def _outline(codec: Codec, value: Any, thawed: bool) -> Any:
     """One form for all values that are equal, with a digest in place of each container.
 
     A deploy may rename a class, or add a field with a default. So neither the name nor such fields count.
@@ -84,14 +89,14 @@ def _outline(codec: Codec, value: Any) -> Any:
         former = former_names(kind) if codec.is_inferred(kind) else {}
         parts = {name: getattr(value, name) for name in names}
         pairs = [
-            [former.get(name, [name])[-1], _outline(codec, one)]
+            [former.get(name, [name])[-1], _outline(codec, one, thawed)]
             for name, one in parts.items()
             if one != defaults.get(name, MISSING)
         ]
-    elif isinstance(value, dict):
-        pairs = [[_outline(codec, key), _outline(codec, part)] for key, part in value.items()]
+    elif isinstance(value, dict) or (thawed and kind is frozendict):
+        pairs = [[_outline(codec, key, thawed), _outline(codec, part, thawed)] for key, part in value.items()]
     elif kind is list or kind is tuple or (kind is deque and codec.is_inferred(kind)):
-        return ["list", blake2b(codec.encode([_outline(codec, part) for part in value])).digest()]
+        return ["list", blake2b(codec.encode([_outline(codec, part, thawed) for part in value])).digest()]
     else:
         return kind(map(without_zone_name, value)) if kind in (set, frozenset) else without_zone_name(value)
     return ["dict", blake2b(b"".join(sorted(map(codec.encode, pairs)))).digest()]

@@ -13,6 +13,7 @@ from typing import Annotated, Any, Literal, Union, get_args, get_origin, get_typ
 
 from quorate.core.runtime.safe_logger import SafeLogger
 
+from .annotation_scope import Scope
 from .annotations import is_given
 from .frozendicts import needs_restoring, restored
 from .message_types import field_names_of, is_model
@@ -31,12 +32,8 @@ class ChangedFields:
     def __init__(self, kind: Any) -> None:
         self._names = frozenset(field_names_of(kind) or ())
         self._by_alias = {alias: name for name, some in aliases_of(kind).items() for alias in some}
-        hints = _hints(kind)
-        self.converters: list[tuple[str, Convert]] = [
-            *_enum_fields(kind, lambda _, enum: _to_member(enum)),
-            *((name, partial(restored, hint)) for name, hint in hints.items() if needs_restoring(hint)),
-        ]
-        self.plain = [name for name, hint in hints.items() if _is_plain(hint)]
+        self.converters = _enum_fields(kind, lambda _, enum: _to_member(enum)) + _frozendict_fields(kind)
+        self.plain = [name for name, hint in _hints(kind).items() if _is_plain(hint)]
 
     def rename(self, body: list[Any]) -> None:
         """Give the fields in the body of a message this class's names. Its fourth member has the sender's `former_names`."""
@@ -50,6 +47,13 @@ class ChangedFields:
                         break
         if renamed and len(body) > 2:
             body[2] = [renamed.get(unset, unset) for unset in body[2]]
+
+
+def _frozendict_fields(kind: Any) -> list[tuple[str, Convert]]:
+    """Each annotation is resolved alone, because `_hints` leaves all as strings if one fails."""
+    scope = Scope.of(kind)
+    hints = {name: scope.evaluated(hint) for name, hint in _hints(kind).items()}
+    return [(name, partial(restored, hint)) for name, hint in hints.items() if needs_restoring(hint)]
 
 
 def enum_checks(kind: Any) -> list[tuple[str, Convert]]:

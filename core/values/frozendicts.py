@@ -72,7 +72,7 @@ def _container(hint: Any) -> tuple[Any, tuple[Any, ...]]:
     """The class that an annotation stands for, and the annotations of its members. Those of keys and sets are left out."""
     origin, arguments = get_origin(hint) or hint, get_args(hint)
     if isinstance(origin, TypeAliasType):
-        with suppress(NameError):  # only a type checker knows one of its names
+        with suppress(Exception):  # an alias may be any expression, which only a type checker understands
             return _container(origin.__value__)
     elif isinstance(origin, NewType):
         return _container(origin.__supertype__)

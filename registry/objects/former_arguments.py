@@ -42,7 +42,7 @@ class _Renamed(NoMessages):
 def former_digests(
     exports: Exports, method: object, name: str, args: tuple[Any, ...], kwargs: dict[str, Any]
 ) -> Iterator[bytes]:
-    """The digests that a call had under the other names of its types."""
+    """The digests that a call had under the other names of its types, and when 0.6.0 loaded its frozendicts as dicts."""
     call, used = by_position(method, name, args, kwargs), _Renamed(exports, {})
     with suppress(EncodeError):  # such as a reference, which only the node's codec can encode
         Codec(used).encode_call(*call)
@@ -50,4 +50,5 @@ def former_digests(
         for names in islice(product(*map(exports.names_of, used.names)), TRIES):
             for inferred in choices:
                 renamed = _Renamed(exports, dict(zip(used.names, names, strict=True)), inferred)
-                yield fingerprint(Codec(renamed), *call, DIGEST_BYTES)
+                for thawed in (False, True):
+                    yield fingerprint(Codec(renamed), *call, DIGEST_BYTES, thawed=thawed)

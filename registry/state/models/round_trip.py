@@ -40,7 +40,7 @@ class RoundTrip:
         """The object to keep: `value`, mended in place, or else `loaded`. Raises `Unstorable`."""
         kind = type(value)
         shape = shape_of(kind)
-        if kind is frozendict and type(loaded) is frozendict:
+        if kind is frozendict:
             return self._frozendict(value, loaded)
         if shape is None and (not isinstance(value, _CONTAINERS) or isinstance(value, Enum)):
             return self._leaf(value, loaded)
@@ -75,6 +75,13 @@ class RoundTrip:
         return value
 
     def _frozendict(self, value: Any, loaded: Any) -> Any:
+        if type(loaded) is not frozendict:  # it is copied whole, because it may be a constant
+            if not _is_hashable(value):
+                self._warn(
+                    "has a frozendict with mutable values where its model declares none. The state gets a copy, so later changes "
+                    "to those values are not saved. Assign a dict, or declare a frozendict [advice]"
+                )
+            return self._leaf(value, loaded)
         mend = dict(self._entries(value, loaded, "[{!r:.100}]"))
         if not mend and not _has_other_keys(value, loaded):
             return value
@@ -153,6 +160,14 @@ class RoundTrip:
         if kind.__eq__ is not object.__eq__ and isinstance(equal := value == loaded, bool):
             return equal
         return bool(self._plain(value) == self._plain(loaded))
+
+
+def _is_hashable(value: object) -> bool:
+    try:
+        hash(value)
+    except TypeError:
+        return False
+    return True
 
 
 def _has_other_keys(value: Any, loaded: Any) -> bool:

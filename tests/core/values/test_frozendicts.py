@@ -20,6 +20,7 @@ ONE = frozendict(b=1, a=2)
 type Rates = frozendict[str, int]
 type Tree = frozendict[str, Tree] | int
 type Named[T] = frozendict[str, T]
+type Invalid = "Query" | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,6 +126,28 @@ def test_only_an_argument_or_a_result_that_would_be_a_dict_gets_advice(caplog):
         "rates",
         "return",
     ]
+
+
+@pytest.mark.parametrize("other", [Invalid, "OnlyForCheckers"])
+@pytest.mark.parametrize("hint", [Rates, "Rates"])
+def test_an_annotation_that_cannot_be_evaluated_disturbs_no_field(hint, other):
+    codec = codec_of(kind := make_dataclass("Holder", [("x", hint), ("y", other)], module=__name__))
+    assert repr(codec.decode(codec.encode(kind(ONE, {})))) == repr(kind(ONE, {}))
+
+
+def test_a_call_is_recognised_whose_field_an_earlier_release_had_loaded_as_a_dict():
+    @dataclass
+    class Order:
+        rates: Rates
+
+    class Till(quorate.Durable, name="till"):
+        def pay(self, order: Order) -> int:
+            self.state["paid"] = self.state.get("paid", 0) + 1
+            return self.state["paid"]
+
+    with quorate.Sandbox(Till) as box:
+        once = box.entity(Till, "k").once("pay-1")
+        assert [once.call(Till.pay, Order(rates)) for rates in (dict(ONE), ONE)] == [1, 1]
 
 
 def test_a_field_restores_those_in_a_deque():

@@ -73,6 +73,7 @@ def test_a_constant_that_is_assigned_to_a_dict_field_stays_as_it_is():
     with stored.message() as state:
         state.x["a"].append(2)
     assert (constant, stored.loaded().x) == ({"a": [1]}, {"a": [1, 2]})
+    assert ["Assign a dict" in one for one in stored.warnings] == [True]
 
 
 def test_a_caller_shares_none_of_its_values():
