@@ -47,7 +47,7 @@ class Scope:
         local = {
             name: one
             for name, one in local.items()
-            if isinstance(one, type) or hasattr(type(one), "__args__")
+            if issubclass(type(one), type) or hasattr(type(one), "__args__")  # `isinstance` would ask a proxy
         }
         for generic in (owner, thing):
             local |= {one.__name__: one for one in getattr(generic, "__type_params__", ())}

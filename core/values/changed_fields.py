@@ -12,6 +12,7 @@ from types import NoneType, UnionType
 from typing import Annotated, Any, Literal, Union, get_args, get_origin, get_type_hints
 
 from quorate.core.runtime.safe_logger import SafeLogger
+from quorate.core.runtime.signatures import annotations_of
 
 from .annotation_scope import Scope
 from .annotations import is_given
@@ -50,9 +51,13 @@ class ChangedFields:
 
 
 def _frozendict_fields(kind: Any) -> list[tuple[str, Convert]]:
-    """Each annotation is resolved alone, because `_hints` leaves all as strings if one fails."""
-    scope = Scope.of(kind)
-    hints = {name: scope.evaluated(hint) for name, hint in _hints(kind).items()}
+    """A string is resolved alone, in the class that has it, because `_hints` leaves all as strings if one fails."""
+    hints = _hints(kind)
+    for base in kind.__mro__:
+        with suppress(Exception):  # as in `_hints`
+            for name in [name for name, hint in hints.items() if isinstance(hint, str)]:
+                if name in annotations_of(base):
+                    hints[name] = Scope.of(base).evaluated(hints[name])
     return [(name, partial(restored, hint)) for name, hint in hints.items() if needs_restoring(hint)]
 
 

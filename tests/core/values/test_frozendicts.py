@@ -4,9 +4,11 @@ import json
 import re
 import subprocess
 import sys
+import weakref
 from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass, make_dataclass
+from types import ModuleType
 from typing import Annotated, Any, Final, NamedTuple, NewType
 
 import pydantic
@@ -133,6 +135,21 @@ def test_only_an_argument_or_a_result_that_would_be_a_dict_gets_advice(caplog):
 def test_an_annotation_that_cannot_be_evaluated_disturbs_no_field(hint, other):
     codec = codec_of(kind := make_dataclass("Holder", [("x", hint), ("y", other)], module=__name__))
     assert repr(codec.decode(codec.encode(kind(ONE, {})))) == repr(kind(ONE, {}))
+
+
+def test_an_inherited_annotation_is_resolved_in_the_module_of_its_class(monkeypatch):
+    monkeypatch.setitem(sys.modules, "shop_base", module := ModuleType("shop_base"))
+    module.Rates = dict[str, int]
+    base = make_dataclass("Base", [("x", "Rates"), ("y", "OnlyForCheckers")], module="shop_base")
+    codec = codec_of(kind := make_dataclass("Holder", [("z", "Rates")], bases=(base,), module=__name__))
+    assert repr(codec.decode(codec.encode(kind({}, 1, ONE)))) == repr(kind({}, 1, ONE))
+
+
+def test_a_proxy_among_the_attributes_of_a_class_is_not_used():
+    fields, dead = [("x", "Rates"), ("y", "OnlyForCheckers")], weakref.proxy(set())
+    codec = codec_of(kind := make_dataclass("Holder", fields, module=__name__))
+    kind.settings = dead
+    assert repr(codec.decode(codec.encode(kind(ONE, 1)))) == repr(kind(ONE, 1))
 
 
 def test_a_call_is_recognised_whose_field_an_earlier_release_had_loaded_as_a_dict():
