@@ -178,6 +178,8 @@ class Sys:
 def _answer(request: Request, cell: ServerCell, done: "asyncio.Future[Any]") -> None:
     error = done.exception()
     cell.drop_control()
+    if request.caller is None:
+        return
     if error is None:
         request.reply(done.result())
     elif isinstance(error, CallError):

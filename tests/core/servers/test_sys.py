@@ -18,6 +18,7 @@ from quorate.core import (
     Process,
     ProcessNode,
     RemoteError,
+    Request,
     Statistics,
     TraceEvent,
 )
@@ -184,6 +185,30 @@ def test_a_change_that_fails_changes_nothing_and_harms_nobody(play: Play) -> Non
         assert await ref.call(Counter.value) == 3
 
     play.two(main)
+
+
+def test_the_error_of_a_request_that_nobody_waits_for_is_not_formatted(play: Play) -> None:
+    """That is slow, and a peer can send hundreds of such requests for one turn."""
+    events = []
+
+    class Costly(Exception):
+        def __str__(self) -> str:
+            events.append("formatted")
+            return "costly"
+
+    def fails(state: dict[str, Any]) -> dict[str, Any]:
+        events.append("failed")
+        raise Costly
+
+    async def main(node: ProcessNode, world: World) -> None:
+        ref = await node.start(Counter, start=3)
+        node.kernel.request(
+            node.kernel.pid, Request("quorate.sys", ("replace_state", ref.pid, False, fails), {}, None)
+        )
+        await node.sys.get_state(ref)
+        assert events == ["failed"]
+
+    play.one(main)
 
 
 def test_a_change_of_which_one_attribute_cannot_be_set_changes_none(play: Play) -> None:
