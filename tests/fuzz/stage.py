@@ -18,6 +18,9 @@ T = TypeVar("T")
 VICTIM, INNOCENT, ATTACKER = "victim@127.0.0.1:1", "innocent@127.0.0.1:2", "attacker@127.0.0.1:3"
 READ_BYTES = 256 * 1024  # that asyncio reads from a socket in one turn
 TURNS_LIMIT = 100_000  # until the loop has to be idle
+READS_OF_A_BACKLOG = (
+    1000  # a slow pipe reads at least this part, or a megabyte alone would take over `TURNS_LIMIT`
+)
 
 
 class Pipe(asyncio.Transport):
@@ -51,8 +54,9 @@ class Pipe(asyncio.Transport):
         if self._closed or not self._reading:
             return
         if self._unread:
-            data = bytes(self._unread[: self.read_bytes])
-            del self._unread[: self.read_bytes]
+            size = max(self.read_bytes, len(self._unread) // READS_OF_A_BACKLOG)
+            data = bytes(self._unread[:size])
+            del self._unread[:size]
             self._read_soon()
             self._protocol.data_received(data)
         elif self.other._closed:
