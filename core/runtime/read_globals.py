@@ -74,8 +74,7 @@ def _text(value: Any, parts: int) -> str:
         return "object"
     if len(value) >= parts:
         return f"{len(value)} items"
-    items = tuple(
-        value.copy().items() if kind in (dict, frozendict) else value
-    )  # another thread may change it
+    # A copy, because another thread may change it.
+    items = tuple(value.copy().items() if kind in (dict, frozendict) else value)
     # Sorted, because the order of whatever was made from a set differs between processes.
     return f"[{','.join(sorted(_text(one, parts // max(len(items), 2)) for one in items))}]"
