@@ -56,8 +56,8 @@ def _frozendict_fields(kind: Any) -> list[tuple[str, Convert]]:
     for base in kind.__mro__:
         with suppress(Exception):  # as in `_hints`
             for name in [name for name, hint in hints.items() if isinstance(hint, str)]:
-                if name in annotations_of(base):
-                    hints[name] = Scope.of(base).evaluated(hints[name])
+                if name in (own := annotations_of(base)):
+                    hints[name] = Scope.of(base).evaluated(own[name])
     return [(name, partial(restored, hint)) for name, hint in hints.items() if needs_restoring(hint)]
 
 

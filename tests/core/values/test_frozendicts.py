@@ -144,6 +144,12 @@ def test_an_inherited_annotation_is_resolved_in_the_module_of_its_class(monkeypa
     codec = codec_of(kind := make_dataclass("Holder", [("z", "Rates")], bases=(base,), module=__name__))
     assert repr(codec.decode(codec.encode(kind({}, 1, ONE)))) == repr(kind({}, 1, ONE))
 
+    class Undecorated(base):
+        x: dict[str, int]
+
+    codec = codec_of(Undecorated)
+    assert type(codec.decode(codec.encode(Undecorated({}, 1))).x) is dict
+
 
 def test_a_proxy_among_the_attributes_of_a_class_is_not_used():
     fields, dead = [("x", "Rates"), ("y", "OnlyForCheckers")], weakref.proxy(set())
