@@ -6,11 +6,13 @@ none of them. With `quorate.start`, an unknown program runs the jobs: a surplus 
 """
 
 import asyncio
+import logging
 import os
 import re
 import sys
 import threading
 from collections.abc import Callable, Iterator
+from functools import cache
 from importlib import import_module
 from importlib.util import find_spec
 from itertools import dropwhile
@@ -21,6 +23,8 @@ from quorate.core import ConfigError
 from quorate.core.runtime.green import green_threads
 from quorate.core.runtime.loop_monitor import frames_of
 from quorate.core.runtime.patches import Patches
+
+log = logging.getLogger("quorate.node")
 
 _LOADERS = ("django.apps.registry.populate", "flask.cli.load_app")  # they call `ready` and `create_app`
 _GUNICORN_FORK = "gunicorn.arbiter.spawn_worker"
@@ -114,6 +118,46 @@ def require_safe_threads() -> None:
             "the node is used while uWSGI loads the application, and its threads would crash the workers, so nothing was sent. "
             "Use it only in requests, or set uWSGI's option lazy-apps"
         )
+
+
+def warn_of_lost_threads() -> None:
+    """Warn, once in each process, if uWSGI has forked it beside other threads, and has not told Python.
+
+    Python notes a wait for a lock on the stack of the waiting thread. New threads reuse that stack, and other locks then
+    follow the note into garbage. This is no refusal, because threads that only sleep or read do no harm.
+    """
+    if under_uwsgi():
+        _warn_of_lost_threads(os.getpid())
+
+
+@cache
+def _warn_of_lost_threads(process: int) -> None:
+    if names := _lost_threads():
+        log.warning(
+            "uWSGI has forked this process while other threads ran (%s), and has not told Python. If one of them waited "
+            "for a lock, an event or a queue, Python can crash process %d at any time. Set uWSGI's option lazy-apps, or "
+            "py-call-uwsgi-fork-hooks",
+            ", ".join(names),
+            process,
+        )
+
+
+def _lost_threads() -> list[str]:
+    """The names of the threads that Python lists, but the process does not have. Only Linux tells."""
+
+    def exists(native_id: int) -> bool:
+        return os.path.exists(f"/proc/self/task/{native_id}")
+
+    if not exists(threading.get_native_id()):
+        return []
+    return [
+        thread.name
+        for thread in threading.enumerate()
+        if thread is not threading.main_thread()  # it has made the fork, and keeps its former id
+        and thread.native_id is not None
+        and not exists(thread.native_id)
+        and thread.is_alive()  # it may have ended just now
+    ]
 
 
 def runs_django_tests() -> bool:

@@ -15,7 +15,7 @@ from typing import Any, Generic, TypeVar
 
 from quorate.core.deadlocks.awaiters import blocking_call_name
 
-from .launchers import require_real_threads
+from .launchers import require_real_threads, warn_of_lost_threads
 from .loop import loop_factory
 
 R = TypeVar("R")
@@ -108,6 +108,7 @@ class LoopThread:
 
     def __init__(self, name: str = "quorate client") -> None:
         require_real_threads()
+        warn_of_lost_threads()
         self._loop = (loop_factory() or asyncio.new_event_loop)()
         self._process = os.getpid()
         self._ended = False

@@ -7,6 +7,7 @@ import time
 
 import pytest
 
+import quorate
 from tests.support import run
 
 from .node_in_thread import free_port
@@ -20,7 +21,35 @@ def application(environ, respond):
     return [f"{os.getpid()} {cluster.owns} {place.call(Place.process_id)}".encode()]
 """
 # A thread in the master is common, as that of an error reporter is. uWSGI's workers do not learn that it is gone.
-THREAD = "threading.Thread(target=threading.Event().wait, daemon=True).start()\n"
+# This one sleeps. One that waits for a lock makes Python itself crash now and then: see `WAITING_THREADS`.
+THREAD = "import time; threading.Thread(target=time.sleep, args=[3600], daemon=True).start()\n"
+# Python notes a wait for a lock on the thread's stack, which a worker's new threads reuse or free. After a fork that
+# Python was not told of, the release of another lock follows that note. Here, each request does so.
+WAITING_THREADS = """
+import time
+
+for _ in range(8):
+    threading.Thread(target=threading.Event().wait, daemon=True).start()
+answer = application
+
+def application(environ, respond):
+    locks = [threading.Lock() for _ in range(2000)]
+    for lock in locks:
+        lock.acquire()
+        lock.acquire(timeout=1e-5)
+    together = threading.Barrier(8)
+    threads = [threading.Thread(target=together.wait) for _ in range(8)]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+    for lock in locks:
+        lock.release()
+    return answer(environ, respond)
+"""
+LOST_THREADS = (
+    r"uWSGI has forked this process while .*Thread-1 \(sleep\).*lazy-apps.*py-call-uwsgi-fork-hooks"
+)
 PATCH = "from gevent import monkey; monkey.patch_all()\n"
 
 
@@ -29,6 +58,19 @@ def uwsgi(port, options=""):
         f"{sys.prefix}/bin/pyuwsgi --http-socket 127.0.0.1:{port} --processes 2 --enable-threads --need-app --die-on-term "
         f"--module app {options}"
     )
+
+
+def answers_of_workers(server, port):
+    """Wait until both workers have answered, and return the word that each has put after its process id."""
+    pages = {}
+
+    def both_have_answered():
+        if page := get(port).split():
+            pages[page[0]] = page[1]
+        return len(pages) == 2
+
+    server.until(both_have_answered)
+    return list(pages.values())
 
 
 @pytest.mark.parametrize(
@@ -65,28 +107,60 @@ def test_under_gevent_a_call_is_refused_with_the_cure(tmp_path, program):
         assert re.search("started\n.*gevent has patched this process", script.output(), re.DOTALL)
 
 
-@pytest.mark.parametrize("options", ["--master", "--master --threads 2", "--master --lazy-apps", ""])
-def test_the_workers_of_uwsgi_own_and_hand_over(tmp_path, options):
+@pytest.mark.parametrize(
+    ("options", "warnings"),
+    # Without a master, the first worker is the process that has loaded the application.
+    [("--master", 2), ("--master --threads 2", 2), ("--master --lazy-apps", 0), ("", 1)],
+)
+def test_the_workers_of_uwsgi_own_and_hand_over(tmp_path, options, warnings):
     hooks = "import uwsgidecorators; uwsgidecorators.postfork(lambda: say('forked'))\n" * (
         options == "--master"
     )
     (tmp_path / "app.py").write_text(APP + WSGI + THREAD + hooks)
-    port, pages = run(free_port()), {}
-
-    def both_have_answered():
-        if page := get(port).split():
-            pages[page[0]] = page[1]
-        return len(pages) == 2
-
+    port = run(free_port())
     with running(uwsgi(port, options), tmp_path) as server:
-        server.until(both_have_answered)
-        assert set(pages.values()) == {"True"}
+        assert answers_of_workers(server, port) == ["True", "True"]
+        assert len(re.findall(LOST_THREADS, server.output())) == warnings
         if hooks:
             server.says("forked", 2)
         if options:
             assert server.terminate() == 0
             assert "handed over" in server.output()
         assert "Segmentation" not in server.output() and "Traceback" not in server.output()
+
+
+@pytest.mark.parametrize(
+    "cure", ["--lazy-apps", "--py-call-uwsgi-fork-hooks", "--py-call-uwsgi-fork-hooks --threads 2"]
+)
+def test_each_cure_for_the_threads_of_uwsgis_master_keeps_its_workers_alive(tmp_path, cure):
+    (tmp_path / "app.py").write_text(APP + WSGI + WAITING_THREADS)
+    port = run(free_port())
+    with running(uwsgi(port, f"--master {cure}"), tmp_path) as server:
+        assert answers_of_workers(server, port) == ["True", "True"]
+        assert server.terminate() == 0
+        assert "handed over" in server.output()
+        assert not re.search("Segmentation|Traceback|Fatal|uWSGI has forked", server.output())
+
+
+@pytest.mark.parametrize(("thread", "warnings"), [(THREAD, 2), ("", 0)], ids=["a thread", "no thread"])
+def test_a_client_warns_of_the_threads_of_uwsgis_master_once_in_each_worker(tmp_path, thread, warnings):
+    program = """
+import os, threading, quorate
+
+def application(environ, respond):
+    for _ in range(2):
+        with quorate.connect(store="sqlite://q.db"):
+            pass
+    respond("200 OK", [])
+    return [f"{os.getpid()} connected".encode()]
+"""
+    (tmp_path / "app.py").write_text(program + thread)
+    with quorate.start(store=f"sqlite://{tmp_path}/q.db") as cluster:
+        cluster.ready()
+    port = run(free_port())
+    with running(uwsgi(port, "--master --threads 2"), tmp_path) as server:
+        assert answers_of_workers(server, port) == ["connected", "connected"]
+        assert server.output().count("uWSGI has forked") == warnings
 
 
 def test_uwsgi_runs_a_blocking_job_without_a_request_also_after_a_reload(tmp_path):
