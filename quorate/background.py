@@ -264,6 +264,7 @@ class BackgroundNode(SyncClient):
                 return
             launchers.require_real_threads()
             launchers.require_safe_threads()
+            launchers.warn_of_abrupt_sigterm()
             node = Node(**self._arguments())
             _Termination.include(self._patches, self)
             self._run(node)

@@ -21,6 +21,7 @@ from typing import Any
 
 from quorate.core import ConfigError
 from quorate.core.runtime.green import green_threads
+from quorate.core.runtime.internals import lacking
 from quorate.core.runtime.loop_monitor import frames_of
 from quorate.core.runtime.patches import Patches
 
@@ -120,6 +121,15 @@ def require_safe_threads() -> None:
         )
 
 
+def warn_of_abrupt_sigterm() -> None:
+    """Warn if uWSGI would not let a busy worker finish at SIGTERM. It calls no exit hook in such a worker."""
+    if (uwsgi := _uwsgi()) and "gracefully_kill_them_all" not in repr(uwsgi.opt):
+        log.warning(
+            "uWSGI ends a worker without a handover if SIGTERM comes during a request, and unsaved changes of its objects "
+            "are then lost. Set uWSGI's options `master = true` and `hook-master-start = unix_signal:15 gracefully_kill_them_all`"
+        )
+
+
 def warn_of_lost_threads() -> None:
     """Warn, once in each process, if uWSGI has forked it beside other threads, and has not told Python.
 
@@ -132,32 +142,33 @@ def warn_of_lost_threads() -> None:
 
 @cache
 def _warn_of_lost_threads(process: int) -> None:
-    if names := _lost_threads():
+    if _has_lost_threads():
         log.warning(
-            "uWSGI has forked this process while other threads ran (%s), and has not told Python. If one of them waited "
-            "for a lock, an event or a queue, Python can crash process %d at any time. Set uWSGI's option lazy-apps, or "
-            "py-call-uwsgi-fork-hooks",
-            ", ".join(names),
+            "uWSGI has forked this process while other threads ran, and has not told Python. If one of them waited for a "
+            "lock, an event or a queue, Python can crash process %d at any time. Start them after the fork, as uWSGI's "
+            "option lazy-apps does for an application. If you run no mules, the option py-call-uwsgi-fork-hooks works too",
             process,
         )
 
 
-def _lost_threads() -> list[str]:
-    """The names of the threads that Python lists, but the process does not have. Only Linux tells."""
+def _has_lost_threads() -> bool:
+    """Whether Python counts a thread as alive that the process does not have. Only Linux tells."""
 
     def exists(native_id: int) -> bool:
         return os.path.exists(f"/proc/self/task/{native_id}")
 
-    if not exists(threading.get_native_id()):
-        return []
-    return [
-        thread.name
-        for thread in threading.enumerate()
-        if thread is not threading.main_thread()  # it has made the fork, and keeps its former id
+    internals: Any = threading
+    if not exists(threading.get_native_id()) or lacking(threading, "_dangling", "_DummyThread"):
+        return False
+    return any(
+        thread is not threading.main_thread()  # it has made the fork, and keeps its former id
+        and not isinstance(thread, internals._DummyThread)  # Python does not learn of its end
         and thread.native_id is not None
         and not exists(thread.native_id)
-        and thread.is_alive()  # it may have ended just now
-    ]
+        and thread.is_alive()  # asked last, because it may have ended just now
+        # Not `enumerate`, which forgets a lost thread when a new one gets its `ident`.
+        for thread in list(internals._dangling)
+    )
 
 
 def runs_django_tests() -> bool:

@@ -1,9 +1,13 @@
 """`quorate.start` under gevent and uWSGI, on the real servers."""
 
+import http.client
+import json
 import os
 import re
+import socket
 import sys
 import time
+from contextlib import chdir, closing
 
 import pytest
 
@@ -47,15 +51,25 @@ def application(environ, respond):
         lock.release()
     return answer(environ, respond)
 """
-LOST_THREADS = (
-    r"uWSGI has forked this process while .*Thread-1 \(sleep\).*lazy-apps.*py-call-uwsgi-fork-hooks"
-)
+# A worker's first thread gets the stack and the `ident` of the master's.
+POSTFORK = f"""
+import uwsgidecorators
+
+@uwsgidecorators.postfork
+def start_again():
+    {THREAD}
+    say("forked")
+"""
+LOST_THREADS = "uWSGI has forked this process while other threads ran"
+NO_HANDOVER = "uWSGI ends a worker without a handover"
+GRACEFUL_HOOK = "unix_signal:15 gracefully_kill_them_all"
+GRACEFUL = f"--hook-master-start '{GRACEFUL_HOOK}'"
 PATCH = "from gevent import monkey; monkey.patch_all()\n"
 
 
-def uwsgi(port, options=""):
+def uwsgi(port, options="", sigterm=GRACEFUL):
     return (
-        f"{sys.prefix}/bin/pyuwsgi --http-socket 127.0.0.1:{port} --processes 2 --enable-threads --need-app --die-on-term "
+        f"{sys.prefix}/bin/pyuwsgi --http-socket 127.0.0.1:{port} --processes 2 --enable-threads --need-app {sigterm} "
         f"--module app {options}"
     )
 
@@ -113,14 +127,12 @@ def test_under_gevent_a_call_is_refused_with_the_cure(tmp_path, program):
     [("--master", 2), ("--master --threads 2", 2), ("--master --lazy-apps", 0), ("", 1)],
 )
 def test_the_workers_of_uwsgi_own_and_hand_over(tmp_path, options, warnings):
-    hooks = "import uwsgidecorators; uwsgidecorators.postfork(lambda: say('forked'))\n" * (
-        options == "--master"
-    )
+    hooks = POSTFORK * (options == "--master")
     (tmp_path / "app.py").write_text(APP + WSGI + THREAD + hooks)
     port = run(free_port())
     with running(uwsgi(port, options), tmp_path) as server:
         assert answers_of_workers(server, port) == ["True", "True"]
-        assert len(re.findall(LOST_THREADS, server.output())) == warnings
+        assert server.output().count(LOST_THREADS) == warnings
         if hooks:
             server.says("forked", 2)
         if options:
@@ -139,7 +151,51 @@ def test_each_cure_for_the_threads_of_uwsgis_master_keeps_its_workers_alive(tmp_
         assert answers_of_workers(server, port) == ["True", "True"]
         assert server.terminate() == 0
         assert "handed over" in server.output()
-        assert not re.search("Segmentation|Traceback|Fatal|uWSGI has forked", server.output())
+        assert not re.search(f"Segmentation|Traceback|Fatal|{LOST_THREADS}", server.output())
+
+
+@pytest.mark.parametrize("options", ["--master", "--master --threads 2"])
+def test_a_worker_of_uwsgi_that_is_in_a_request_at_sigterm_hands_over(tmp_path, options):
+    program = """
+import time
+
+def application(environ, respond):
+    say("busy", place.call(Place.process_id))
+    while "Gracefully killing" not in open("log").read():
+        time.sleep(0.01)
+    respond("200 OK", [])
+    return [b"done"]
+"""
+    (tmp_path / "app.py").write_text(APP + program)
+    port = run(free_port())
+    with (
+        running(uwsgi(port, f"{options} --processes 1"), tmp_path) as server,
+        closing(http.client.HTTPConnection("127.0.0.1", port)) as connection,
+    ):
+        server.says("spawned uWSGI worker 1")
+        connection.request("GET", "/")
+        server.says(r"busy \d+")
+        assert server.terminate() == 0
+        assert "handed over" in server.output() and NO_HANDOVER not in server.output()
+
+
+def test_with_die_on_term_an_idle_worker_of_uwsgi_hands_over_and_has_warned_of_busy_ones(tmp_path):
+    (tmp_path / "app.py").write_text(APP + WSGI)
+    port = run(free_port())
+    options = "--master --stats stats.socket"
+
+    def are_idle():
+        with socket.socket(socket.AF_UNIX) as stats, chdir(tmp_path):
+            stats.connect("stats.socket")
+            with stats.makefile() as text:
+                return {worker["status"] for worker in json.load(text)["workers"]} == {"idle"}
+
+    with running(uwsgi(port, options, sigterm="--die-on-term"), tmp_path) as server:
+        assert answers_of_workers(server, port) == ["True", "True"]
+        assert len(re.findall(f"{NO_HANDOVER}.*{GRACEFUL_HOOK}", server.output())) == 2
+        server.until(are_idle)
+        assert server.terminate() == 0
+        assert "handed over" in server.output()
 
 
 @pytest.mark.parametrize(("thread", "warnings"), [(THREAD, 2), ("", 0)], ids=["a thread", "no thread"])
@@ -148,6 +204,7 @@ def test_a_client_warns_of_the_threads_of_uwsgis_master_once_in_each_worker(tmp_
 import os, threading, quorate
 
 def application(environ, respond):
+    threading.Thread(target=threading.Event().wait, daemon=True).start()
     for _ in range(2):
         with quorate.connect(store="sqlite://q.db"):
             pass
@@ -158,16 +215,18 @@ def application(environ, respond):
     with quorate.start(store=f"sqlite://{tmp_path}/q.db") as cluster:
         cluster.ready()
     port = run(free_port())
-    with running(uwsgi(port, "--master --threads 2"), tmp_path) as server:
+    with running(uwsgi(port, "--master --threads 2", sigterm="--die-on-term"), tmp_path) as server:
         assert answers_of_workers(server, port) == ["connected", "connected"]
-        assert server.output().count("uWSGI has forked") == warnings
+        assert server.output().count(LOST_THREADS) == warnings
+        assert NO_HANDOVER not in server.output()
 
 
 def test_uwsgi_runs_a_blocking_job_without_a_request_also_after_a_reload(tmp_path):
     job = "import os, quorate\n@quorate.every(0.5)\ndef job(own): print('runs with', own.fence, flush=True)\n"
     start = "quorate.start(exports=[job], store='sqlite://q.db', preset='wan'); application = print"
     (tmp_path / "app.py").write_text(job + start)
-    with running(uwsgi(run(free_port()), "--master --touch-workers-reload app.py"), tmp_path) as server:
+    command = uwsgi(run(free_port()), "--master --touch-workers-reload app.py", sigterm="--die-on-term")
+    with running(command, tmp_path) as server:
         before = server.says(r"runs with (\d+)")[-1]
         os.utime(tmp_path / "app.py", (0, time.time() + 60))
         server.until(lambda: server.says(r"runs with (\d+)")[-1] != before)
