@@ -21,14 +21,15 @@ from typing import Any
 
 from quorate.core import ConfigError
 from quorate.core.runtime.green import green_threads
-from quorate.core.runtime.internals import lacking
 from quorate.core.runtime.loop_monitor import frames_of
 from quorate.core.runtime.patches import Patches
+from quorate.core.runtime.untold_forks import has_lost_threads
 
 log = logging.getLogger("quorate.node")
 
 _LOADERS = ("django.apps.registry.populate", "flask.cli.load_app")  # they call `ready` and `create_app`
 _GUNICORN_FORK = "gunicorn.arbiter.spawn_worker"
+_UWSGI_GRACEFUL = "unix_signal:15 gracefully_kill_them_all"
 _HELPERS = (
     "multiprocessing.spawn.prepare",
     "multiprocessing.spawn.import_main_path",
@@ -123,10 +124,13 @@ def require_safe_threads() -> None:
 
 def warn_of_abrupt_sigterm() -> None:
     """Warn if uWSGI would not let a busy worker finish at SIGTERM. It calls no exit hook in such a worker."""
-    if (uwsgi := _uwsgi()) and "gracefully_kill_them_all" not in repr(uwsgi.opt):
+    if (uwsgi := _uwsgi()) is None:
+        return
+    if not uwsgi.masterpid() or _UWSGI_GRACEFUL not in repr(uwsgi.opt.get("hook-master-start")):
         log.warning(
             "uWSGI ends a worker without a handover if SIGTERM comes during a request, and unsaved changes of its objects "
-            "are then lost. Set uWSGI's options `master = true` and `hook-master-start = unix_signal:15 gracefully_kill_them_all`"
+            "are then lost. Set uWSGI's options `master = true` and, after any other such hook, `hook-master-start = %s`",
+            _UWSGI_GRACEFUL,
         )
 
 
@@ -142,33 +146,13 @@ def warn_of_lost_threads() -> None:
 
 @cache
 def _warn_of_lost_threads(process: int) -> None:
-    if _has_lost_threads():
+    if has_lost_threads():
         log.warning(
             "uWSGI has forked this process while other threads ran, and has not told Python. If one of them waited for a "
             "lock, an event or a queue, Python can crash process %d at any time. Start them after the fork, as uWSGI's "
             "option lazy-apps does for an application. If you run no mules, the option py-call-uwsgi-fork-hooks works too",
             process,
         )
-
-
-def _has_lost_threads() -> bool:
-    """Whether Python counts a thread as alive that the process does not have. Only Linux tells."""
-
-    def exists(native_id: int) -> bool:
-        return os.path.exists(f"/proc/self/task/{native_id}")
-
-    internals: Any = threading
-    if not exists(threading.get_native_id()) or lacking(threading, "_dangling", "_DummyThread"):
-        return False
-    return any(
-        thread is not threading.main_thread()  # it has made the fork, and keeps its former id
-        and not isinstance(thread, internals._DummyThread)  # Python does not learn of its end
-        and thread.native_id is not None
-        and not exists(thread.native_id)
-        and thread.is_alive()  # asked last, because it may have ended just now
-        # Not `enumerate`, which forgets a lost thread when a new one gets its `ident`.
-        for thread in list(internals._dangling)
-    )
 
 
 def runs_django_tests() -> bool:
@@ -218,7 +202,7 @@ def before_abrupt_exit(patches: Patches, callback: Callable[[], None]) -> None:
     if signals := sys.modules.get("celery.signals"):
         patches.connect(signals.worker_process_shutdown, ends)
     if uwsgi := _uwsgi():
-        _append_hook(patches, uwsgi, "atexit", ends)
+        patches.wrap(uwsgi, "atexit", lambda its_own: _in_turn(its_own, ends))
     for frame in _stack():
         if _name(frame) == "uvicorn.server.serve":
             _after_uvicorn(patches, frame.f_locals["self"], ends)
@@ -248,17 +232,22 @@ def _in_uwsgi_worker(patches: Patches, uwsgi: Any, callback: Callable[[], None])
         chain = import_module("uwsgidecorators").postfork_chain
         chain.extend(filter(None, [before]))
         uwsgi.spooler = spooler or uwsgi.spooler
-    _append_hook(patches, uwsgi, "post_fork_hook", lambda: callback() if uwsgi.worker_id() else None)
+
+    def after_fork(its_own: Callable[[], None]) -> None:
+        if not uwsgi.worker_id():
+            its_own()
+            return
+        warn_of_lost_threads()  # before the application's hooks start threads
+        _in_turn(its_own, callback)
+
+    patches.wrap(uwsgi, "post_fork_hook", after_fork)
 
 
-def _append_hook(patches: Patches, uwsgi: Any, name: str, callback: Callable[[], None]) -> None:
-    def hook(before: Callable[[], None]) -> None:
-        try:
-            before()
-        finally:
-            callback()
-
-    patches.wrap(uwsgi, name, hook)
+def _in_turn(first: Callable[[], None], second: Callable[[], None]) -> None:
+    try:
+        first()
+    finally:
+        second()
 
 
 def _in_gunicorn_worker(callback: Callable[[], None]) -> None:

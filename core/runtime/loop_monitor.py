@@ -4,7 +4,6 @@ The scheduler reports processes, with the stacks that the monitor has seen. `Blo
 """
 
 import asyncio
-import os
 import sys
 import threading
 import time
@@ -21,9 +20,10 @@ from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
 from .internals import expect
-from .patches import Patches, at_every_fork
+from .patches import Patches
 from .ports import Clock
 from .safe_logger import LimitedLogger
+from .untold_forks import FORKS
 
 STACK_FRAMES_LIMIT = 30  # in a report
 COLLECTIONS_LIMIT = 16
@@ -51,26 +51,9 @@ class Call(NamedTuple):
     module: str
 
 
-class _Forks:
-    """Notices a fork that Python was not told of, as uWSGI makes it. The interpreter then still lists the parent's threads."""
-
-    def __init__(self) -> None:
-        self._told()
-        at_every_fork(after_in_child=self._told)
-
-    def _told(self) -> None:
-        self._process = os.getpid()
-
-    def untold(self) -> bool:
-        return self._process != os.getpid()
-
-
-_FORKS = _Forks()
-
-
 def frames_of(thread: int) -> list[FrameType]:
     """The stack of a thread, innermost frame first. It is empty if reading it could crash the process."""
-    if _FORKS.untold() or not hasattr(sys, "_current_frames"):
+    if FORKS.untold() or not hasattr(sys, "_current_frames"):
         own = thread == threading.get_ident()
         return [frame for frame, _ in traceback.walk_stack(sys._getframe())] if own else []
     frames, frame = [], sys._current_frames().get(thread)

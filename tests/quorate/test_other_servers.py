@@ -133,6 +133,7 @@ def test_the_workers_of_uwsgi_own_and_hand_over(tmp_path, options, warnings):
     with running(uwsgi(port, options), tmp_path) as server:
         assert answers_of_workers(server, port) == ["True", "True"]
         assert server.output().count(LOST_THREADS) == warnings
+        assert (NO_HANDOVER in server.output()) == ("--master" not in options)
         if hooks:
             server.says("forked", 2)
         if options:
@@ -152,6 +153,53 @@ def test_each_cure_for_the_threads_of_uwsgis_master_keeps_its_workers_alive(tmp_
         assert server.terminate() == 0
         assert "handed over" in server.output()
         assert not re.search(f"Segmentation|Traceback|Fatal|{LOST_THREADS}", server.output())
+
+
+def test_threads_that_have_ended_in_the_master_of_uwsgi_are_left_alone(tmp_path):
+    """They are not joined. In a worker, `is_alive` would try that, and crash."""
+    program = """
+import time
+
+together = threading.Barrier(8)
+ended = [threading.Thread(target=together.wait) for _ in range(8)]
+for thread in ended:
+    thread.start()
+while threading.active_count() > 1:
+    time.sleep(0.01)
+"""
+    (tmp_path / "app.py").write_text(APP + WSGI + program + POSTFORK)
+    port = run(free_port())
+    with running(uwsgi(port, "--master"), tmp_path) as server:
+        assert answers_of_workers(server, port) == ["True", "True"]
+        assert not re.search(f"Segmentation|Traceback|{LOST_THREADS}", server.output())
+
+
+@pytest.mark.parametrize("thread", [THREAD, ""], ids=["a thread", "no thread"])
+def test_a_lazy_worker_of_uwsgi_reads_stacks_unless_its_master_had_threads(tmp_path, thread):
+    program = """
+from concurrent.futures import ThreadPoolExecutor
+from quorate.core.runtime.loop_monitor import frames_of
+
+with ThreadPoolExecutor() as other:
+    say("reads stacks:", bool(other.submit(frames_of, threading.get_ident()).result()))
+"""
+    (tmp_path / "shared.py").write_text("import threading\n" + thread)
+    (tmp_path / "app.py").write_text(APP + WSGI + program)
+    command = uwsgi(run(free_port()), "--master --lazy-apps --pythonpath . --shared-import shared")
+    with running(command, tmp_path) as server:
+        assert server.says(r"reads stacks: (\w+)", 2) == [str(not thread)] * 2
+        assert server.output().count(LOST_THREADS) == (2 if thread else 0)
+
+
+@pytest.mark.parametrize(
+    "sigterm",
+    [GRACEFUL.replace(":15", ":1"), GRACEFUL.replace("master-start", "pre-app")],
+    ids=["another signal", "another hook"],
+)
+def test_a_hook_of_uwsgi_that_misses_sigterm_gets_the_warning(tmp_path, sigterm):
+    (tmp_path / "app.py").write_text(APP + WSGI)
+    with running(uwsgi(run(free_port()), "--master", sigterm), tmp_path) as server:
+        assert len(server.says(NO_HANDOVER, 2)) == 2
 
 
 @pytest.mark.parametrize("options", ["--master", "--master --threads 2"])
@@ -204,7 +252,6 @@ def test_a_client_warns_of_the_threads_of_uwsgis_master_once_in_each_worker(tmp_
 import os, threading, quorate
 
 def application(environ, respond):
-    threading.Thread(target=threading.Event().wait, daemon=True).start()
     for _ in range(2):
         with quorate.connect(store="sqlite://q.db"):
             pass
