@@ -6,7 +6,6 @@ none of them. With `quorate.start`, an unknown program runs the jobs: a surplus 
 """
 
 import asyncio
-import logging
 import os
 import re
 import sys
@@ -24,8 +23,6 @@ from quorate.core.runtime.green import green_threads
 from quorate.core.runtime.loop_monitor import frames_of
 from quorate.core.runtime.patches import Patches
 from quorate.core.runtime.untold_forks import has_lost_threads
-
-log = logging.getLogger("quorate.node")
 
 _LOADERS = ("django.apps.registry.populate", "flask.cli.load_app")  # they call `ready` and `create_app`
 _GUNICORN_FORK = "gunicorn.arbiter.spawn_worker"
@@ -127,10 +124,10 @@ def warn_of_abrupt_sigterm() -> None:
     if (uwsgi := _uwsgi()) is None:
         return
     if not uwsgi.masterpid() or _UWSGI_GRACEFUL not in repr(uwsgi.opt.get("hook-master-start")):
-        log.warning(
+        _warn_in_uwsgi(
             "uWSGI ends a worker without a handover if SIGTERM comes during a request, and unsaved changes of its objects "
-            "are then lost. Set uWSGI's options `master = true` and, after any other such hook, `hook-master-start = %s`",
-            _UWSGI_GRACEFUL,
+            "are then lost. Set uWSGI's options `master = true` and, after any other such hook, "
+            f"`hook-master-start = {_UWSGI_GRACEFUL}`"
         )
 
 
@@ -138,7 +135,7 @@ def warn_of_lost_threads() -> None:
     """Warn, once in each process, if uWSGI has forked it beside other threads, and has not told Python.
 
     Python notes a wait for a lock on the stack of the waiting thread. New threads reuse that stack, and other locks then
-    follow the note into garbage. This is no refusal, because threads that only sleep or read do no harm.
+    follow the note into garbage. This is no refusal, because threads that only sleep or read leave no such note.
     """
     if under_uwsgi():
         _warn_of_lost_threads(os.getpid())
@@ -147,12 +144,16 @@ def warn_of_lost_threads() -> None:
 @cache
 def _warn_of_lost_threads(process: int) -> None:
     if has_lost_threads():
-        log.warning(
+        _warn_in_uwsgi(
             "uWSGI has forked this process while other threads ran, and has not told Python. If one of them waited for a "
-            "lock, an event or a queue, Python can crash process %d at any time. Start them after the fork, as uWSGI's "
-            "option lazy-apps does for an application. If you run no mules, the option py-call-uwsgi-fork-hooks works too",
-            process,
+            f"lock, an event or a queue, Python can crash process {process} at any time. Start them after the fork, as uWSGI's "
+            "option lazy-apps does for an application. If you run no mules, the option py-call-uwsgi-fork-hooks works too"
         )
+
+
+def _warn_in_uwsgi(text: str) -> None:
+    """Not through `logging`: a lost thread may hold the lock of a handler, or be the reader of its queue."""
+    _uwsgi().log(f"quorate: WARNING: {text}")
 
 
 def runs_django_tests() -> bool:

@@ -21,6 +21,7 @@ def has_lost_threads() -> bool:
         thread
         for thread in threading.enumerate()
         if thread is not threading.main_thread()  # it has made the fork, and keeps its former id
+        and type(thread).__name__ != "_DummyThread"  # Python can miss its end
         and thread.native_id is not None
         and not _exists(thread.native_id)
     }

@@ -155,6 +155,32 @@ def test_each_cure_for_the_threads_of_uwsgis_master_keeps_its_workers_alive(tmp_
         assert not re.search(f"Segmentation|Traceback|Fatal|{LOST_THREADS}", server.output())
 
 
+def test_a_worker_of_uwsgi_warns_and_serves_although_a_lost_thread_holds_the_log(tmp_path):
+    program = """
+import logging, time
+
+logging.basicConfig(level=logging.WARNING)
+holds = threading.Event()
+
+def hold():
+    logging.root.handlers[0].acquire()
+    holds.set()
+    time.sleep(3600)
+
+threading.Thread(target=hold, daemon=True).start()
+holds.wait()
+
+def application(environ, respond):
+    respond("200 OK", [])
+    return [f"{os.getpid()} serves".encode()]
+"""
+    (tmp_path / "app.py").write_text(APP + program)
+    port = run(free_port())
+    with running(uwsgi(port, "--master", sigterm="--die-on-term"), tmp_path) as server:
+        assert answers_of_workers(server, port) == ["serves", "serves"]
+        assert server.output().count(LOST_THREADS) == server.output().count(NO_HANDOVER) == 2
+
+
 def test_threads_that_have_ended_in_the_master_of_uwsgi_are_left_alone(tmp_path):
     """They are not joined. In a worker, `is_alive` would try that, and crash."""
     program = """
