@@ -90,8 +90,14 @@ class Reminder:
     @property
     def hint(self) -> Hint:
         if self.until:
-            return Hint(self.until, MAX_DELAY_S)
+            return Hint(self.until, self._longest_delay_s)
         return Hint(self.due, inf if self.longest_s is None else self.longest_s)
+
+    @property
+    def _longest_delay_s(self) -> float:
+        """How far away `until` was at most when it was set. A clock that was ahead then cannot prolong the wait."""
+        after_error_s = backoff_s(self.tries - 1, FIRST_DELAY_S, MAX_DELAY_S)
+        return max(after_error_s, 2 * max(REPEAT_AFTER_S[: self.interruptions], default=0.0))
 
     @property
     def given_up(self) -> bool:
@@ -126,7 +132,7 @@ class Reminder:
     def left_s(self, now: float) -> float:
         """How long it has to wait. Negative if it is overdue."""
         if self.until:
-            return min(self.until - now, MAX_DELAY_S)
+            return min(self.until - now, self._longest_delay_s)
         if self.every_s is not None and self.every_s == self.longest_s and self.is_ahead(now):
             return (self.due - now) % self.every_s  # otherwise each move would begin the period again
         return self.due - now if self.longest_s is None else min(self.due - now, self.longest_s)

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from quorate import transaction
+from quorate import Retry, transaction
 from quorate.jepsen_like import Simulation, simulate
 from quorate.registry.state.due.reminder import ATTEMPTS
 from quorate.registry.state.due.rows import decode_row, part_of
@@ -179,6 +179,28 @@ def test_a_reminder_from_a_clock_that_was_ahead_waits_no_longer_than_it_was_set_
 
     simulate(main)
     assert caplog.text.count("set by a clock that was far ahead") == 1
+
+
+@pytest.mark.parametrize("ahead_s", [50, 90, YEAR])
+@pytest.mark.parametrize("kind", [Bell, PlainBell])
+def test_a_repeat_from_a_clock_that_was_ahead_waits_no_longer_than_its_delay(kind, ahead_s):
+    class Failing(kind, name="bell"):
+        def fail(self):
+            seen.rang.append("failed")
+            raise Retry
+
+    async def main():
+        async with alone(Failing) as sim:
+            sim.jump("n1", ahead_s)
+            await (await find(sim, Failing, entity=True)).call(Failing.set, "fail", after_s=0)
+            await sim.run_for(2)
+            assert len(seen.rang) == 5  # the next delay is 1.6 s
+            sim.jump("n1", -ahead_s)
+            await deploy(sim, Failing)
+            await sim.run_for(3)
+            assert len(seen.rang) == 6
+
+    simulate(main)
 
 
 def test_only_a_time_of_day_follows_a_clock_that_is_set_while_its_entity_is_stopped():

@@ -10,7 +10,7 @@ import pytest
 from quorate import Singleton
 from quorate.core import pack, unpack
 from quorate.jepsen_like import Simulation, simulate
-from quorate.registry.state.due.reminder import ATTEMPTS, PAUSE_S, Reminder, ReminderStatus
+from quorate.registry.state.due.reminder import ATTEMPTS, FIRST_DELAY_S, PAUSE_S, Reminder, ReminderStatus
 
 from .support import both, cluster, find, move, owner
 
@@ -209,6 +209,18 @@ def test_a_periodic_reminder_that_was_given_up_gets_one_attempt_after_a_pause() 
 def test_reminders_that_were_interrupted_together_are_repeated_apart() -> None:
     twice = [replace(DAILY, name=name).interrupted(0).interrupted(0).until for name in "abcdefgh"]
     assert len(set(twice)) == len(twice)
+
+
+def test_a_repeat_waits_its_whole_delay_and_on_no_clock_more_than_twice_that() -> None:
+    failed = interrupted = replace(DAILY, every_s=None)
+    repeats = [failed := failed.postponed(YEAR, "error") for _ in range(12)]
+    repeats += [interrupted := interrupted.interrupted(YEAR) for _ in range(ATTEMPTS - 1)]
+    for repeat in repeats:
+        delay_s = repeat.until - YEAR
+        assert repeat.left_s(YEAR) == repeat.hint.left_s(YEAR) == pytest.approx(delay_s)
+        for behind_s in (50, 90, YEAR):
+            now = YEAR - behind_s
+            assert max(repeat.left_s(now), repeat.hint.left_s(now)) <= max(2 * delay_s, FIRST_DELAY_S)
 
 
 def test_records_have_the_seven_fields_of_earlier_releases_in_front() -> None:
