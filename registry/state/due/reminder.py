@@ -95,7 +95,7 @@ class Reminder:
 
     @property
     def _longest_delay_s(self) -> float:
-        """How far away `until` was at most when it was set. A clock that was ahead then cannot prolong the wait."""
+        """How far away `until` was at most when it was set, by the clock that has set it."""
         after_error_s = backoff_s(self.tries - 1, FIRST_DELAY_S, MAX_DELAY_S)
         return max(after_error_s, 2 * max(REPEAT_AFTER_S[: self.interruptions], default=0.0))
 
@@ -138,11 +138,11 @@ class Reminder:
         return self.due - now if self.longest_s is None else min(self.due - now, self.longest_s)
 
     def by_clock(self, now: float) -> "Reminder":
-        """The same wait, for a clock that is far behind the one that has set it. So the next start does not begin the wait again."""
-        if not self.hint.is_ahead(now):
-            return self
+        """The same wait, for a clock that is behind the one that has set it. So the next start does not begin the wait again."""
         at = now + self.left_s(now)
-        return replace(self, until=at) if self.until else replace(self, due=at)
+        if self.until:
+            return replace(self, until=at) if self.until - now > self._longest_delay_s else self
+        return replace(self, due=at) if self.hint.is_ahead(now) else self
 
     def following(self, now: float) -> "Reminder | None":
         """What replaces it after it was handled. Times that have passed meanwhile are left out."""
