@@ -296,7 +296,7 @@ class Deliveries:
     def interrupted(self, reminder: Reminder, now: float) -> Reminder:
         """Log a delivery without an end, and return what replaces its reminder."""
         reachable("reminders: a delivery was interrupted")
-        later, log = reminder.interrupted(now), self.log(reminder.key)
+        later, log = reminder.interrupted(now, self._name), self.log(reminder.key)
         text = "the reminder %r of %r was interrupted by the end of its object or its node (%d in a row, in %s.%s)"
         facts = reminder.title, self._term(reminder.key), later.interruptions, self._kind, reminder.method
         if later.given_up:

@@ -94,10 +94,14 @@ class Reminder:
         return Hint(self.due, inf if self.longest_s is None else self.longest_s)
 
     @property
+    def _is_spread(self) -> bool:
+        """Whether `until` keeps it apart from others (see `interrupted`). A tight limit on the wait would bring them together."""
+        return self.interruptions > 1
+
+    @property
     def _longest_delay_s(self) -> float:
         """How far away `until` was at most when it was set, by the clock that has set it."""
-        after_error_s = backoff_s(self.tries - 1, FIRST_DELAY_S, MAX_DELAY_S)
-        return max(after_error_s, 2 * max(REPEAT_AFTER_S[: self.interruptions], default=0.0))
+        return MAX_DELAY_S if self._is_spread else backoff_s(self.tries - 1, FIRST_DELAY_S, MAX_DELAY_S)
 
     @property
     def given_up(self) -> bool:
@@ -139,10 +143,11 @@ class Reminder:
 
     def by_clock(self, now: float) -> "Reminder":
         """The same wait, for a clock that is behind the one that has set it. So the next start does not begin the wait again."""
+        is_prolonged = not self._is_spread and self.until - now > self._longest_delay_s
+        if not (is_prolonged or self.hint.is_ahead(now)):
+            return self
         at = now + self.left_s(now)
-        if self.until:
-            return replace(self, until=at) if self.until - now > self._longest_delay_s else self
-        return replace(self, due=at) if self.hint.is_ahead(now) else self
+        return replace(self, until=at) if self.until else replace(self, due=at)
 
     def following(self, now: float) -> "Reminder | None":
         """What replaces it after it was handled. Times that have passed meanwhile are left out."""
@@ -156,8 +161,8 @@ class Reminder:
         until = now + backoff_s(self.tries, FIRST_DELAY_S, MAX_DELAY_S)
         return replace(self, tries=self.tries + 1, until=until, begun=False, interruptions=0, error=error)
 
-    def interrupted(self, now: float) -> "Reminder":
-        """What replaces it after a delivery without an end."""
+    def interrupted(self, now: float, shard: bytes = b"") -> "Reminder":
+        """What replaces it after a delivery without an end. Only `shard` tells plain singletons apart, which have no key."""
         error = "its object or its node has ended while it ran"
         later = replace(
             self,
@@ -169,7 +174,7 @@ class Reminder:
         )
         if later.interruptions < ATTEMPTS:
             # Those that ran beside the one that ends the node must not meet it again, or they would be given up with it.
-            spread = 1 + hash64(pack([self.key, self.name, self.tries])) % 1000 / 1000
+            spread = 1 + hash64(pack([self.key or shard, self.name, self.tries])) % 1000 / 1000
             later.until = now + REPEAT_AFTER_S[self.interruptions] * spread
         elif self.every_s is not None:
             later.due = self._time_after(now + PAUSE_S, self.every_s)

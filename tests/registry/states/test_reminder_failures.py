@@ -211,16 +211,36 @@ def test_reminders_that_were_interrupted_together_are_repeated_apart() -> None:
     assert len(set(twice)) == len(twice)
 
 
-def test_a_repeat_waits_its_whole_delay_and_on_no_clock_more_than_twice_that() -> None:
-    failed = interrupted = replace(DAILY, every_s=None)
+@pytest.mark.parametrize("behind_s", [3, 10, 40])
+def test_a_clock_that_is_behind_keeps_such_repeats_apart(behind_s: float) -> None:
+    twice = [replace(DAILY, name=name).interrupted(YEAR).interrupted(YEAR) for name in "abcdefgh"]
+    now = YEAR - behind_s
+    assert [one.by_clock(now).until for one in twice] == [one.until for one in twice]
+    assert len({one.left_s(now) for one in twice}) == len(twice)
+
+
+def test_namesakes_of_several_singletons_are_repeated_apart() -> None:
+    async def main() -> None:
+        async with Simulation(seed=1, nodes=1, exports=[Timer]) as sim:
+            for name in "abcdef":
+                ref = await find(sim, Timer, entity=False, key=name)
+                await ref.call(Timer.set, "end_object", after_s=1)
+            await sim.run_for(14)
+            third_runs = Timer.begun[12:]
+            assert len(third_runs) == 6 and max(third_runs) - min(third_runs) > 1
+
+    simulate(main)
+
+
+def test_a_repeat_without_a_spread_waits_its_delay_and_on_no_clock_longer() -> None:
+    failed = DAILY
     repeats = [failed := failed.postponed(YEAR, "error") for _ in range(12)]
-    repeats += [interrupted := interrupted.interrupted(YEAR) for _ in range(ATTEMPTS - 1)]
-    for repeat in repeats:
+    for repeat in [*repeats, DAILY.interrupted(YEAR)]:
         delay_s = repeat.until - YEAR
         assert repeat.left_s(YEAR) == repeat.hint.left_s(YEAR) == pytest.approx(delay_s)
         for behind_s in (50, 90, YEAR):
             now = YEAR - behind_s
-            assert max(repeat.left_s(now), repeat.hint.left_s(now)) <= max(2 * delay_s, FIRST_DELAY_S)
+            assert max(repeat.left_s(now), repeat.hint.left_s(now)) <= max(delay_s, FIRST_DELAY_S) + 1e-6
 
 
 def test_records_have_the_seven_fields_of_earlier_releases_in_front() -> None:
