@@ -4,7 +4,7 @@ A state is saved before its process is stopped. Only if the store does not take 
 later owner saves it if the store still has exactly the record that it was based on, and the object was not used since. So while there may
 be such states, a deletion leaves an empty record. A state that cannot be saved like that goes to `merges.py`, or is dropped.
 
-No object starts while a write of its record is in doubt, because it would overwrite a state that it has not seen.
+No object starts while a write of its record is under way or in doubt, because it would overwrite a state that it has not seen.
 """
 
 import asyncio
@@ -97,12 +97,17 @@ class StatesByKey:
         if key in self._shard.active:
             return False
         record, left = self._doubted.get(key), self._left.get(key)
-        if not ((record and record.doubt) or (left and left.interrupted)):
+        if not (self._is_being_written(key) or (record and record.doubt) or (left and left.interrupted)):
             return self._merges is not None and self._merges.is_crowded(key)
         reachable("partitions: a start waits for what the last run has left unfinished")
         self._recovering.add(key)
         self._lease.site.task(self._recover(key))
         return True
+
+    def _is_being_written(self, key: bytes) -> bool:
+        """Meanwhile the record ignores other writers, such as the creator of a singleton whose name has just become free."""
+        record = self._records.get(key)
+        return record is not None and record.lock().locked()
 
     async def _recover(self, key: bytes) -> None:
         """Complete what the last activation of a key, or an adoption, has left unfinished."""
