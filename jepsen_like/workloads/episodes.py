@@ -16,7 +16,7 @@ from quorate.core import sleep
 from quorate.jepsen_like.history import History
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.registry import Name, Parked, Singleton, idempotent
-from quorate.registry.singletons.custody.histories import EXPIRY_S
+from quorate.registry.singletons.custody.histories import EXPIRY_S, PATIENCE_S
 from quorate.registry.singletons.custody.machine import AWAY_S
 from quorate.registry.singletons.shards.site import HostConfig
 from quorate.registry.singletons.transactions import ACQUIRE_S
@@ -251,11 +251,15 @@ class Episodes:
         return [FIRST, SECOND]
 
     async def expired(self) -> list[str]:
-        """The owner stays away until its state is given up. The clocks run fast, so that the witnesses have less to record."""
+        """The owner stays away until its state is given up.
+
+        The time of day skips the days. The clocks run fast for the rest, so that the witnesses have less to record.
+        """
         await self._replace(*await self._begin())
         for name in self._sim.names:
+            self._sim.jump(name, EXPIRY_S)
             self._sim.skew(name, HASTE)
-        await self._sim.run_for((EXPIRY_S + CALL_S) / HASTE)
+        await self._sim.run_for((PATIENCE_S + CALL_S) / HASTE)
         for name in self._sim.names:
             self._sim.skew(name, 1.0)
         return [SECOND]

@@ -7,7 +7,7 @@ import pytest
 from quorate.core import Codec
 from quorate.registry.records.keys import ENTITIES, HISTORIES
 from quorate.registry.records.singleton_records import MISSING_LIMIT, STEADY_S, decode_history
-from quorate.registry.singletons.custody.histories import EXPIRY_S
+from quorate.registry.singletons.custody.histories import EXPIRY_S, PATIENCE_S
 from quorate.registry.singletons.shards.interruptions import CROWDED
 from tests.registry.support import next_write
 
@@ -84,7 +84,9 @@ async def test_a_state_that_was_merged_is_not_reported_when_a_later_one_expires(
     await lose_two_owners(stage)
     await stage.until(lambda: stage.world.offered)
     stage.sim.isolate(FIRST)
-    await stage.sim.run_for(EXPIRY_S)
+    for node in stage.sim.names:
+        stage.sim.jump(node, EXPIRY_S)
+    await stage.sim.run_for(PATIENCE_S)
     stage.sim.heal()
     await stage.sim.run_for(70)
     assert await words(stage) == {key: ["a", "parked", "third"]}
@@ -117,7 +119,7 @@ async def test_a_state_of_a_later_version_waits_for_an_owner_that_can_read_it(st
     await stage.sim.run_for(5)
     stage.world.tries.clear()
     stage.sim.heal()
-    await stage.sim.run_for(1.2 * EXPIRY_S)
+    await stage.sim.run_for(1.2 * PATIENCE_S)
     assert not stage.world.tries
     assert caplog.text.count("waits for a node that can") == len(stage.subjects)
     assert await words(stage) == stage.all_are(["a", *["older"] * is_used])

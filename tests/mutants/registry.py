@@ -475,8 +475,8 @@ MUTANTS = (
     Mutant(
         "the entry of a lost state kept for ever",
         "singletons/custody/machine.py",
-        "in (Outlook.ON_NODE, Outlook.IN_STORE)]",
-        "is not Outlook.OVERDUE]",
+        "outlook_of(one).is_awaited or",
+        "outlook_of(one) is not Outlook.OVERDUE or",
         first="../explore/test_merge_world.py::test_a_merge_keeps_its_rules[diskless]",
     ),
     Mutant(

@@ -1,14 +1,19 @@
-"""What this node knows of the earlier owners of shards: their histories and checkpoints, and which of their nodes are there."""
+"""What this node knows of the earlier owners of shards: their histories and checkpoints, and which of their nodes are there.
+
+Whatever waits for a missing state gives up after `PATIENCE_S`. The state itself may hold acknowledged changes, so its entry stays for
+`EXPIRY_S`. Few nodes run for that long, so those days are counted by the time of day. A wrong clock cannot shorten `PATIENCE_S`.
+"""
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from math import inf
 
 from quorate.consensus import Compare, KeyValue, Put, StoreError, unchanged
 from quorate.core import Pid
 from quorate.registry.records.deaths import NO_DEATHS, Row
-from quorate.registry.records.keys import CHECKPOINTS, HISTORIES
+from quorate.registry.records.keys import CHECKPOINTS, HISTORIES, entity_key
 from quorate.registry.records.recent import Recent
 from quorate.registry.records.singleton_records import (
     Checkpoint,
@@ -20,12 +25,16 @@ from quorate.registry.records.singleton_records import (
     encode_history,
 )
 from quorate.registry.singletons.shards.lease import revision_of
+from quorate.registry.singletons.shards.ledger import FENCE_BYTES
 from quorate.registry.singletons.shards.site import Site
 
 from .deposits import Deposits
 from .machine import Outlook, outlook, without_void
 
-EXPIRY_S = 600.0  # for which a node may be away, before the states that it may have are given up
+PATIENCE_S = 600.0  # for which a node may be away, before the states that it may have are overdue
+EXPIRY_S = 7 * 86_400.0  # after which an overdue state is given up, even if its class has `reconcile`
+# While a partition may lack a state, its deletions and first writes leave empty records. With more of them, an overdue state is given up.
+TRACES_LIMIT = 2000
 DEAD_S = 1.0  # for which owners that start share the finding that a node is dead
 SESSIONS_S = 0.1  # for which owners that start share one read of the sessions
 
@@ -46,6 +55,7 @@ class Histories:
         self._sessions: asyncio.Task[set[str] | None] | None = None
         self._watched: dict[str, int] = {}  # nodes that may have states, each with its last `nothing_before`
         self._has_news = False
+        self._review_at = inf  # when the overdue states are looked at again
         self._dead: set[Pid] = set()
         self._decode = Recent(decode_history)  # a start also reads it several times
 
@@ -64,6 +74,25 @@ class Histories:
         """The missing states that can still come."""
         return [one for one in self.stored(name).missing if self.outlook(name, one).can_come]
 
+    def awaited(self, name: bytes) -> list[Missing]:
+        """The missing states that can still come, and are not overdue."""
+        return [one for one in self.stored(name).missing if self.outlook(name, one).is_awaited]
+
+    def worth_keeping(self, name: bytes) -> list[int]:
+        """The fences of the overdue states that need not expire yet."""
+        overdue = [one for one in self.stored(name).missing if self.outlook(name, one) is Outlook.OVERDUE]
+        if not overdue or self._traces(name) > TRACES_LIMIT:
+            return []
+        return [one.fence for one in overdue if self._missing_s(one) < EXPIRY_S]
+
+    def _traces(self, name: bytes) -> int:
+        records = self._store.peek_range(entity_key(name, b"")).value
+        return sum(len(one.value) == FENCE_BYTES for one in records)
+
+    def _missing_s(self, state: Missing) -> float:
+        listed_s = self._site.clock.wall() - state.since if state.since else 0.0
+        return max(listed_s, self.away_s(state.node))
+
     def outlook(self, name: bytes, state: Missing) -> Outlook:
         """See `machine.outlook`. If the answer may change, `has_news` will say when."""
         is_own = state.node == self._site.node.name
@@ -71,19 +100,24 @@ class Histories:
             state,
             self._members.get(state.node),
             is_here=self._is_here(name, state.fence) if is_own else None,
-            is_away=not is_own and self.away_s(state.node) >= EXPIRY_S,
+            is_away=not is_own and self.away_s(state.node) >= PATIENCE_S,
             is_deposited=lambda: state.fence in self._deposits.fences(name),
         )
         if found is Outlook.ON_NODE:
             self._watched.setdefault(state.node, self._nothing_before(state.node))
+        elif found is Outlook.OVERDUE:
+            self._review_at = min(self._review_at, self._site.now() + PATIENCE_S)
         return found
 
     def has_news(self) -> bool:
-        """Whether an `outlook` may have changed since the last call."""
+        """Whether an `outlook`, or `worth_keeping`, may have changed since the last call."""
+        if self._site.now() >= self._review_at:
+            self._review_at = inf
+            self._has_news = True
         changed = [
             node
             for node, before in self._watched.items()
-            if self._nothing_before(node) > before or self.away_s(node) >= EXPIRY_S
+            if self._nothing_before(node) > before or self.away_s(node) >= PATIENCE_S
         ]
         for node in changed:
             del self._watched[node]
@@ -116,8 +150,12 @@ class Histories:
         """
         if row is None:
             row = NO_DEATHS if node is None else self.stored(name).row
-        later = History(fence, node, history.missing, history.forgotten, history.given_up, row)
+        missing = tuple(map(self._stamped, history.missing))
+        later = History(fence, node, missing, history.forgotten, history.given_up, row)
         return Put(HISTORIES + name, encode_history(self._site.codec, later))
+
+    def _stamped(self, state: Missing) -> Missing:
+        return state if state.since else replace(state, since=self._site.clock.wall())
 
     def put_checkpoint(self, name: bytes, fence: int, data: bytes) -> Put:
         """Raises `TooLarge`."""

@@ -144,13 +144,13 @@ class Keeper:
         return history is None or history.lacks(fence)
 
     def _is_over(self, name: bytes, fence: int) -> bool:
-        """Whether this node knows that no state of an ownership will be offered."""
+        """Whether this node knows that no merge has to wait for the state of an ownership."""
         history = self._history(name)
         if history is None or self._is_in_hand(name, fence):
             return False
         if (missing := history.find(fence)) is None:
             return not history.lacks(fence)
-        return not self.histories.outlook(name, missing).can_come
+        return not self.histories.outlook(name, missing).is_awaited
 
     def has_nothing_from_before(self, revision: int) -> bool:
         """Whether no ownership that began before this revision may still leave a state here."""
@@ -247,7 +247,7 @@ class Keeper:
         tries = self._tries.get((parked.name, parked.fence))
         if tries is None or self.site.now() >= tries.not_before:
             return False
-        return self._history(parked.name) is None or len(self.histories.coming(parked.name)) < CROWDED
+        return self._history(parked.name) is None or len(self.histories.awaited(parked.name)) < CROWDED
 
     # Offers
 
@@ -320,7 +320,7 @@ class Keeper:
                 if site.transport.reachable(own.host):
                     self._offers.begin((name, self._history_revision(name)), now)
         if Fate.OFFER in decided and directory.is_released(name) and site.store.session.valid():
-            site.task(self._start(name))  # its class has no `hand_over` now, so its owner expected no state
+            site.task(self._start(name))  # the state was overdue, or its class has no `hand_over` now
         if Fate.DELETE in decided:
             site.task(self.parking.written())
             if self.deposits.fences(name):

@@ -46,13 +46,18 @@ class Outlook(Enum):
 
     ON_NODE = auto()
     IN_STORE = auto()
-    OVERDUE = auto()  # on a node that has been away for too long. It can come until the owner has given it up
+    OVERDUE = auto()  # on a node that has been away for too long to wait for it. It can come until it expires
     LOST = auto()  # its node has none, but cannot tell whether it had one
     NEVER_EXISTED = auto()  # its ownership has ended without unsaved changes
 
     @property
     def can_come(self) -> bool:
         return self not in (Outlook.LOST, Outlook.NEVER_EXISTED)
+
+    @property
+    def is_awaited(self) -> bool:
+        """Whether other work may be postponed for it."""
+        return self in (Outlook.ON_NODE, Outlook.IN_STORE)
 
 
 def outlook(
@@ -218,13 +223,17 @@ class Custody:
         """The state may be offered again."""
         self._merging = tuple([one for one in self._merging if one is not offer])
 
-    def expire(self, history: History, outlook_of: Callable[[Missing], Outlook]) -> list[Missing]:
+    def expire(
+        self, history: History, outlook_of: Callable[[Missing], Outlook], worth_keeping: Container[int] = ()
+    ) -> list[Missing]:
         """Give up the missing states that cannot come any more, or are overdue, and return them.
 
-        An entry stays while a later state is awaited that may contain it, because the base of that one depends on it.
+        If the class can merge them, the overdue states of the ownerships `worth_keeping` stay.
+        An entry stays while a later one stays that may contain it, because the base of that one depends on it.
         """
-        awaited = [one for one in history.missing if outlook_of(one) in (Outlook.ON_NODE, Outlook.IN_STORE)]
-        needed = {fence for one in awaited for fence in (one.fence, *one.before)}
+        kept = worth_keeping if self.parks and self.reconciles else ()
+        staying = [one for one in history.missing if outlook_of(one).is_awaited or one.fence in kept]
+        needed = {fence for one in staying for fence in (one.fence, *one.before)}
         new = [one for one in history.missing if one.fence not in needed and one.fence not in self.expired]
         new = [one for one in new if one.fence not in self.holds and self.merging(one.fence) is None]
         self.expired += tuple([one.fence for one in new])

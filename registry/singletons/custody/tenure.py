@@ -37,7 +37,6 @@ from quorate.registry.singletons.shards.reconciliation import Merge, Restart
 from quorate.registry.singletons.shards.shard import Shard
 
 from .contents import objects_in
-from .histories import EXPIRY_S
 from .inquiry import Inquiry
 from .keeper import WRITE_AGAIN_S, Keeper
 from .machine import OVERLAP, Custody, Found, Outlook, Refuse, adds_nothing, held_by, newer_states
@@ -361,15 +360,15 @@ class Tenure:
         if self.shard.over or not histories.stored(name).missing:
             return
         outlook = partial(histories.outlook, name)
-        given_up = self.custody.expire(self.history(), outlook)
+        given_up = self.custody.expire(self.history(), outlook, histories.worth_keeping(name))
         for one in given_up if self._parks else ():
             if outlook(one) is Outlook.OVERDUE:
                 reachable("custody: a missing state has expired")
                 text = (
-                    "any state that %s left on %s has expired, because that node has been away for %g s; if it "
+                    "any state that %s left on %s has expired, because that node has been away for too long; if it "
                     "returns, it sets the state aside"
                 )
-                self.shard.dropped(b"", Drop.EXPIRED, text, one.node, EXPIRY_S)
+                self.shard.dropped(b"", Drop.EXPIRED, text, one.node)
         # Nothing waits for the entries of a class without `hand_over`, so its void ones can go with the next write.
         if given_up or (self._parks and self._is_unpruned()):
             self.lease.site.task(self._record_pruned())
@@ -410,7 +409,8 @@ class Tenure:
         """Whether it expects no state of an earlier owner, the store knows which ones it has, and it has none to leave."""
         writes = self.record.doubt is not None or self.record.lock().locked()
         unrecorded = self._parks and self.still_missing() != self.history()
-        return not (writes or unrecorded or self.may_lack() or self._keeper.parking.of(self.lease.name))
+        expects = self._parks and self._keeper.histories.awaited(self.lease.name)
+        return not (writes or unrecorded or expects or self._keeper.parking.of(self.lease.name))
 
     def may_park(self) -> bool:
         """Whether its state is of use to a later owner. That of an unused one is not, while an earlier one is missing."""

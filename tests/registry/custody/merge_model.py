@@ -444,7 +444,7 @@ class MergeWorld(World):
     def sweep(self, name: str) -> None:
         """A node deletes the marks of its states that cannot come."""
         for one in self.history.missing:
-            if one.node == name and one.fence in self.marks and not self._outlook(one, at=name).can_come:
+            if one.node == name and one.fence in self.marks and not self._outlook(one, at=name).is_awaited:
                 self.note(UNMARKED)
                 self.marks -= {one.fence}
 
