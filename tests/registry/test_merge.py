@@ -16,7 +16,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from quorate import Merge, Parked, Pid
+from quorate import Merge, Name, Parked, Pid, Singleton
+from quorate.jepsen_like import Simulation, simulate
 
 type Count = Annotated[int, Merge.ADD]
 type Log[T] = Annotated[list[T], Merge.APPEND]
@@ -139,6 +140,42 @@ def test_the_first_state_counts_once_even_if_the_object_has_changed_that_instanc
 def test_a_missing_base_is_not_guessed():
     with pytest.raises(ValueError, match="take_over"):
         Merge(Count, first=None)(99, parked(98, None))
+
+
+class Shop(Singleton[int]):
+    merge_stocks = Merge(Count, first=100)
+
+    def take_over(self, state):
+        self.stock = 100 if state is None else state
+
+    def hand_over(self):
+        return self.stock
+
+    def reconcile(self, parked):
+        self.stock = self.merge_stocks(self.stock, parked)
+
+    def sell(self, count):
+        self.stock -= count
+        return self.stock
+
+
+def test_the_sales_of_two_owners_that_began_without_a_saved_state_count_once():
+    async def main():
+        async with Simulation(nodes=3, exports=[Shop]) as sim:
+            name = Name(Shop, "shop")
+            shop = await sim.node("n1").singleton(name)
+            await shop.call(Shop.sell, 3)
+            names = {sim.node(one).name: one for one in sim.names}
+            owner = names[sim.node("n1").singletons.status_of(name).owner]
+            sim.isolate(owner)
+            await sim.run_for(10)
+            shop = await sim.node("n2" if owner == "n1" else "n1").singleton(name)
+            assert await shop.call(Shop.sell, 3) == 97
+            sim.heal()
+            await sim.run_for(10)
+            assert await shop.call(Shop.sell, 0) == 94
+
+    simulate(main)
 
 
 # -- the kinds of types
