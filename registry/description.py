@@ -23,15 +23,24 @@ class Description:
     terminates: bool = False
     only_works: bool = False  # it has `run` or jobs, and handles no messages
     starts_plainly: bool = True  # `take_over` is all that a start needs
-    stops_plainly: bool = False  # a stop needs only `hand_over`, which is no `async def`
     checkpoint_version: int = 0
     durable: bool = False
     schema: Any = None  # the `Schema` of its model
 
     @property
+    def copies(self) -> bool:
+        """Whether its state is copied after each message (`shards/copy.py`). A `Durable` has its transactions instead."""
+        return self.hands_over and not self.durable
+
+    @property
     def keeps_changes(self) -> bool:
-        """Whether its unsaved changes survive each failure of the cluster. A `Durable` has none."""
-        return self.hands_over and self.reconciles and not self.durable
+        """Whether it acknowledges changes before they are saved, and merges them after a network partition."""
+        return self.copies and self.reconciles
+
+    @property
+    def saves_first(self) -> bool:
+        """Whether its replies wait for the save of its copy."""
+        return self.copies and not self.reconciles
 
 
 NO_SINGLETON = Description()

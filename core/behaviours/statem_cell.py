@@ -272,6 +272,7 @@ class StatemCell(ServerCell):
     def _succeeded(self, value: object) -> None:
         if value is _NO_ANSWER:
             self._over()
+            self._renew_copy()
         else:
             super()._succeeded(value)
 

@@ -68,7 +68,6 @@ class GenServer:
     _quorate_plain: ClassVar[dict[str, Callable[..., Any]]] = {}  # the methods that are not `async def`
     _quorate_reentrant: ClassVar[frozenset[str]] = frozenset()  # methods whose calls run concurrently
     _quorate_terminates: ClassVar[bool] = False  # whether the class overrides `terminate`
-    _quorate_hands_over: ClassVar[bool] = False  # the same for a singleton's `hand_over`
     _quorate_name: ClassVar[str]  # under which the class is exported; not inherited
     _quorate_model: ClassVar[object] = None  # of a `Durable`. In a generic base, it may have type variables
     _quorate_hooks: ClassVar[frozenset[str]] = frozenset()

@@ -11,7 +11,7 @@ from types import CoroutineType
 from typing import Any
 
 from quorate.core.processes.calls import PendingCall, Request
-from quorate.core.processes.cell import NOT_INLINE, NOTHING
+from quorate.core.processes.cell import NOT_INLINE, NOTHING, Gate
 from quorate.core.processes.status import ALIVE
 from quorate.core.scheduling.call_context import CallContext, current_call_chain
 from quorate.core.scheduling.cleanup import may_not_go_on
@@ -71,6 +71,8 @@ class InlineServerCell(ServerCell):
                 if self._current is not _INLINE or result is LATER:
                     return self._answered_inline(result, name, args, kwargs)
                 self._current = NOTHING
+                if self.gate is not None and not self._may_return(self.gate):
+                    return self._delayed_inline(result, name, args, kwargs)
                 if (
                     self.mailbox is None
                     and self.urgent is None
@@ -256,6 +258,8 @@ class InlineServerCell(ServerCell):
             if self._call_context is not None:
                 self._call_context.done = True
                 self._call_context = None
+            if self.gate is not None and not self._may_return(self.gate):
+                return self._delayed_inline(result, name, args, kwargs)
         else:  # the method has called `caller`
             request = self._inline_request(name, args, kwargs)
             self._succeeded(result)
@@ -263,6 +267,19 @@ class InlineServerCell(ServerCell):
             result = caller.opener if type(caller) is Outlet else caller
         self.become_idle()
         return result
+
+    def _may_return(self, gate: Gate) -> bool:
+        """An inline call has ended. Returns whether the copier and the gate let its result leave now."""
+        copier = None if self.control is None else self.control.copier
+        return (copier is None or copier.renew(True)) and gate.check() is True
+
+    def _delayed_inline(
+        self, result: object, name: str, args: tuple[Any, ...], kwargs: Mapping[str, Any]
+    ) -> Any:
+        request = self._inline_request(name, args, kwargs)
+        self._succeeded(result)
+        self.become_idle()
+        return request.caller
 
     def _failed_inline(
         self,

@@ -3,12 +3,14 @@
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, Protocol, cast
 
 from quorate.core.errors import CallError, DecodeError, EncodeError, RemoteError, TooLarge
 from quorate.core.processes.calls import Caller, Request, Ticket, ticket_of
 from quorate.core.processes.kernel import Kernel
 from quorate.core.values.pid import Pid
+
+_IMMUTABLE = frozenset({type(None), bool, int, float, str, bytes})
 
 
 class Answer(NamedTuple):
@@ -16,6 +18,19 @@ class Answer(NamedTuple):
 
     send: Callable[[], object]
     fail: Callable[[Exception], object]
+
+
+def is_answer(error: Exception) -> bool:
+    """Whether the server itself tells its caller this error. The errors of the library acknowledge nothing."""
+    return isinstance(error, RemoteError) or not isinstance(error, CallError)
+
+
+def detached[T](kernel: Kernel, value: T) -> T:
+    """A copy of a value that is sent later, because the server may change it meanwhile. One that cannot be encoded stays as it is."""
+    if type(value) not in _IMMUTABLE:
+        with suppress(EncodeError, DecodeError, TooLarge):
+            return cast("T", kernel.codec.decode(kernel.codec.encode(value)))
+    return value
 
 
 class Screen(Protocol):
@@ -40,16 +55,14 @@ class ScreenedCaller:
 
     def reply(self, value: object) -> None:
         if self._kernel.remote.origin(self._caller) is not None:
-            codec = self._kernel.codec
-            with suppress(EncodeError, DecodeError, TooLarge):
-                value = codec.decode(codec.encode(value))  # the server may change it before it is sent
+            value = detached(self._kernel, value)
         self.give(Answer(partial(self._caller.reply, value), self._caller.fail))
 
     def fail(self, error: Exception) -> None:
-        if isinstance(error, CallError) and not isinstance(error, RemoteError):
-            self._caller.fail(error)  # it acknowledges nothing
-        else:
+        if is_answer(error):
             self.give(Answer(partial(self._caller.fail, error), self._caller.fail))
+        else:
+            self._caller.fail(error)
 
     def give(self, answer: Answer) -> None:
         self.screen.give(self, answer)

@@ -18,6 +18,7 @@ from quorate.core.values.exports import is_pool
 from quorate.jepsen_like.coverage import VersionMoves
 from quorate.jepsen_like.observers import ShardObserver, site_of
 from quorate.jepsen_like.simulation import SimEvent, Simulation
+from quorate.jepsen_like.testing.cluster_errors import is_cluster_error
 from quorate.jepsen_like.verdict import Verdict, judge
 from quorate.jepsen_like.workloads import Outcome
 from quorate.jepsen_like.workloads.deploys import NEW, OLD, Deploy
@@ -29,7 +30,6 @@ from quorate.registry.records.failures import Address
 from quorate.registry.records.state_events import WHY_DROPPED, Drop
 from quorate.registry.records.troubles import DROP, OUTBOX, REMINDER, REPEATED, stored_text
 from quorate.registry.singletons.shards.activation import Activation
-from quorate.registry.singletons.shards.interruptions import is_interruption
 from quorate.registry.singletons.shards.message import Message
 from quorate.registry.singletons.shards.site import Site
 
@@ -310,7 +310,7 @@ class _FailedHandOvers(logging.Handler):
 
 def _is_own(error: object) -> bool:
     """Whether this is an exception that no fault explains."""
-    return isinstance(error, Exception) and not (is_interruption(error) or isinstance(error, TimeoutError))
+    return isinstance(error, Exception) and not (is_cluster_error(error) or isinstance(error, TimeoutError))
 
 
 def _is_raised(error: BaseException, kind: type[Exception]) -> bool:

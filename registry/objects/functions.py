@@ -12,7 +12,7 @@ from quorate.core.values.exports import name_of_main
 from quorate.registry.description import Description
 
 from .schedule import Schedule, call_job
-from .singleton import Singleton
+from .singleton import HANDED_OVER, Singleton
 
 if TYPE_CHECKING:
     from .blocking import Worker
@@ -43,7 +43,7 @@ class Function(Singleton[Any]):
     def take_over(self, state: object) -> None:
         self._quorate_last = state
 
-    async def checkpoint(self, state: object) -> None:
+    async def checkpoint(self, state: object = HANDED_OVER) -> None:
         await super().checkpoint(state)
         self._quorate_last = state
 

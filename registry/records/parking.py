@@ -35,6 +35,7 @@ WASTE_BYTES = 4 * 1024 * 1024  # of obsolete records, before the file is rewritt
 RETRIES_LIMIT = 64  # calls of `retry` between two attempts to write a large state, at most
 HEAD = struct.Struct(">II")
 DEPOSIT_VERSION = b"\1"
+_SPARE = "spare"
 _CUT_OFF = "its last record is cut off"
 
 Key = tuple[bytes, int]  # the name and the fence of a state
@@ -55,7 +56,8 @@ class ParkedState:
     stands in for the checkpoint that the store cannot take. The last state of the ownership replaces it, and a later checkpoint of that
     ownership makes it obsolete.
 
-    The owner of an `interrupted` state was stopped in the middle of a message. An interim state never is one.
+    A state `is_spare` if the store has all of it that was acknowledged, so nothing is lost without it.
+    Only 0.7.0 and earlier left `interrupted` states, whose owners were stopped in the middle of a message.
     """
 
     name: bytes
@@ -69,6 +71,7 @@ class ParkedState:
     shared: bytes | None = None
     interim: bool = False
     interrupted: bool = False
+    is_spare: bool = False
     since: float = field(default=0.0, compare=False)  # the time of day, for operators; the file lacks it
 
     def large(self) -> list[bytes]:
@@ -94,10 +97,16 @@ def encode_parked(state: ParkedState, files: Files = NO_FILES) -> bytes:
         list(state.holds),
         b"" if files[1] else state.shared,
     ]
-    if state.interim or state.interrupted or files != NO_FILES:
-        # One field has the three sorts of state: None is an interrupted one, True an interim one, False any other.
-        fields += [None if state.interrupted else state.interim, *[list(file or ()) for file in files]]
+    if (sort := _sort_of(state)) is not False or files != NO_FILES:
+        fields += [sort, *[list(file or ()) for file in files]]
     return framed(pack(fields))
+
+
+def _sort_of(state: ParkedState) -> bool | str | None:
+    """One field has the four sorts of state. 0.7.0 reads a spare one as an ordinary one."""
+    if state.interrupted:
+        return None
+    return state.interim or (state.is_spare and _SPARE)
 
 
 def decode_records(data: bytes) -> Iterator[tuple[ParkedState | Key, Files]]:
@@ -134,7 +143,9 @@ def decode_records(data: bytes) -> Iterator[tuple[ParkedState | Key, Files]]:
                 parked = ParkedState(
                     name, fence, node, state, revision, checkpoint, in_doubt, tuple(holds), shared
                 )
-                parked = replace(parked, interim=sort is True, interrupted=sort is None)
+                parked = replace(
+                    parked, interim=sort is True, interrupted=sort is None, is_spare=sort == _SPARE
+                )
                 yield parked, (StateFile(*first) if first else None, StateFile(*second) if second else None)
             case [bytes(name), int(fence)]:
                 yield (name, fence), NO_FILES

@@ -172,6 +172,7 @@ class ParkedStateOffer:
     holds: tuple[int, ...]
     shared: bytes | None
     interrupted: bool = False
+    is_spare: bool = False
 
 
 @dataclass(frozen=True, slots=True)

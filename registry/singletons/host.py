@@ -7,6 +7,7 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
+from quorate.consensus.node_session import NodeSession
 from quorate.core import Backlog, Pid, ProcessControl
 from quorate.registry.description import description_of
 from quorate.registry.grace import stop_waiting
@@ -79,6 +80,8 @@ class Host:
         self._closing = False
         self._has_left = False
         self._backlog = Backlog(site.clock, OWNERS_AT_A_TIME)
+        if isinstance(site.store.session, NodeSession):
+            site.store.session.subscribe_pauses(self._pause_changed)
 
     def runs(self, name: bytes, shard: Shard | None) -> None:
         if shard is None:
@@ -171,6 +174,10 @@ class Host:
         self._for_all(ShardOwner.session_opened if opened else ShardOwner.session_lost, session)
         if not opened:
             self._return_all_waiting()
+
+    def _pause_changed(self, session: int, paused: bool) -> None:
+        if paused:
+            self._for_all(ShardOwner.paused)
 
     def leave(self) -> None:
         """The node follows the store no more."""

@@ -8,7 +8,7 @@ from quorate.core import Codec
 from quorate.registry.records.keys import ENTITIES, HISTORIES
 from quorate.registry.records.singleton_records import MISSING_LIMIT, STEADY_S, decode_history
 from quorate.registry.singletons.custody.histories import EXPIRY_S, PATIENCE_S
-from quorate.registry.singletons.shards.interruptions import CROWDED
+from quorate.registry.singletons.shards.tries import CROWDED
 from tests.registry.support import next_write
 
 from .stage import CLIENT, FIRST, SECOND, THIRD, on_stage

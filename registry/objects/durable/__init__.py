@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, Literal, TypeVar, over
 from quorate.core import From
 from quorate.core.servers.generators import Producer
 from quorate.registry.objects.awaitables import Awaited, Done, WithModel, coroutine_function
-from quorate.registry.objects.singleton import Singleton
+from quorate.registry.objects.singleton import HANDED_OVER, Singleton, state_to_save
 from quorate.registry.objects.stored_state import StoredState
 from quorate.registry.objects.temporaries import OF_A_TEMPORARY
 from quorate.registry.objects.typed_state import OVERTAKEN, declared_model, is_open
@@ -158,7 +158,6 @@ class Durable(Singleton[Any], Generic[Model]):
             cls._quorate_description,
             methods=cls._quorate_methods,
             starts_plainly=False,
-            stops_plainly=False,
             checkpoint_version=0,  # `state_version` is that of `state`
             durable=True,
             prepares=cls._quorate_description.runs or cls.take_over is not Singleton.take_over,
@@ -194,9 +193,9 @@ class Durable(Singleton[Any], Generic[Model]):
         is_temporary = sys.getrefcount(new) == OF_A_TEMPORARY
         runtime.model.replace(new, is_temporary=is_temporary)
 
-    async def checkpoint(self, state: Any) -> None:
+    async def checkpoint(self, state: Any = HANDED_OVER) -> None:
         """See `Singleton.checkpoint`. It is separate from `self.state`, and `take_over` gets it at each start."""
-        await self._quorate_runtime.checkpoint(state, super().checkpoint)
+        await self._quorate_runtime.checkpoint(state_to_save(self, state), super().checkpoint)
 
     @overload
     def retire(self: WithModel) -> Done: ...

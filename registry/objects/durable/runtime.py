@@ -174,7 +174,7 @@ class DurableRuntime(Runtime):
         remains = are_remains(journal.parts)
         if remains and journal.parts.get(LEFT) == DORMANT and self.host().become_dormant():
             self.dormant = True
-            vars(self.server).update(_quorate_terminates=False, _quorate_hands_over=False)
+            self.server._quorate_terminates = False
             wake = partial(self.cell.kernel.request, self.pid, Request(WAKE, (), {}, None))
             self.need_mail().finish(wake)
         elif journal.parts.get(LEFT):

@@ -35,9 +35,9 @@ from quorate.registry.records.singleton_records import (
 from quorate.registry.records.state_events import Drop
 from quorate.registry.routing.bulk import Bulk, WithState, large_states
 from quorate.registry.routing.messages import NoParkedState, ParkedStateOffer, ParkedStateRequest
-from quorate.registry.singletons.shards.interruptions import CROWDED, NOT_REFUSED, Tries
 from quorate.registry.singletons.shards.lease import RETRY_S, revision_of
 from quorate.registry.singletons.shards.site import Site, some_singletons
+from quorate.registry.singletons.shards.tries import CROWDED, NOT_REFUSED, Tries
 from quorate.registry.state.outbox.rows import describe
 
 from .contents import objects_in
@@ -393,6 +393,10 @@ class Keeper:
         await self.deposits.remove(parked.name, [parked.fence])
         if self.parking.get(parked.name, parked.fence) is None:
             return
+        if parked.is_spare:
+            self.parking.remove(parked.name, parked.fence)
+            await self.parking.written()
+            return
         try:
             where = await self.parking.set_aside(parked)
         except OSError as error:
@@ -502,8 +506,9 @@ class Keeper:
         """Log what is parked only in the memory of this node, which stops."""
         self.deposits.close()
         await self.parking.retry(last=True)
-        if self.parking.in_memory and (names := list(filter(self.only_here, self.parking.names()))):
-            states = [one for name in names for one in self.only_here(name)]
+        only_here = [one for name in self.parking.names() for one in self.only_here(name)]
+        if self.parking.in_memory and (states := [one for one in only_here if not one.is_spare]):
+            names = list(dict.fromkeys(one.name for one in states))
             inside = self._count_drops(states, Drop.NO_DISK)
             log.error(
                 "%s stops and has no data directory, so the latest state of %s may be lost: neither the store nor another node has "
@@ -528,4 +533,5 @@ def offer_of(host: Pid, parked: ParkedState) -> ParkedStateOffer:
         parked.holds,
         parked.shared,
         parked.interrupted,
+        parked.is_spare,
     )

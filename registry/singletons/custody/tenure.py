@@ -14,6 +14,7 @@ from typing import Any
 from quorate.consensus import KeyValue, Put, StoreError
 from quorate.core import DecodeError, NoProcess, Pid, sleep, timeout
 from quorate.core.goals import reachable
+from quorate.core.scheduling.pause import Pause
 from quorate.registry.description import description_of
 from quorate.registry.errors import ClaimLost
 from quorate.registry.objects.singleton import Parked, Singleton
@@ -28,13 +29,12 @@ from quorate.registry.routing.messages import (
     StateTransfer,
 )
 from quorate.registry.singletons.shards.activation import Handed
-from quorate.registry.singletons.shards.by_key import INTERRUPTED
-from quorate.registry.singletons.shards.interruptions import NOT_REFUSED
 from quorate.registry.singletons.shards.lease import RETRY_S, GuardedRecord, Lease, Write
 from quorate.registry.singletons.shards.merge_message import UNREADABLE, MergeRefused, read_state
 from quorate.registry.singletons.shards.policy import policy_of
 from quorate.registry.singletons.shards.reconciliation import Merge, Restart
 from quorate.registry.singletons.shards.shard import Shard
+from quorate.registry.singletons.shards.tries import NOT_REFUSED
 
 from .contents import objects_in
 from .inquiry import Inquiry
@@ -306,7 +306,7 @@ class Tenure:
                 reachable("custody: an unused owner begins again with a parked state")
                 self._report(f"restarting %s with the state that was left on {offer.node}", logging.INFO)
                 return True
-            case Merge(base) if base == offer.state:
+            case Merge(base) if base == offer.state or (offer.is_spare and not self.custody.reconciles):
                 site.task(self._dismiss(offer))
             case Merge(base):
                 self._merge(offer, base)
@@ -417,19 +417,46 @@ class Tenure:
         return self._parks and not self.awaits_state()
 
     async def park(self, cargo: Handed) -> bool:
-        """Keep a state here until a later owner has it. Returns False if that is needless. Raises `EncodeError`.
-
-        A state that was interrupted can only go to `reconcile`. If the class has none, it is dropped.
-        """
+        """Keep a state here until a later owner has it. Returns False if that is needless. Raises `EncodeError`."""
         if not self.may_park():
             return False
-        parked = replace(self.parked(cargo.encoded()), interrupted=cargo.interrupted)
-        if cargo.interrupted and not self.shard.description.reconciles:
-            reachable("custody: an interrupted state is dropped")
-            if parked.data != parked.checkpoint:
-                self.shard.dropped(b"", Drop.NO_RECONCILE, f"{INTERRUPTED}; define reconcile() to merge them")
-            return False
-        return await self.keep(parked)
+        parked, description = self.parked(cargo.encoded()), self.shard.description
+        if self.custody.alone:
+            is_spare = description.saves_first and not parked.large()
+        else:
+            is_spare = description.saves_first and not objects_in(self.lease.site, parked)
+        return await self.keep(replace(parked, is_spare=is_spare))
+
+    def park_meanwhile(self) -> None:
+        """The lease has ended, and the shard waits in a grace. Write its unsaved changes to the disk, in case the node dies.
+
+        A later save would make that state outdated, and it would then count twice. So none begins before the state is off the disk again.
+        """
+        lease, parking = self.lease, self._keeper.parking
+        if parking.in_memory or lease.barrier is not None or not isinstance(lease.valid(), Pause):
+            return
+        self.shard.note_use()
+        if not (self.shard.description.keeps_changes and self.shard.begun and self.may_park()):
+            return
+        before = parking.get(lease.name, lease.fence)
+        if (before is None or before.interim) and (data := self.shard.states.unsaved()) is not None:
+            reachable("custody: unsaved changes are written to the disk in a grace")
+            parked = replace(self.parked(data), since=lease.site.clock.wall())
+            parking.add(parked)
+            lease.site.task(parking.written())
+            lease.barrier = lease.site.task(self._unpark(parked, before))
+
+    async def _unpark(self, parked: ParkedState, before: ParkedState | None) -> None:
+        lease, parking = self.lease, self._keeper.parking
+        await lease.decided()
+        if lease.valid() and parking.get(parked.name, parked.fence) is parked:
+            if before is None:
+                parking.remove(parked.name, parked.fence)
+            else:
+                parking.add(before)
+            await parking.written()
+        lease.barrier = None
+        self.park_meanwhile()  # the lease may have ended again
 
     async def keep(self, parked: ParkedState) -> bool:
         keeper = self._keeper
@@ -444,12 +471,8 @@ class Tenure:
 
     def _report_parked(self, parked: ParkedState) -> None:
         why = "not saved in the store" if self.lease.valid() else "the node has lost its session"
-        for key, is_interrupted in objects_in(self.lease.site, parked).items():
-            self.shard.note(
-                key, Step.PARKED, "interrupted, and kept for reconcile" if is_interrupted else why
-            )
-        if parked.interrupted:
-            self.shard.kept_interrupted(b"")
+        for key in objects_in(self.lease.site, parked):
+            self.shard.note(key, Step.PARKED, why)
 
     def interim(self) -> ParkedState | None:
         """The interim state of this ownership, unless a checkpoint has followed it."""

@@ -10,7 +10,6 @@ No object starts while a write of its record is under way or in doubt, because i
 import asyncio
 import logging
 from collections.abc import Coroutine, Sequence
-from contextlib import suppress
 from functools import partial
 from itertools import islice
 from typing import Any
@@ -39,9 +38,6 @@ from .shard import SAVED, Holder, Shard
 SAVED_AT_ONCE = 50
 SAVE_PATIENCES = 0.25  # for the store to take the state of an object that stops
 SOON_S = 0.02  # how often to look whether something has ended
-INTERRUPTED = (
-    "%s was stopped in the middle of a message, so its changes since its last checkpoint are dropped"
-)
 USED_SINCE = "%s was used since, so the state that was left is dropped; define reconcile() to merge it"
 PERHAPS_SAVED = (
     "%s was used since, so the state that was left is dropped, unless another owner has saved it before; "
@@ -96,8 +92,8 @@ class StatesByKey:
             return True
         if key in self._shard.active:
             return False
-        record, left = self._doubted.get(key), self._left.get(key)
-        if not (self._is_being_written(key) or (record and record.doubt) or (left and left.interrupted)):
+        record = self._doubted.get(key)
+        if not (self._is_being_written(key) or (record and record.doubt)):
             return self._merges is not None and self._merges.is_crowded(key)
         reachable("partitions: a start waits for what the last run has left unfinished")
         self._recovering.add(key)
@@ -111,7 +107,7 @@ class StatesByKey:
 
     async def _recover(self, key: bytes) -> None:
         """Complete what the last activation of a key, or an adoption, has left unfinished."""
-        finished = await self._lease.persist(partial(self._pass_on_interrupted, key))
+        finished = await self._lease.persist(partial(self._settle, key))
         self._recovering.discard(key)
         if finished:
             self._shard.settle(key)
@@ -239,11 +235,7 @@ class StatesByKey:
         record, key = activation.record, activation.key
         if type(handed.state) is LastSave:
             return None
-        if handed.interrupted:
-            is_unknown = bool(record.doubt and self._merges) or self._has_merges(key)
-            changed = is_unknown or handed.outcome != state_in(record.last)
-            return self._leave_interrupted(activation, handed) if changed else None
-        data = None if handed.state is None else handed.encoded()
+        data = self._stored_form(handed.encoded())
         _require_small(key, data)
         is_saved = record.doubt is None and data == state_in(record.last) and not self._has_merges(key)
         if not self._holder.may_lack():
@@ -255,6 +247,10 @@ class StatesByKey:
             return None  # otherwise the store has to show that it was used
         self._left[key] = self._leave(activation, data)
         return self._save_left(activation, data) if self._lease.valid() else None
+
+    def _stored_form(self, data: bytes) -> bytes | None:
+        """The state None has no record."""
+        return None if data == self._shard.site.no_state else data
 
     def carry(self, activation: Activation, handed: Handed) -> bool:
         """The object starts again with a state that fits into no checkpoint, or that goes with the shard."""
@@ -281,18 +277,17 @@ class StatesByKey:
             if saving is not None:
                 saving.close()
 
-    async def secure(self, activation: Activation, handed: Handed, *, has_merged: bool) -> None:
-        record = activation.record
-        data = None if handed.state is None else handed.encoded()
+    async def secure(self, activation: Activation, data: bytes, *, has_merged: bool) -> None:
+        record, state = activation.record, self._stored_form(data)
         is_unknown = record.doubt or record.lock().locked() or self._has_merges(activation.key)
-        if has_merged or is_unknown or data != state_in(record.last):
-            await self._save(activation.key, data)
+        if has_merged or is_unknown or state != state_in(record.last):
+            await self._save(activation.key, state)
 
     def _leave(self, activation: Activation, data: bytes | None) -> Left:
         record = activation.record
-        left = Left(
-            data, record.revision, self._lease.fence, not record.doubt and data == state_in(record.last)
-        )
+        is_saved = not record.doubt and data == state_in(record.last)
+        is_spare = self._shard.description.saves_first and len(data or b"") <= CHECKPOINT_BYTES
+        left = Left(data, record.revision, self._lease.fence, is_saved or is_spare)
         if self._merges is None:
             return left
         doubt = None if record.doubt is None else (record.doubt.value or b"")[FENCE_BYTES:]
@@ -304,33 +299,9 @@ class StatesByKey:
             run=activation.fence, node=node, base=state_in(record.last), doubt=doubt, holds=holds
         )
 
-    def _leave_interrupted(self, activation: Activation, handed: Handed) -> Coroutine[Any, Any, None] | None:
-        reachable("partitions: an object hands over after an interrupted message")
-        key = activation.key
-        if self._merges is None:
-            self._shard.dropped(key, Drop.NO_RECONCILE, f"{INTERRUPTED}; define reconcile() to merge them")
-            return None
-        if not isinstance(handed.outcome, bytes):
-            self._shard.dropped(key, Drop.UNSAVABLE, f"{INTERRUPTED}: %s", handed.outcome)
-            return None
-        self._shard.kept_interrupted(key)
-        left = self._leave(activation, state_in(activation.record.last))
-        self._left[key] = left._replace(is_saved=True, interrupted=handed.outcome)
-
-        async def pass_on() -> None:
-            with suppress(ClaimLost, StoreError, TimeoutError):
-                async with self._time_to_save():
-                    await self._pass_on_interrupted(key)
-
-        return pass_on() if self._lease.valid() else None
-
-    async def _pass_on_interrupted(self, key: bytes) -> None:
+    async def _settle(self, key: bytes) -> None:
         async with (record := self._for_writing(key)).lock():
-            await record.settle(self._lease)  # a write in doubt decides about the state's base
-        if (left := self._left.get(key)) is not None and left.interrupted and self._merges is not None:
-            await self._adopt_one(key, left, PERHAPS_SAVED)
-            self._left.pop(key, None)
-            self._merges.deliver_to(key)
+            await record.settle(self._lease)
 
     def _time_to_save(self) -> timeout:
         """It ends with the lease, because the states of all objects are parked together, and only when all have stopped."""
@@ -352,15 +323,22 @@ class StatesByKey:
         return None
 
     def collected(self) -> Handed | None:
-        """The version of a singleton's class moves with the shard, so that a node with an older class can refuse the move."""
-        version = self._shard.kind.state_version if holds_singletons(self._lease.name) else 0
-        left = {key: list(one if one.run else one[:4]) for key, one in self._left.items()}
-        state = Versioned(left, version) if version else left
-        self.cargo = Handed(state, self._shard.site.encode_state(state, "states"))
+        self.cargo = self._cargo_of(self._left)
         return self.cargo
 
-    def known(self) -> Handed | None:
-        return self.cargo
+    def unsaved(self) -> bytes | None:
+        left = dict(self._left)
+        for key, one in self._shard.active.items():
+            if (data := one.unsaved()) is not None:
+                left[key] = self._leave(one, self._stored_form(data))
+        return self._cargo_of(left).encoded() if left else None
+
+    def _cargo_of(self, left: dict[bytes, Left]) -> Handed:
+        """The version of a singleton's class moves with the shard, so that a node with an older class can refuse the move."""
+        version = self._shard.kind.state_version if holds_singletons(self._lease.name) else 0
+        entries = {key: list(one if one.run else one[:4]) for key, one in left.items()}
+        state = Versioned(entries, version) if version else entries
+        return Handed(state, self._shard.site.encode_state(state, "states"))
 
     # States that were left
 
@@ -455,11 +433,7 @@ class StatesByKey:
                     )
                     return
             replaces: list[int] = []
-            if merges is not None and left is self._left.get(key):
-                # No later activation has begun, so only this state has the merges that the store lacks.
-                replaces = [run for run, *_ in left.holds if merges.ledger.taken_by(key, run) == 0]
-                left = left._replace(holds=())
-            elif merges is not None:
+            if merges is not None:
                 replaces = [run for run, *_ in left.holds if merges.is_withheld(key, run)]
                 left = left._replace(holds=[one for one in left.holds if one[0] not in replaces])
             state, decision = left.interrupted or left.state, decide(left, record.last, unused=False)

@@ -47,7 +47,7 @@ class Lease:
     true. So work that only has to last checks its truth, and work that needs the lease checks `is True`, or awaits `decided`.
     """
 
-    __slots__ = ("fence", "hurried", "name", "session", "site", "valid")
+    __slots__ = ("barrier", "fence", "hurried", "name", "session", "site", "valid")
 
     def __init__(self, site: Site, name: bytes, fence: int, session: int) -> None:
         self.site = site
@@ -56,6 +56,7 @@ class Lease:
         self.session = session
         self.valid = site.gate(session)
         self.hurried = False
+        self.barrier: asyncio.Task[None] | None = None  # no transaction begins before its end
 
     def renew(self, fence: int) -> None:
         self.fence = fence
@@ -111,6 +112,8 @@ class Lease:
 
     async def txn(self, guards: Sequence[Compare], then: Sequence[Op], else_: Sequence[Op] = ()) -> TxnResult:
         """Run a transaction as the owner. Raises `ClaimLost` (nothing happened), `StoreError` and `TooLarge`."""
+        while self.barrier is not None and not self.barrier.done():
+            await asyncio.wait([self.barrier])
         owner, fence = OWNERS + self.name, self.fence
         try:
             result = await self.site.groups.txn(

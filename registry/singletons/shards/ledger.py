@@ -43,14 +43,14 @@ class Left(NamedTuple):
     """A state that the ownership `fence` could not save, based on the record of `revision`. It travels as a list.
 
     The fields after `is_saved` are only for classes that define `reconcile`. `run` is the fence of the activation on `node`, and `base`
-    and `doubt` are its last confirmed checkpoint and a later one. An `interrupted` state has its own field, so that no earlier version saves it.
+    and `doubt` are its last confirmed checkpoint and a later one. Only 0.7.0 and earlier left `interrupted` states, which never replace a record.
     It `holds` the merges that the store has not confirmed, each with the fields of `Held`.
     """
 
     state: bytes | None
     revision: int
     fence: int
-    is_saved: bool = False  # the store has an equal one
+    is_saved: bool = False  # the store has all of it that was acknowledged
     run: int = 0
     node: str = ""
     base: bytes | None = None

@@ -1,8 +1,8 @@
 """The life of an activation, which is one run of one user object: a pure state machine.
 
     STARTING ── began ──> RUNNING ── stop ──> DRAINING ── handed ──> HANDED ── take back ──> RESUMING
-                             ^                   │ go on                                        │ began
-                             └───────────────────┴──────────────────────────────────────────────┘
+                             ^                                                                      │ began
+                             └──────────────────────────────────────────────────────────────────────┘
 
 Each of these can be left for good, and then only the exit of the process follows:
 
@@ -37,7 +37,6 @@ class Stage(IntEnum):
 class Event(IntEnum):
     BEGAN = auto()
     STOP = auto()
-    GO_ON = auto()
     HANDED = auto()
     TAKE_BACK = auto()
     END = auto()
@@ -59,7 +58,7 @@ NEXT: dict[Stage, dict[Event, Stage]] = {
         _E.EXIT: _S.FAILED,
     },
     _S.RUNNING: {**_LIVE, _E.STOP: _S.DRAINING},
-    _S.DRAINING: {**_LIVE, _E.GO_ON: _S.RUNNING, _E.HANDED: _S.HANDED, _E.END: _S.ENDING},
+    _S.DRAINING: {**_LIVE, _E.HANDED: _S.HANDED, _E.END: _S.ENDING},
     _S.HANDED: {**_LIVE, _E.TAKE_BACK: _S.RESUMING, _E.END: _S.ENDING},
     _S.RESUMING: {**_LIVE, _E.BEGAN: _S.RUNNING, _E.FAIL: _S.FAILING},
     _S.ENDING: {_E.RETIRE: _S.RETIRED, _E.EXIT: _S.STOPPED},

@@ -14,11 +14,11 @@ from quorate.registry.errors import ClaimLost
 from quorate.registry.objects.singleton import Parked
 from quorate.registry.records.state_events import Drop, Step
 
-from .interruptions import CROWDED, Tries
 from .lease import GuardedRecord, revision_of
 from .ledger import Ledger, Left, decoded
 from .merge_message import UNREADABLE, MergeMessage, MergeRefused, read_state
 from .shard import Shard
+from .tries import CROWDED, Tries
 
 FIRST_DELAY_S, MAX_DELAY_S = 2.0, 60.0
 # Of one object: the refused states that stay in the store, because a deploy may mend `reconcile`.

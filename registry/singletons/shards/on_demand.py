@@ -19,7 +19,6 @@ from quorate.core.scheduling.pause import Pause
 from quorate.registry.errors import ClaimLost, DoesNotStart
 from quorate.registry.logs import failure_text
 from quorate.registry.records.keys import PARTITIONS, partition_named
-from quorate.registry.records.state_events import Drop
 from quorate.registry.routing.messages import DELETE, IMPORT, RECONCILE
 from quorate.registry.state.due.waker import Wake
 from quorate.registry.state.outbox.protocol import CONFIRM
@@ -27,10 +26,9 @@ from quorate.registry.state.outbox.rows import after_deletion
 from quorate.registry.state.outbox.stored import confirms
 from quorate.registry.state.stores.remains import Edit
 
-from .activation import Activation, Handed, HandOverTooSlow
+from .activation import Activation, Handed
 from .by_key import StatesByKey
 from .fences import Fences
-from .holdings import has_ties
 from .lease import RETRY_S
 from .lifecycle import DELETED, Event, Stage
 from .message import Message
@@ -323,38 +321,32 @@ class OnDemand(Keys):
             self.shard.stop(entity, self._save_idle(entity))
 
     async def _save_idle(self, entity: Activation) -> None:
-        """If the state of an idle entity cannot be saved, the entity goes on, or its next start finds that state."""
+        """If the state of an idle entity cannot be saved, its next start finds that state."""
         shard = self.shard
         try:
-            handed = await entity.hand_over(None)
+            handed = await entity.hand_over()
         except CalleeExited:
             raise
-        except Exception as error:
-            if shard.lease.valid() and not isinstance(error, HandOverTooSlow):
-                entity.log.warning(
-                    "%s is idle, but goes on, because hand_over failed", entity, exc_info=error
-                )
-                entity.go_on()
-            else:
-                shard.lost(entity, error)
+        except Exception as error:  # noqa: BLE001 -- whatever the user's class raises
+            shard.lost(entity, error)
             return
         entity.step(Event.HANDED)
         try:
             while (why := await self._save(entity, handed)) is not None and self._may_wait(entity):
                 await sleep(shard.site.clock, RETRY_S)
-                if (
-                    entity.stage is not Stage.HANDED
-                ):  # it was killed, so the next start may have its state by now
+                if entity.stage is not Stage.HANDED:  # it was killed, and may have started again
                     return
         except (EncodeError, TooLarge) as error:
-            await self._keep_unsavable(entity, handed, error)
-            return
-        if why is None or not shard.lease.valid():
-            self._let_sleep(entity)
-        elif _has_ties(entity):
-            self._sleep_unsaved(entity, why)
-        else:
-            await self._go_on(entity, handed, why)
+            if not shard.states.carry(entity, handed):
+                shard.lost(entity, error)
+                return
+            why = error
+        if why is not None and shard.lease.valid():
+            reachable("entities: an idle entity stops, although its state is not saved")
+            entity.log.warning(
+                "%s is idle, and its state stays in memory, because it is not saved: %s", entity, why
+            )
+        self._let_sleep(entity)
 
     async def _save(self, entity: Activation, handed: Handed) -> object:
         """Returns why the store has not taken the state, or None."""
@@ -362,44 +354,14 @@ class OnDemand(Keys):
         return None if saving is None else await saving
 
     def _may_wait(self, entity: Activation) -> bool:
-        """One with ties cannot go on, so its save is repeated until a next start or a move needs the state."""
+        """A save is repeated until a next start or a move needs the state."""
         shard = self.shard
         is_needed = (
             entity.key in shard.waiting or any(entity.unbegun()) or not shard.is_open or shard.quiescing
         )
-        return _has_ties(entity) and bool(shard.lease.valid()) and not is_needed
-
-    async def _keep_unsavable(self, entity: Activation, handed: Handed, error: Exception) -> None:
-        shard = self.shard
-        is_carried = shard.states.carry(entity, handed)
-        if is_carried and (_has_ties(entity) or not shard.lease.valid()):
-            self._sleep_unsaved(entity, error)
-        elif not shard.lease.valid():
-            shard.lost(entity, error)
-        elif not await self._go_on(entity, handed, error) and not is_carried:
-            text = "%s has failed to take its unsaved state back, so that is dropped [notice]"
-            shard.dropped(entity.key, Drop.UNSAVABLE, text)
-
-    async def _go_on(self, entity: Activation, handed: Handed, why: object) -> bool:
-        """Returns whether it has taken its state back."""
-        reachable("entities: an idle entity goes on, because its state is not saved")
-        entity.log.warning("%s is idle, but goes on, because its state is not saved: %s", entity, why)
-        return await entity.take_over(handed.state) is None
-
-    def _sleep_unsaved(self, entity: Activation, why: object) -> None:
-        entity.log.warning(
-            "%s is idle, and its state stays in memory, because it is not saved: %s", entity, why
-        )
-        self._let_sleep(entity)
+        return bool(shard.lease.valid()) and not is_needed
 
     def _let_sleep(self, entity: Activation) -> None:
         if not self.shard.over:
             self._sleepers.stops(entity)
         entity.end(SAVED)
-
-
-def _has_ties(entity: Activation) -> bool:
-    """Whether a second `take_over` might double something."""
-    return (
-        entity.runtime is not None and entity.control is not None and has_ties(entity.runtime, entity.control)
-    )

@@ -35,7 +35,6 @@ from quorate.core import (
     SubjectLogger,
     TooLarge,
     start_proxy,
-    timeout,
 )
 from quorate.core.goals import reachable
 from quorate.core.runtime.safe_logger import LOSS
@@ -185,7 +184,6 @@ class Shard:
         "_process",
         "_quiescing",
         "_reminders",
-        "_saved",
         "_stored",
         "_stragglers",
         "_waiting_bytes",
@@ -249,7 +247,6 @@ class Shard:
         self._let_in: dict[bytes, list[Message]] = {}  # see `steer`
         self._intake: Intake | None = None  # from the beginning of a drain
         self._stragglers: Stragglers | None = None  # while it quiesces
-        self._saved: set[bytes] = set()  # see `_saves_first`
         self.holder = holder
         self._quiescing = self._jobs_held = self._finishing = False
         self._change: asyncio.Future[None] | None = None
@@ -282,10 +279,6 @@ class Shard:
     def note(self, key: bytes, step: Step, why: str) -> None:
         """Tell operators what has become of an object's unsaved state."""
         self.site.reports.note((self.lease.name, key), step, why)
-
-    def kept_interrupted(self, key: bytes) -> None:
-        text = "%s was interrupted, so its state is kept for reconcile() [advice]"
-        self.log(key).warning(text, self.describe(key))
 
     def advise_on_size(self, key: bytes, before_bytes: int, size_bytes: int) -> None:
         """Warn when the saved state of an object has grown close to its limit."""
@@ -393,16 +386,22 @@ class Shard:
                 await countdown.wait(self._next_change(), LOOK_S)
                 countdown.shorten(limit_s())
             else:
-                self.log(b"").error(
-                    "%d objects of %r have not stopped in time, so their states since their last checkpoints are lost",
-                    len(self.active),
-                    decode_name(self.lease.name),
-                    extra=LOSS,
-                )
-                site.stops.add(lambda one: one.end("kill"), list(self.active.values()))
-                self.has_lost_state = True
+                self._kill_stragglers()
                 break
         return None if self.unsavable is not None else self.states.collected()
+
+    def _kill_stragglers(self) -> None:
+        """Their copies are kept."""
+        late = list(self.active.values())
+        for one in late:
+            one.leave_copy()
+        text = "%d objects of %r have not stopped in time, so they are killed"
+        if self.description.hands_over and not self.description.copies:
+            self.has_lost_state = True
+            text += ", and their states since their last checkpoints are lost"
+        extra = LOSS if self.has_lost_state else None
+        self.log(b"").error(text, len(late), decode_name(self.lease.name), extra=extra)
+        self.site.stops.add(lambda one: one.end("kill"), late)
 
     def _leave_for_collect(self, one: Activation) -> None:
         if self.unsavable is None:
@@ -475,6 +474,9 @@ class Shard:
     def last_marks(self) -> Sequence[Op]:
         """What the coordination store still has to learn of the writes to the state store."""
         return () if self._stored is None else self._stored.last_mark()
+
+    async def mark_merge(self) -> None:
+        await self.holder.mark_merge()
 
     def mark_used(self) -> None:
         self.used = True
@@ -553,9 +555,6 @@ class Shard:
         starts = self.begun and not all(map(self.keys.is_halted, self.waiting))
         most = Work.BACKGROUND if starts or self.keys.is_busy() else Work.NONE
         for one in list(self.active.values()):
-            if intake.risky and self._saves_first(one):
-                most = Work.MESSAGE
-                continue
             most = max(most, work := work_of(one))
             if work is Work.MESSAGE and self._finishing and not self._quiescing and _handles_its_last(one):
                 one.hold()  # messages to its pid, such as those of its timers, may never end
@@ -582,45 +581,6 @@ class Shard:
         self.look()
         watch = self._stragglers if self.lease.deadline() is None else self._intake
         return -inf if watch is None else watch.latest_start()
-
-    def _saves_first(self, one: Activation) -> bool:
-        """Have an object save its state once, before it goes on with a backlog. Returns whether that is under way."""
-        if one.key in self._saved:
-            return one.stage is not Stage.RUNNING or (self.is_open and _is_held(one) and one.has_messages())
-        control, runs = one.control, self.is_open and not self._quiescing and one.stage is Stage.RUNNING
-        if control is None or not (runs and self.description.hands_over and one.has_messages()):
-            return False
-        if any(one.jobs()) or control.reentrant_calls or control.cell.owed_answers():
-            return False  # `hand_over` would end them, and they may be waiting for the backlog
-        one.hold()
-        if control.cell.at_rest():
-            self._saved.add(one.key)
-            if self.policy.alone:
-                self.site.task(self._save_and_resume(one))
-            else:
-                self._leave(one)  # its messages start it again
-        return True
-
-    async def _save_and_resume(self, one: Activation) -> None:
-        """The steps of a move that is called off."""
-        async with self.turn:
-            if not self.is_open or work_of(one):
-                self._saved.discard(one.key)  # the next `look` tries again
-                return
-            cargo = await self.collect()
-            if cargo is not None and not cargo.interrupted:
-                with suppress(QuorateError, TimeoutError):  # the stop tries again, and reports a failure
-                    async with timeout(self.site.clock, self.site.config.park_s):
-                        await self.holder.checkpoint(cargo.encoded())
-            if self.lease.valid():
-                if one.stage is Stage.HANDED:
-                    one.log.warning(
-                        "%s goes on after hand_over, because no other node can take its queued messages. If hand_over releases "
-                        "resources, acquire them in take_over, which runs again now [advice]",
-                        one,
-                    )
-                await self.resume(SAVED)
-                self.open()
 
     def _is_kept(self, message: Message) -> bool:
         site, router = self.site, message.origin.router
@@ -977,7 +937,7 @@ class Shard:
             if saves:
                 await rest.break_off()
         if saves:
-            await self._put_away(one, None)
+            await self._put_away(one)
         else:
             self.end_retired(one)
 
@@ -990,19 +950,19 @@ class Shard:
         one.hold()
         one.step(Event.STOP)
         try:
-            begun = one.hand_over_now()
-            if not isinstance(begun, Handed) or (one.control is not None and one.control.dependents):
-                self.stop(one, self._put_away(one, begun))
-            elif (saving := self._handed(one, begun)) is not None:
+            handed = one.hand_over_now()
+            if handed is None:
+                self.stop(one, self._put_away(one))
+            elif (saving := self._handed(one, handed)) is not None:
                 self.stop(one, self._end_after(one, saving))
         except BaseException as error:  # noqa: BLE001 -- whatever the user's class raises; the others have to stop
             self.lost(one, error)
             if isinstance(error, KeyboardInterrupt):
                 self.site.kernel.scheduler.pass_on(error)
 
-    async def _put_away(self, one: Activation, begun: Handed | Awaitable[object] | None) -> None:
+    async def _put_away(self, one: Activation) -> None:
         try:
-            saving = self._handed(one, await one.hand_over(begun))
+            saving = self._handed(one, await one.hand_over())
         except CalleeExited:
             raise
         except Exception as error:  # noqa: BLE001 -- whatever the user's class raises
@@ -1044,12 +1004,14 @@ class Shard:
     def lost(self, one: Activation, error: BaseException) -> None:
         """Stop an activation that could not hand over."""
         reachable("shards: hand_over has failed")
-        reason = Drop.UNSAVABLE if isinstance(error, EncodeError | TooLarge) else Drop.HAND_OVER
-        text = "hand_over of %s failed, so its state since its last checkpoint is lost"
-        address = self.lease.name, one.key
-        self.site.reports.dropped(address, reason, one.log, text, one, level=logging.ERROR, error=error)
-        self.has_lost_state = True
-        one.write_off()
+        if one.copy is not None:
+            one.log.error("%s could not hand over, so it goes back to its last copy", one, exc_info=error)
+        else:
+            reason = Drop.UNSAVABLE if isinstance(error, EncodeError | TooLarge) else Drop.HAND_OVER
+            text = "hand_over of %s failed, so its state since its last checkpoint is lost"
+            address = self.lease.name, one.key
+            self.site.reports.dropped(address, reason, one.log, text, one, level=logging.ERROR, error=error)
+            self.has_lost_state = True
         one.end(error if self.policy.alone else SAVED)
 
     def exists(self, one: Activation) -> Sequence[Compare]:

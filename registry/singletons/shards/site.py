@@ -40,9 +40,9 @@ from quorate.registry.state.stores.port import StateStore
 
 from .deadline import Deadline
 from .fitness import Fitness
-from .merge_machine import Past
 from .message import Message
 from .pacer import Pacer
+from .saves import Saves
 from .state_reports import StateReports
 
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ STARTS_AT_ONCE = 25  # in one turn of the loop: of partitioned singletons, or of
 class HostConfig:
     """The time limits of a host, in seconds."""
 
-    drain_s: float = 30.0  # for the messages in progress, and for `hand_over`, in a planned move
+    drain_s: float = 30.0  # for the messages in progress, and for their saves, in a planned move
     prepare_s: float = 10.0  # for the target to confirm that it has the state, or another part of it
     park_s: float = 5.0  # like `drain_s`, when the node stops without a drain, or has lost its session
     # For a live node to say whether it has the last state, before a new owner starts without it.
@@ -108,7 +108,7 @@ class Site:
         self.failures = Failures(self.class_of)
         self.fitness = Fitness()
         self.reports = StateReports(self.clock, self.failures)
-        self.merge_pasts: dict[tuple[bytes, bytes, int], Past] = {}  # by shard, key and the state's fence
+        self.saves = Saves(self.clock, self.task)
         self.listener: ShardListener | None = None
         self.on_work: Callable[[], object] = lambda: None
         self.importer: Callable[..., Awaitable[object]]  # see `entities/imports.py`

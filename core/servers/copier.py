@@ -1,0 +1,29 @@
+"""The hook by which an upper layer copies the state of a server, and decides when its answers may leave.
+
+A copy is right only while the state is whole, and only the server's cell knows when that is: between two messages, and when the
+message in progress answers its own caller. So the cell asks for the copies. It sends no answer before the copier has agreed.
+"""
+
+from typing import Protocol
+
+from .screens import Answer
+
+
+class Copier(Protocol):
+    """See `ProcessControl.copier`. None of the methods raises."""
+
+    has_work: bool
+    """Whether other code than a message may have changed the state since the last copy."""
+
+    def before_message(self) -> None:
+        """A message is about to begin, and the copier `has_work`."""
+
+    def renew(self, is_whole: bool) -> bool:
+        """A message has ended, or an answer is about to leave. Returns whether it may. Otherwise, pass it to `hold` next."""
+        ...
+
+    def hold(self, answer: Answer) -> None:
+        """Take over an answer, also beyond the exit of the server."""
+
+    def spoil(self) -> None:
+        """The state may have half of a change, so take no further copy."""

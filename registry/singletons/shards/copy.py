@@ -1,0 +1,557 @@
+"""The copy of an object's state: the encoded result of `hand_over`, from the last moment at which that state was whole.
+
+A message may fail or be cut off anywhere, and then the object's memory has half of its changes. So the memory is never saved, parked or
+moved. The copy is, and an object starts again from it. The server's cell says when to renew it (`core/servers/copier.py`).
+
+An answer waits for the first copy that has its changes. In a class without `reconcile`, it also waits for the save of that copy:
+
+    no copy can be taken ──> `_uncopied` ── a copy ──> `_unsaved` ── its save ──> sent
+
+Invariants:
+
+* No copy is taken in the middle of a message, of a merge, or of `checkpoint(state)`, whose caller may assign that state afterwards.
+* One write is under way at a time, and has the latest copy. So an older state never replaces a newer one.
+* Between the two saves of a merge, the copy is the saved one. So a stop there leaves nothing, and two owners never have the same merge.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextvars import Context
+from functools import partial
+from typing import Any, NamedTuple, Protocol
+
+from quorate.consensus import OutcomeUnknown
+from quorate.core import (
+    CalleeExited,
+    ProcessControl,
+    QuorateError,
+    RemoteError,
+    SubjectLogger,
+    TooLarge,
+    sleep,
+)
+from quorate.core.goals import reachable
+from quorate.core.processes.crash_report import crash
+from quorate.core.servers.screens import Answer, detached
+from quorate.core.values.text import exception_parts
+from quorate.registry.description import description_of
+from quorate.registry.errors import ClaimLost
+from quorate.registry.objects.versions import marked
+from quorate.registry.records.singleton_records import CHECKPOINT_BYTES
+
+from .lease import Lease
+from .saves import SAVE_S
+
+LOOK_S = 0.02
+MERGE_S = 10.0  # for which a checkpoint waits for a merge, which may need a lock of its caller
+
+
+class Original(Protocol):
+    """The activation, as its copy sees it."""
+
+    fence: int
+
+    @property
+    def term(self) -> object: ...
+    @property
+    def used(self) -> bool: ...
+    @property
+    def log(self) -> SubjectLogger: ...
+    async def not_retiring(self) -> None: ...
+    async def secure(self, data: bytes, *, has_merged: bool) -> None: ...
+    async def mark_merge(self) -> None: ...
+    def hold_merge(self, fence: int) -> None: ...
+
+
+class _Waiting(NamedTuple):
+    answer: Answer
+    needs_save: bool
+
+
+class Copy:
+    """See `Copier`. Its first read raises what `hand_over` raises, and `EncodeError`. `saved` is what the store has."""
+
+    __slots__ = (
+        "_checkpoints",
+        "_control",
+        "_every_s",
+        "_failure",
+        "_is_current",
+        "_is_dirty",
+        "_is_planned",
+        "_is_unsavable",
+        "_is_unsent",
+        "_is_wanted",
+        "_lease",
+        "_lock",
+        "_one",
+        "_replies_wait",
+        "_uncopied",
+        "_unsaved",
+        "_writer",
+        "data",
+        "has_work",
+        "is_merging",
+        "is_over",
+        "is_reconciling",
+        "is_stale",
+    )
+
+    def __init__(self, one: Original, lease: Lease, control: ProcessControl, saved: bytes) -> None:
+        server = control.cell.server
+        self._one = one
+        self._lease = lease
+        self._control = control
+        self._every_s: float | None = server.copy_every_s
+        self._replies_wait = not description_of(server).reconciles
+        self.data = self._read()
+        self.has_work = False
+        self.is_merging = False
+        self.is_reconciling = False  # the part of a merge in which the user's hook runs
+        self.is_stale = False  # with `copy_every_s`: the memory may have changes that the copy lacks
+        self._is_unsent = (
+            self.data != saved
+        )  # the store lacks the first copy, which counts once the object is used
+        self._is_dirty = False  # the store has not confirmed the copy
+        self._is_unsavable = False  # the copy is too large
+        self._is_current = False  # the last `renew` has taken a copy
+        self._is_wanted = False  # the next copy is due, and so is its save
+        self._is_planned = False  # a visit
+        self.is_over = False
+        self._failure: Exception | None = None  # once the memory is spoilt: the error for the answers
+        self._checkpoints = 0  # calls of `checkpoint(state)` in progress
+        self._uncopied: tuple[()] | list[_Waiting] = ()
+        self._unsaved: tuple[()] | list[Answer] = ()
+        self._writer: asyncio.Task[None] | None = None
+        self._lock: asyncio.Lock | None = None
+        self._taken()
+
+    @property
+    def is_saved(self) -> bool:
+        return not self._is_dirty
+
+    @property
+    def is_spoilt(self) -> bool:
+        return self._failure is not None
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether an answer waits, or a write is under way."""
+        return bool(self._uncopied or self._unsaved) or self._writer is not None
+
+    # For the cell
+
+    def before_message(self) -> None:
+        if not (self.is_spoilt or self._checkpoints):
+            self._try_to_take()
+
+    def renew(self, is_whole: bool) -> bool:
+        self._is_current = False
+        if self._failure is not None or self.is_merging:
+            return False
+        is_wanted = self._is_wanted
+        if self._every_s is not None and not is_wanted:
+            self._mark_stale()
+            return True
+        if not is_whole or self._checkpoints or not self._try_to_take():
+            return False
+        self._is_current, self._is_wanted = True, False
+        if not (self._replies_wait or is_wanted):
+            return True
+        return self._write_soon() is None or not self._replies_wait
+
+    def hold(self, answer: Answer) -> None:
+        self._keep(_Waiting(answer, self._replies_wait))
+
+    def spoil(self) -> None:
+        self._spoil(
+            CalleeExited(
+                f"{self._one} has failed before the call was done, so its outcome is unknown", "failed"
+            )
+        )
+
+    def _spoil(self, error: Exception) -> None:
+        self._failure = self._failure or error
+        uncopied, self._uncopied = self._uncopied, ()
+        for waiting in uncopied:
+            waiting.answer.fail(self._failure)
+
+    # Copies
+
+    def _read(self) -> bytes:
+        server = self._control.cell.server
+        return self._lease.site.encode_state(marked(server, server.hand_over()), "the result of hand_over")
+
+    def _read_checked(self) -> bytes:
+        """An object that has begun with too large a state may keep it, but may change it only to a smaller one."""
+        data = self._read()
+        if len(data) > CHECKPOINT_BYTES and self._every_s is None and data != self.data:
+            raise self._too_large(data)
+        return data
+
+    def _too_large(self, data: bytes) -> TooLarge:
+        return TooLarge(
+            f"the state of {self._one} has {len(data)} bytes, over the limit of {CHECKPOINT_BYTES}, so it cannot be saved. Keep what "
+            "grows in a Table of a Durable. To keep a large state unsaved instead, define reconcile and set copy_every_s",
+            size_bytes=len(data),
+            limit_bytes=CHECKPOINT_BYTES,
+        )
+
+    def _take(self) -> None:
+        """Raises what `hand_over` raises, `EncodeError` and `TooLarge`."""
+        data = self._read_checked()
+        if data != self.data:
+            self._replace(data)
+        self._taken()
+
+    def _try_to_take(self) -> bool:
+        """If the state cannot be copied, the object crashes, and so goes back to the last copy."""
+        try:
+            self._take()
+        except BaseException as error:  # noqa: BLE001 -- whatever the user's class raises
+            reachable("shards: a state cannot be copied")
+            cell: Any = self._control.cell
+            crash(cell, error)
+            self._spoil(RemoteError(*exception_parts(error)))
+            cell.go_on()
+            if isinstance(error, KeyboardInterrupt):
+                cell.kernel.scheduler.pass_on(error)
+            return False
+        return True
+
+    def _taken(self) -> None:
+        """The copy equals the memory."""
+        if self._is_unsent and self._one.used:
+            self._replace(self.data)
+        if self.is_stale:
+            self.is_stale = False
+            if not self._is_dirty:
+                self._note_progress()
+        works = self._works()
+        if self._every_s is not None:
+            if works:
+                self._mark_stale()
+        elif works is not self.has_work:
+            self.has_work, saves = works, self._lease.site.saves
+            (saves.watch if works else saves.unwatch)(self)
+        if self._uncopied:
+            uncopied, self._uncopied, self._is_current = self._uncopied, (), True
+            for waiting in uncopied:
+                self._keep(waiting)
+
+    def _works(self) -> bool:
+        """Whether it has `run`, a job, a task or a reentrant call."""
+        control = self._control
+        assert control.dependents is not None
+        return (control.dependents.used and len(control.dependents) > 0) or control.cell.reentrant_calls() > 0
+
+    def _replace(self, data: bytes) -> None:
+        self.data = data
+        self._is_unsent = self._is_unsavable = False
+        self._is_dirty = True
+        if not self._is_planned or self not in self._lease.site.saves.unsaved:
+            self._plan()
+
+    def _mark_stale(self) -> None:
+        if not self.is_stale:
+            self.is_stale = True
+            self._plan()
+
+    def _plan(self) -> None:
+        site = self._lease.site
+        if self not in site.saves.unsaved:
+            site.saves.unsaved[self] = site.now()
+        if not self._is_planned:
+            self._is_planned = True
+            site.saves.plan(self, self._every_s or SAVE_S)
+
+    def _note_progress(self) -> None:
+        """What is still unsaved is new."""
+        self._lease.site.saves.unsaved.pop(self, None)
+        if (self._is_dirty or self.is_stale) and not self.is_over:
+            self._plan()
+
+    def visit(self) -> "asyncio.Task[None] | None":
+        """See `Visited`. A copy that cannot be taken now follows the message in progress."""
+        self._is_planned = False
+        if self.is_over:
+            return None
+        if self.has_work or self.is_stale:
+            self._is_wanted = True
+            self.renew(self._control.cell.has_whole_state())
+        return self._write_soon()
+
+    # Answers
+
+    def _keep(self, waiting: _Waiting) -> None:
+        if self._failure is not None:
+            waiting.answer.fail(self._failure)
+        elif not self._is_current:
+            self._uncopied = self._uncopied or []
+            self._uncopied.append(waiting)
+        elif waiting.needs_save and self._write_soon() is not None:
+            self._unsaved = self._unsaved or []
+            self._unsaved.append(waiting.answer)
+        else:
+            waiting.answer.send()
+
+    async def _wait(self, *, needs_save: bool) -> None:
+        """Wait as an answer does. Raises `ClaimLost`."""
+        done: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+
+        def end(succeeded: bool, *_: object) -> None:
+            if not done.done():
+                done.set_result(succeeded)
+
+        self._keep(_Waiting(Answer(partial(end, True), partial(end, False)), needs_save))
+        if not await done:
+            raise ClaimLost(self._one.term, self._one.fence)
+
+    async def _after_checkpoints(self) -> None:
+        """Wait until the callers of `checkpoint(state)` have gone on."""
+        while self._checkpoints:
+            async with self._writing():
+                continue
+
+    async def before_item[T](self, item: T) -> T:
+        """Wait until an item of a stream may leave. Raises `ClaimLost`."""
+        if self._checkpoints:
+            item = detached(self._lease.site.kernel, item)
+            await self._after_checkpoints()
+        if not (self.is_over or self.renew(self._control.cell.has_whole_state())):
+            item = detached(self._lease.site.kernel, item)
+            await self._wait(needs_save=self._replies_wait)
+        return item
+
+    def is_midway(self) -> bool:
+        """Whether the message in progress has changed the state since the last copy. With other work, that is not known."""
+        if self.is_over or self.has_work or self._every_s is not None:
+            return False
+        try:
+            return self._read() != self.data
+        except Exception:  # noqa: BLE001 -- `hand_over` has to work only on a whole state
+            return True
+
+    # Saves
+
+    async def save(self) -> bool:
+        """Wait until the store has what the running code has changed. Returns False if the state is too large for that.
+
+        Raises `ClaimLost`, and as `_take` does.
+        """
+        await self._after_checkpoints()
+        if self.is_over and not self.is_spoilt:
+            return True
+        self._is_current = self._control.cell.has_whole_state() and not (self.is_merging or self.is_spoilt)
+        if self._is_current:
+            self._take()
+        else:
+            self._is_wanted = True
+        await self._wait(needs_save=True)
+        return len(self.data) <= CHECKPOINT_BYTES
+
+    async def checkpoint(self) -> None:
+        """`save`, which raises `TooLarge` instead."""
+        if not await self.save():
+            raise self._too_large(self.data)
+
+    async def checkpoint_of(self, data: bytes, write: Callable[[], Awaitable[None]]) -> None:
+        """Have `write` save a state that the user has given, which becomes the copy. Raises what that raises, and `ClaimLost`."""
+        if self.is_merging:
+            await self._checkpoint_after_merge(data)
+            return
+        self._checkpoints += 1
+        try:
+            async with self._writing():
+                if self.is_spoilt:
+                    raise ClaimLost(self._one.term, self._one.fence)
+                await self._write_given(data, write)
+        finally:
+            self._checkpoints -= 1
+            self._lease.site.kernel.loop.call_soon(self._renew_between_messages, context=Context())
+
+    async def _write_given(self, data: bytes, write: Callable[[], Awaitable[None]]) -> None:
+        """While the write may have happened, the next owner may begin with it. So it is the copy meanwhile."""
+        before = self.data
+        self._replace(data)
+        try:
+            await write()
+        except QuorateError as error:
+            if not isinstance(error, OutcomeUnknown):
+                self.data = before
+            raise
+        self._is_dirty = self.is_stale = False
+        self._note_progress()
+
+    def _renew_between_messages(self) -> None:
+        if not self.is_over:
+            self.renew(self._control.cell.has_whole_state())
+
+    async def _checkpoint_after_merge(self, data: bytes) -> None:
+        """The given state lacks a part of the merge. If it is just the memory, a later copy stands for it."""
+        reachable("shards: a checkpoint waits for a merge")
+        site = self._lease.site
+        is_memory, time, began = data == self._read(), site.lease_time(), site.now()
+        while self.is_merging and not time.is_over(began, MERGE_S):
+            await sleep(site.clock, LOOK_S)
+        if self.is_merging or not is_memory:
+            raise ClaimLost(self._one.term, self._one.fence)
+        await self.checkpoint()
+
+    def doubt(self) -> None:
+        """The store may have lost the copy."""
+        self._replace(self.data)
+
+    def _writing(self) -> asyncio.Lock:
+        if self._lock is None:
+            self._lock = asyncio.Lock()
+        return self._lock
+
+    def _can_write(self) -> bool:
+        return self._is_dirty and not (self._is_unsavable or self.is_over)
+
+    def _write_soon(self) -> "asyncio.Task[None] | None":
+        """Returns the task that saves the copy, unless there is nothing to wait for."""
+        if self._writer is None and self._can_write():
+            self._writer = self._lease.site.task(self._write_all())
+        return self._writer
+
+    async def _write_all(self) -> None:
+        """What changes during one write shares the next."""
+        lease = self._lease
+        try:
+            while await lease.persist(self._write):
+                if not (self._can_write() and (self._unsaved or self._replies_wait)):
+                    return
+            self._fail_unsaved()
+        finally:
+            if self._writer is asyncio.current_task():
+                self._writer = None
+
+    async def _write(self) -> None:
+        async with self._writing():
+            await self._one.not_retiring()
+            covered = len(self._unsaved)
+            if self._can_write():
+                await self._secure_copy()
+        if not self._is_dirty or self._is_unsavable:
+            covered = len(self._unsaved)
+        if covered and self._unsaved:
+            answers, self._unsaved = self._unsaved[:covered], self._unsaved[covered:]
+            for answer in answers:
+                answer.send()
+
+    async def _secure_copy(self) -> None:
+        """Hold the lock. Raises as `Lease.txn` does, except `TooLarge`."""
+        data = self.data
+        try:
+            await self._one.secure(data, has_merged=False)
+        except TooLarge as error:
+            self._is_unsavable = data is self.data
+            self._one.log.warning("the state of %s is kept only in memory: %s", self._one, error)
+        else:
+            self._is_dirty = data is not self.data
+            self._note_progress()
+
+    def _fail_unsaved(self) -> None:
+        unsaved, self._unsaved = self._unsaved, ()
+        text = f"{self._one} was stopped before its state was saved, so the outcome of the call is unknown"
+        for answer in unsaved:
+            answer.fail(CalleeExited(text, "its node may no longer run it"))
+
+    # A merge
+
+    async def merge(self, reconcile: Callable[[], Awaitable[None]], fence: int) -> None:
+        """Save the copy, run `reconcile` for the parked state with this fence, and save the result with its mark.
+
+        Raises what `reconcile` raises, `ClaimLost`, and as `_take` does. The object has to exit then.
+        """
+        await self._after_checkpoints()
+        self._take()
+        self.is_merging, self._is_current = True, False
+        try:
+            await self.settle()
+            await self._persist(self._write)
+            if self._is_unsavable:
+                await self._persist(self._one.mark_merge)
+            self.is_reconciling = True
+            try:
+                await reconcile()
+            finally:
+                self.is_reconciling = False
+            if not self.is_over:
+                await self._save_merged(self._read_checked(), fence)
+            elif self.is_spoilt:
+                raise ClaimLost(self._one.term, self._one.fence)
+        except BaseException:
+            self.spoil()
+            raise
+        finally:
+            self.is_merging = False
+
+    async def _save_merged(self, data: bytes, fence: int) -> None:
+        if len(data) > CHECKPOINT_BYTES or self._is_unsavable:
+            reachable("shards: a merged state is too large for the store")
+            await self._persist(self._one.mark_merge)
+            self._one.hold_merge(fence)
+            self._replace(data)
+            await self._persist(self._write)
+            return
+        self._one.hold_merge(fence)
+        await self._persist(partial(self._one.secure, data, has_merged=True))
+        self.data = data
+
+    async def _persist(self, write: Callable[[], Awaitable[None]]) -> None:
+        if not await self._lease.persist(write):
+            raise ClaimLost(self._one.term, self._one.fence)
+
+    # The end
+
+    def catch_up(self) -> None:
+        """The lease has ended, so a copy that is taken only now and then is needed."""
+        if self.is_stale:
+            self._is_wanted = True
+            self._renew_between_messages()
+
+    def interrupt(self) -> None:
+        """The ownership is over, so no write may begin."""
+        writer, self._writer = self._writer, None
+        if writer is not None:
+            writer.cancel()
+        self._fail_unsaved()
+
+    async def settle(self) -> None:
+        """No message is in progress, and none will begin. Wait until no answer waits, and no write is under way."""
+        if self._uncopied:
+            self.renew(True)
+        while self._writer is not None:
+            await asyncio.wait([self._writer])
+
+    async def flush(self) -> None:
+        """The process has exited. Wait until the copy is saved, or the ownership is over."""
+        self.spoil()
+        await self.settle()
+        if (writer := self._write_soon()) is not None:
+            await asyncio.wait([writer])
+
+    def finish(self) -> None:
+        """The object stops in order, and is not `busy`. Take its last copy, unless its memory is spoilt. Raises as `_take` does."""
+        if not self.is_spoilt:
+            self.data = self._read_checked()
+            self.is_stale = False
+
+    def close(self, *, is_deleted: bool = False) -> None:
+        """No further copy or write follows. Only if the state `is_deleted` do the answers that wait need neither."""
+        self.is_over = True
+        self._control.copier = None
+        saves = self._lease.site.saves
+        saves.unwatch(self)
+        saves.unsaved.pop(self, None)
+        if is_deleted:
+            answers = [*self._unsaved, *[waiting.answer for waiting in self._uncopied]]
+            self._unsaved = self._uncopied = ()
+            for answer in answers:
+                answer.send()
+        else:
+            self.spoil()
+            self.interrupt()
